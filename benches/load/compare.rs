@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The groups, in an order in which each finds the keys that it needs.
-const GROUPS: [(&str, &str); 24] = [
+const GROUPS: [(&str, &str); 25] = [
     ("put-1", "put --total 4000"),
     ("put-1000", "put --conns 100 --clients 1000 --total 100000 --keyspace 100000"),
     (
@@ -33,6 +33,7 @@ const GROUPS: [(&str, &str); 24] = [
     ("txn-1", "txn --total 3000"),
     ("txn-1000", "txn --conns 100 --clients 1000 --total 60000"),
     ("put-rate-2000", "put --conns 100 --clients 1000 --total 20000 --rate 2000 --keyspace 100000"),
+    ("put-rate-5000", "put --conns 100 --clients 1000 --total 50000 --rate 5000 --keyspace 100000"),
     ("lease-grant", "lease-grant --conns 100 --clients 1000 --total 30000"),
     ("lease-keepalive", "lease-keepalive --conns 100 --clients 1000 --total 150000"),
     ("watch-rate-100", "watch --conns 100 --clients 10 --total 500 --rate 100"),
@@ -54,7 +55,16 @@ const FAILOVER_MAX: Duration = Duration::from_secs(30);
 #[derive(Default)]
 struct Measured {
     reports: BTreeMap<&'static str, Vec<Report>>,
-    failovers_ms: Vec<f64>,
+    failovers_ms: BTreeMap<Loss, Vec<f64>>,
+}
+
+/// How a leader is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Loss {
+    /// The process ends, so its machine refuses connections.
+    Killed,
+    /// The process stands still, as if its machine were gone.
+    Frozen,
 }
 
 /// Runs all rounds and prints the table.
@@ -74,6 +84,9 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
         }
     }
     print_table(options, &etcd, &detcd);
+    if options.members == 1 {
+        print_projection(&detcd);
+    }
     Ok(())
 }
 
@@ -108,16 +121,18 @@ async fn run_round(
     }
     if options.members > 1 {
         for _ in 0..options.failovers {
-            let time = kill_leader(&mut cluster).await?;
-            println!("  failover: {time:.0} ms");
-            measured.failovers_ms.push(time);
+            for loss in [Loss::Killed, Loss::Frozen] {
+                let time = lose_leader(&mut cluster, loss).await?;
+                println!("  {loss:?} leader: {time:.0} ms");
+                measured.failovers_ms.entry(loss).or_default().push(time);
+            }
         }
     }
     Ok(())
 }
 
-/// Kills the leader, times the survivors, and brings the member back.
-async fn kill_leader(cluster: &mut Cluster) -> Result<f64, String> {
+/// Takes the leader away, times the survivors, and brings the member back.
+async fn lose_leader(cluster: &mut Cluster, loss: Loss) -> Result<f64, String> {
     let endpoints = cluster.endpoints();
     let victim = leader(&endpoints, FAILOVER_MAX).await?;
     let survivors: Vec<String> = endpoints
@@ -128,9 +143,13 @@ async fn kill_leader(cluster: &mut Cluster) -> Result<f64, String> {
         .collect();
     let probe = Probe::connect(&survivors).await?;
     let failed = |error: std::io::Error| error.to_string();
-    cluster.kill(victim).map_err(failed)?;
+    match loss {
+        Loss::Killed => cluster.kill(victim).map_err(failed)?,
+        Loss::Frozen => cluster.freeze(victim).map_err(failed)?,
+    }
     let begin = Instant::now();
     let time = probe.first_success(begin, FAILOVER_MAX).await.ok_or("no put succeeded")?;
+    cluster.kill(victim).map_err(failed)?;
     cluster.spawn(victim).map_err(failed)?;
     cluster.wait_ready(victim, FAILOVER_MAX).map_err(failed)?;
     Ok(time.as_secs_f64() * 1000.0)
@@ -166,12 +185,24 @@ fn print_table(options: &CompareOptions, etcd: &Measured, detcd: &Measured) {
             figure(pair(Report::busiest_thread_per_10k).1),
         );
     }
-    if !etcd.failovers_ms.is_empty() {
-        let pair = (median(etcd.failovers_ms.clone()), median(detcd.failovers_ms.clone()));
+    for ((loss, theirs), ours) in etcd.failovers_ms.iter().zip(detcd.failovers_ms.values()) {
+        let pair = (median(theirs.clone()), median(ours.clone()));
         let worst = |times: &[f64]| times.iter().copied().fold(f64::NAN, f64::max);
-        println!("\nkill of the leader to the next successful put, ms: {}", cell(pair, false));
-        let (theirs, ours) = (worst(&etcd.failovers_ms), worst(&detcd.failovers_ms));
-        println!("the longest: {theirs:.0} / {ours:.0}");
+        println!("\n{loss:?} leader to the next successful put, ms: {}", cell(pair, false));
+        println!("the longest: {:.0} / {:.0}", worst(theirs), worst(ours));
+    }
+}
+
+/// Prints what the processor time of its threads would allow one member on larger machines.
+fn print_projection(detcd: &Measured) {
+    println!("\nA projection for detcd, without disk, network and clients. It needs threads for");
+    println!("connections: on two cores, set ETCD_CONNECTION_THREADS=1.\n");
+    println!("| group | thread with consensus, CPU s per 10k | ops/s on 8 cores | on 16 |");
+    println!("|---|---|---|---|");
+    for (name, reports) in &detcd.reports {
+        let of = |pick: fn(&Report) -> f64| figure(median(reports.iter().map(pick).collect()));
+        let (eight, sixteen) = (of(|one| one.projected(8)), of(|one| one.projected(16)));
+        println!("| {name} | {} | {eight} | {sixteen} |", of(Report::first_thread_per_10k));
     }
 }
 

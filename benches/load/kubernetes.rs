@@ -3,6 +3,7 @@
 //! counts from the time at which its write was due.
 
 use crate::compare::{cell, figure};
+use crate::operate::QUOTA;
 use crate::options::CompareOptions;
 use crate::stats::{Report, Sample};
 use crate::workload::{kv, open, value};
@@ -16,6 +17,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -59,6 +61,9 @@ const PODS: usize = 1;
 const EVENTS: usize = 2;
 const NAMES: [&str; 3] = ["leases of nodes", "writes of pods", "events at the watcher"];
 
+/// A node or a pod. It gets its number, and the time at which its first write is due.
+type Task<F> = fn(Arc<Run>, u64, Instant) -> F;
+
 /// The figures of one program.
 struct Measured {
     reports: Vec<Report>,
@@ -68,12 +73,11 @@ struct Measured {
 
 /// Runs the load on three members of etcd, then on as many of detcd.
 pub async fn run(options: &CompareOptions) -> Result<(), String> {
-    let mut measured = Vec::new();
-    for (name, program) in [("etcd", &options.etcd), ("detcd", &options.detcd)] {
-        println!("measuring {name}");
-        measured.push(measure(options, program).await?);
+    if options.etcd.as_os_str().is_empty() {
+        return measure(options, &options.detcd).await.map(drop);
     }
-    let (theirs, ours) = (&measured[0], &measured[1]);
+    let theirs = measure(options, &options.etcd).await?;
+    let ours = measure(options, &options.detcd).await?;
     println!("\n{} nodes, {} pods a second; a cell is etcd / detcd\n", options.nodes, options.pods);
     println!("| | p50 ms | p99 ms | p99.9 ms |\n|---|---|---|---|");
     for (theirs, ours) in theirs.reports.iter().zip(&ours.reports) {
@@ -92,7 +96,8 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
 }
 
 async fn measure(options: &CompareOptions, program: &Path) -> Result<Measured, String> {
-    let cluster = Cluster::start(program, options.members, &[]).map_err(text)?;
+    println!("measuring {}", program.display());
+    let cluster = Cluster::start(program, options.members, &QUOTA).map_err(text)?;
     let endpoints = cluster.endpoints();
     let mut channels = Vec::new();
     for number in 0..CONNECTIONS {
@@ -111,15 +116,11 @@ async fn measure(options: &CompareOptions, program: &Path) -> Result<Measured, S
     let (pids, watcher) = (cluster.pids(), tokio::spawn(watch(run.clone())));
     usage::reset_peak_rss(&pids);
     let (cpu, threads) = (usage::cpu_seconds(&pids), usage::threads(&pids));
-    let mut tasks = vec![tokio::spawn(compact(run.clone()))];
-    for number in 0..options.nodes {
-        tasks.push(tokio::spawn(node(run.clone(), number, options.nodes)));
-    }
-    let pods = options.pods * options.seconds;
-    tasks.extend((0..pods).map(|number| tokio::spawn(pod(run.clone(), number, options.pods))));
-    for task in tasks {
-        task.await.map_err(text)?;
-    }
+    futures::join!(
+        compact(run.clone()),
+        run.spread(options.nodes, RENEWAL, node),
+        run.spread(options.pods * options.seconds, run.until - begin, pod),
+    );
     run.done.get_or_init(Instant::now);
     let writes = run.writes.load(Ordering::Relaxed);
     let cpu = (usage::cpu_seconds(&pids) - cpu) * 10_000.0 / writes as f64;
@@ -130,15 +131,37 @@ async fn measure(options: &CompareOptions, program: &Path) -> Result<Measured, S
     let mut reports = Vec::new();
     for (name, sample) in NAMES.into_iter().zip(samples) {
         let mut report = Report::new(name.to_string(), sample, elapsed);
+        let [p50, _, p99, p999, _] = report.percentiles_ms;
+        println!("  {name}: p50 {p50:.1}, p99 {p99:.1}, p99.9 {p999:.1} ms");
         report.errors.iter().for_each(|(text, count)| println!("  {name}: {count} times {text}"));
         report.server_cpu_seconds = cpu;
         report.server_peak_mib = usage::peak_rss_mib(&pids);
         reports.push(report);
     }
-    Ok(Measured { reports, lost: writes.saturating_sub(seen), busiest_thread })
+    let (lost, peak) = (writes.saturating_sub(seen), usage::peak_rss_mib(&pids));
+    println!("  {writes} writes, {lost} events lost, {cpu:.2} s/10k, peak {peak:.0} MiB");
+    Ok(Measured { reports, lost, busiest_thread })
 }
 
 impl Run {
+    /// Starts `count` tasks, evenly spread over `time`, and waits for them. Each starts only when
+    /// it is due: starting all at once would delay the first writes.
+    async fn spread<F>(self: &Arc<Run>, count: u64, time: Duration, task: Task<F>)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let mut tasks = JoinSet::new();
+        for number in 0..count {
+            let due = self.begin + time.mul_f64(number as f64 / count as f64);
+            tokio::time::sleep_until(due.into()).await;
+            tasks.spawn(task(self.clone(), number, due));
+            while let Some(ended) = tasks.try_join_next() {
+                ended.expect("no task panics");
+            }
+        }
+        tasks.join_all().await;
+    }
+
     /// Whether a watcher that has seen this revision need not wait any more.
     fn is_over(&self, seen: i64) -> bool {
         let is_complete = seen >= self.newest.load(Ordering::Relaxed);
@@ -196,21 +219,20 @@ impl Run {
     }
 }
 
-/// Renews the lease of a node. The nodes are spread over the interval.
-async fn node(run: Arc<Run>, number: u64, nodes: u64) {
+/// Renews the lease of a node.
+async fn node(run: Arc<Run>, number: u64, mut due: Instant) {
     let key = format!("/registry/leases/kube-node-lease/node-{number}");
-    let mut due = run.begin + RENEWAL.mul_f64(number as f64 / nodes as f64);
     let mut revision = 0;
     while due < run.until {
         tokio::time::sleep_until(due.into()).await;
-        revision = run.write(LEASES, &key, revision, LEASE_BYTES, due).await;
+        // The box keeps the task small while it sleeps.
+        revision = Box::pin(run.write(LEASES, &key, revision, LEASE_BYTES, due)).await;
         due += RENEWAL;
     }
 }
 
-async fn pod(run: Arc<Run>, number: u64, pods_a_second: u64) {
+async fn pod(run: Arc<Run>, number: u64, created: Instant) {
     let key = format!("/registry/pods/default/pod-{number}");
-    let created = run.begin + Duration::from_secs_f64(number as f64 / pods_a_second as f64);
     let mut revision = 0;
     for (after, size) in POD {
         let due = created + after;

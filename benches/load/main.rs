@@ -17,6 +17,10 @@ use options::{CompareOptions, HELP, Options};
 use std::process::ExitCode;
 use tokio::runtime::{Builder, Runtime};
 
+/// The clients share the cores with the servers, so they should take as little time as possible.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     // Cargo adds `--bench` to what it was given.
     let words: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
@@ -36,7 +40,7 @@ fn main() -> ExitCode {
 fn start(words: &[String]) -> Result<(), String> {
     if ["compare", "operate", "kubernetes"].contains(&words[0].as_str()) {
         let options = CompareOptions::parse(&words[1..], env!("CARGO_BIN_EXE_detcd"))?;
-        if options.etcd.as_os_str().is_empty() && words[0] != "operate" {
+        if options.etcd.as_os_str().is_empty() && words[0] == "compare" {
             return Err(format!("it needs --etcd PATH\n{HELP}"));
         }
         let runtime = runtime(options.threads)?;

@@ -14,7 +14,8 @@ use std::future::Future;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-const QUOTA: [&str; 1] = ["--quota-backend-bytes=68719476736"];
+/// A quota that no measurement reaches.
+pub const QUOTA: [&str; 1] = ["--quota-backend-bytes=68719476736"];
 const RESTART_MAX: Duration = Duration::from_secs(120);
 const JOIN_MAX: Duration = Duration::from_secs(1200);
 const LIST_KEYS: u64 = 30_000;

@@ -101,7 +101,7 @@ compare: starts members of detcd and of etcd in turn, and prints a table
   --rounds N            times that each cluster is started anew (3)
   --groups A,B          only these groups
   --shrink N            divide every total by N (1)
-  --failovers N         leaders killed a round (1)
+  --failovers N         leaders killed a round, and as many frozen (1)
   --secure tls|users    both with TLS and certificates of clients; with users, these also need
                         a permission
 
@@ -112,7 +112,8 @@ that overwrites 10 GiB in a loop; takes --etcd (without it, measures only detcd)
   --keys N              keys (1000000)
   --val-size N          bytes of their values (256)
 
-kubernetes: the load of a Kubernetes cluster on members of both; takes --etcd, --detcd, --members
+kubernetes: the load of a Kubernetes cluster on members of both; takes --etcd (without it,
+measures only detcd), --detcd, --members, and
   --nodes N             nodes that renew a lease every 10 s (1000)
   --pods N              pods a second; each is written five times within 10 s (10)
   --seconds N           how long (60); history is compacted every 5 minutes

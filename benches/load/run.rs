@@ -36,6 +36,7 @@ pub async fn run(name: &str, options: &Options) -> Result<Report, String> {
     let mut report = Report::new(name.to_string(), sample, elapsed);
     report.server_cpu_seconds = after.server - before.server;
     report.busiest_thread_seconds = usage::busiest_thread(&options.server_pids, &before.threads);
+    report.first_thread_seconds = usage::first_thread(&options.server_pids, &before.threads);
     report.client_cpu_seconds = after.client - before.client;
     let others = after.machine - before.machine;
     let others = others - report.server_cpu_seconds - report.client_cpu_seconds;

@@ -24,6 +24,8 @@ pub struct Report {
     pub server_cpu_seconds: f64,
     /// The part of the busiest thread of one server. No server can do more than it allows.
     pub busiest_thread_seconds: f64,
+    /// The part of the thread that runs consensus in detcd. More cores do not share it.
+    pub first_thread_seconds: f64,
     pub server_peak_mib: f64,
     pub server_mib: f64,
     pub client_cpu_seconds: f64,
@@ -65,6 +67,7 @@ impl Report {
             errors: sample.errors,
             server_cpu_seconds: 0.0,
             busiest_thread_seconds: 0.0,
+            first_thread_seconds: 0.0,
             server_peak_mib: 0.0,
             server_mib: 0.0,
             client_cpu_seconds: 0.0,
@@ -86,6 +89,18 @@ impl Report {
     pub fn busiest_thread_per_10k(&self) -> f64 {
         self.busiest_thread_seconds * 10_000.0 / self.operations as f64
     }
+
+    /// The same for the thread that runs consensus.
+    pub fn first_thread_per_10k(&self) -> f64 {
+        self.first_thread_seconds * 10_000.0 / self.operations as f64
+    }
+
+    /// A projection of the operations a second of a single member: consensus has one of the cores,
+    /// and the others share the rest of the work evenly.
+    pub fn projected(&self, cores: u32) -> f64 {
+        let others = (self.server_cpu_seconds - self.first_thread_seconds) / f64::from(cores - 1);
+        self.operations as f64 / others.max(self.first_thread_seconds)
+    }
 }
 
 impl fmt::Display for Report {
@@ -95,7 +110,8 @@ impl fmt::Display for Report {
         write!(f, ", p50 {p50:.3} p90 {p90:.3} p99 {p99:.3} p99.9 {p999:.3} max {max:.3} ms")?;
         if self.server_peak_mib > 0.0 {
             write!(f, ", server {:.3} s/10k", self.server_cpu_per_10k())?;
-            write!(f, " (busiest thread {:.3})", self.busiest_thread_per_10k())?;
+            write!(f, " (busiest thread {:.3}", self.busiest_thread_per_10k())?;
+            write!(f, ", first {:.3})", self.first_thread_per_10k())?;
             write!(f, ", rss {:.0} peak {:.0} MiB", self.server_mib, self.server_peak_mib)?;
         }
         write!(f, ", client {:.2} s", self.client_cpu_seconds)?;

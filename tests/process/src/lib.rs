@@ -300,8 +300,17 @@ impl Cluster {
 
     /// Asks one member to end (SIGTERM) and does not wait for it.
     pub fn terminate(&self, index: usize) -> io::Result<()> {
+        self.signal(index, "-TERM")
+    }
+
+    /// Makes one member stand still, as if its machine were lost: nothing refuses a connection.
+    pub fn freeze(&self, index: usize) -> io::Result<()> {
+        self.signal(index, "-STOP")
+    }
+
+    fn signal(&self, index: usize, signal: &str) -> io::Result<()> {
         let child = self.members[index].child.as_ref().expect("a member that was started");
-        Command::new("kill").args(["-TERM", &child.id().to_string()]).status()?;
+        Command::new("kill").args([signal, &child.id().to_string()]).status()?;
         Ok(())
     }
 

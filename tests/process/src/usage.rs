@@ -28,6 +28,13 @@ pub fn busiest_thread(pids: &[u32], before: &BTreeMap<PathBuf, f64>) -> f64 {
     used.map(|(thread, used)| used - before.get(&thread).unwrap_or(&0.0)).fold(0.0, f64::max)
 }
 
+/// The same among the first threads of the processes. In detcd, that thread runs consensus.
+pub fn first_thread(pids: &[u32], before: &BTreeMap<PathBuf, f64>) -> f64 {
+    let now = threads(pids);
+    let paths = pids.iter().map(|pid| PathBuf::from(format!("/proc/{pid}/task/{pid}")));
+    paths.filter_map(|path| Some(now.get(&path)? - before.get(&path)?)).fold(0.0, f64::max)
+}
+
 /// Processor seconds that the calling process used so far.
 pub fn own_cpu_seconds() -> f64 {
     cpu_ticks("/proc/self/stat") as f64 / TICKS_PER_SECOND
