@@ -105,6 +105,7 @@ pub trait File: Send + Sync {
     /// Makes the contents and the length durable.
     fn sync(&self) -> BoxFuture<'_, io::Result<()>>;
 
-    /// Does `write_at` and `sync` in one step, which costs less than two.
+    /// Does `write_at` and `sync` in one step, which costs less than two. It is for a log: the file
+    /// must have only zeros from `offset` on, and nothing else may write it between two such calls.
     fn write_and_sync(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>>;
 }

@@ -8,6 +8,7 @@
 //! All faults happen behind these traits, so the code that uses them is the same in all three
 //! cases. Only this folder uses the blocking pool, threads and `std::fs`.
 
+pub mod appender;
 pub mod clock;
 pub mod descriptors;
 pub mod disk;

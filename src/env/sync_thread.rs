@@ -1,11 +1,11 @@
 //! A thread that writes and syncs one file.
 
+use crate::env::appender::Appender;
 use crate::env::locks::{Condvar, Mutex};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::thread;
 use tokio::sync::oneshot;
@@ -41,10 +41,14 @@ impl SyncThread {
     pub fn start(file: Arc<File>) -> io::Result<SyncThread> {
         let queue = Arc::new(Queue { jobs: Mutex::default(), changed: Condvar::new() });
         let jobs = queue.clone();
+        let mut appender = Appender::new(file.clone())?;
         thread::Builder::new().name("sync".to_string()).spawn(move || {
             while let Some(Job { offset, data, done }) = jobs.next() {
+                let written = appender.write(offset, &data);
+                // The caller can reuse the buffer once no other reference to it is left.
+                drop(data);
                 // The caller may be gone; then the result is dropped.
-                let _gone = done.send(write_and_sync(&file, offset, data));
+                let _gone = done.send(written.and_then(|()| file.sync_data()));
             }
         })?;
         Ok(SyncThread { queue })
@@ -87,13 +91,6 @@ impl Queue {
         let woken = self.changed.wait_while(jobs, idle);
         woken.expect("nobody panics with the lock").waiting.pop_front()
     }
-}
-
-fn write_and_sync(file: &File, offset: u64, data: Bytes) -> io::Result<()> {
-    file.write_all_at(&data, offset)?;
-    // The caller can reuse the buffer once no other reference to it is left.
-    drop(data);
-    file.sync_data()
 }
 
 #[cfg(all(test, feature = "shuttle"))]

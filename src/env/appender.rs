@@ -1,0 +1,123 @@
+//! Appends to a preallocated file, so that the sync after it has little to do.
+//!
+//! - Writes bypass the page cache (`O_DIRECT`), because the log is read only at a start. Such a
+//!   write covers whole blocks, so it repeats the earlier bytes of its first block. The page cache
+//!   does the same.
+//! - A short write also writes zeros to the blocks after it. The file system must record the first
+//!   write to each preallocated block, and the sync waits for that. With the zeros, it records many
+//!   blocks at once.
+//!
+//! Where the file system refuses direct writes, they go through the page cache.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::sync::Arc;
+
+/// Offset, length and memory address of a direct write are multiples of this.
+const BLOCK_BYTES: usize = 4096;
+/// The most bytes of one direct write.
+const BUFFER_BYTES: usize = 256 << 10;
+/// Longer writes get no zeros: under a heavy load, the disk must not write everything twice.
+const SHORT_BYTES: usize = 16 << 10;
+
+/// Writes one file from front to back.
+///
+/// Invariant: the file has only zeros from the offset of each write on, and nobody else writes it.
+pub struct Appender {
+    file: Arc<File>,
+    /// The same file, opened for direct writes.
+    direct: Option<File>,
+    file_bytes: u64,
+    /// The end of the last direct write. The buffer begins with the block in which it ended.
+    end: Option<u64>,
+    /// The blocks up to this offset have been written at least once.
+    touched: u64,
+    /// One block longer than the buffer, which begins at the first aligned address.
+    memory: Vec<u8>,
+}
+
+impl Appender {
+    pub fn new(file: Arc<File>) -> io::Result<Appender> {
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let direct = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok();
+        let (file_bytes, memory) = (file.metadata()?.len(), vec![0; BUFFER_BYTES + BLOCK_BYTES]);
+        Ok(Appender { file, direct, file_bytes, end: None, touched: 0, memory })
+    }
+
+    /// Writes `data` at `offset`. It is durable only after a sync of the file.
+    pub fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        match self.write_directly(offset, data) {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            // The device has larger blocks.
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => self.direct = None,
+            Err(error) => return Err(error),
+        }
+        self.file.write_all_at(data, offset)
+    }
+
+    /// Returns false if the data does not fit into the buffer, or into whole blocks of the file.
+    fn write_directly(&mut self, offset: u64, data: &[u8]) -> io::Result<bool> {
+        let continues = self.end.take() == Some(offset);
+        let earlier = (offset % BLOCK_BYTES as u64) as usize;
+        let (start, used) = (offset - earlier as u64, earlier + data.len());
+        let room = self.file_bytes.saturating_sub(start).min(BUFFER_BYTES as u64) as usize;
+        let room = room - room % BLOCK_BYTES;
+        let Some(direct) = self.direct.as_ref().filter(|_| used <= room) else { return Ok(false) };
+        let needs_zeros = data.len() <= SHORT_BYTES && start + used as u64 > self.touched;
+        let length = if needs_zeros { room } else { used.next_multiple_of(BLOCK_BYTES) };
+        let aligned = self.memory.as_ptr().align_offset(BLOCK_BYTES);
+        let buffer = &mut self.memory[aligned..][..length];
+        if !continues {
+            self.file.read_exact_at(&mut buffer[..earlier], start)?;
+        }
+        buffer[earlier..used].copy_from_slice(data);
+        buffer[used..].fill(0);
+        direct.write_all_at(buffer, start)?;
+        buffer.copy_within(used - used % BLOCK_BYTES..used, 0);
+        self.end = Some(start + used as u64);
+        self.touched = self.touched.max(start + length as u64);
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn length() -> impl Strategy<Value = usize> {
+        let edges = vec![0, BLOCK_BYTES, SHORT_BYTES, BUFFER_BYTES, BUFFER_BYTES + 1];
+        prop_oneof![4 => 1..6000_usize, 1 => 1..BUFFER_BYTES, 2 => prop::sample::select(edges)]
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn the_file_is_the_same_as_after_ordinary_writes(
+            writes in prop::collection::vec((length(), prop::bool::weighted(0.2)), 1..16),
+            spare in length(),
+        ) {
+            let dir = process::scratch_dir("appender")?;
+            let path = dir.join("log");
+            let file = Arc::new(File::create_new(&path)?);
+            let mut twin = vec![0; writes.iter().map(|write| write.0).sum::<usize>() + spare];
+            file.set_len(twin.len() as u64)?;
+            let (mut appender, mut offset) = (Appender::new(file.clone())?, 0);
+            for (length, restarts) in writes {
+                if restarts {
+                    appender = Appender::new(file.clone())?;
+                }
+                let range = offset..offset + length;
+                range.clone().for_each(|at| twin[at] = (at % 251) as u8 + 1);
+                appender.write(offset as u64, &twin[range])?;
+                offset += length;
+                prop_assert!(std::fs::read(&path)? == twin, "after {offset} bytes");
+            }
+            std::fs::remove_dir_all(dir)?;
+        }
+    }
+}
