@@ -23,16 +23,8 @@ impl Store {
             return Err(Error::FutureRevision);
         }
         self.plan_compaction_hash(revision);
-        let reached = self.dooms.partition_point(|doom| doom.main <= revision);
-        let last = self.dooms.drain(..reached).next_back();
-        if let Some(last) = last {
-            self.doomed_before = last.sum;
-        }
-        self.killed = self.doomed_before;
+        self.killed = self.killed_totals.compact(revision);
         self.compacted = revision;
-        if let Some(last) = last.filter(|last| last.main == revision) {
-            self.killed.sub(last.spared);
-        }
         Ok(())
     }
 
@@ -122,7 +114,7 @@ impl Store {
         self.resident_bytes -= record.value.resident_bytes();
         let bytes = self.keys.key(record.key).len() + record.value.len();
         let bytes = u32::try_from(bytes).expect("a record is shorter than 4 GiB");
-        let tombstone = record.tombstone().then(|| self.keys.key(record.key).clone());
+        let tombstone = record.tombstone().then(|| self.keys.bytes(record.key));
         let revision = Revision::new(main, i64::from(sub));
         self.swept_out.push(Swept { revision, tombstone, bytes });
         self.log.remove(main, sub);

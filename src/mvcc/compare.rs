@@ -140,7 +140,7 @@ impl Store {
             }
             outcome == Ok(Some(true))
         });
-        let last = last.map(|id| self.keys.key(id).clone());
+        let last = last.map(|id| self.keys.bytes(id));
         (compares.after, compares.found) = (last.or(compares.after.take()), found);
         match outcome {
             Ok(Some(true)) if !found => Ok(Some(holds_for_absent(compare))),

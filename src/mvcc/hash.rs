@@ -113,7 +113,7 @@ impl Store {
     fn append_record(&self, crc: u32, record: &Version) -> u32 {
         let (key, len) = stored_key(record.main, u64::from(record.sub), record.tombstone());
         let crc = crc32c::crc32c_append(crc, &key[..len]);
-        let mut fields = KeyValue { key: self.keys.key(record.key).clone(), ..KeyValue::default() };
+        let mut fields = KeyValue { key: self.keys.bytes(record.key), ..KeyValue::default() };
         if !record.tombstone() {
             fields.create_revision = record.create_revision;
             fields.mod_revision = record.main;

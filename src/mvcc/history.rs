@@ -51,7 +51,7 @@ impl Store {
     fn change(&self, record: &Version) -> Result<Change> {
         let (prev, prev_is_cold) = self.before(record);
         let kv = if record.tombstone() {
-            let key = self.keys.key(record.key).clone();
+            let key = self.keys.bytes(record.key);
             KeyValue { key, mod_revision: record.main, ..KeyValue::default() }
         } else {
             self.key_value(record)?

@@ -198,7 +198,7 @@ impl Index {
         } else {
             leaf.insert(keys, place, id, live);
         }
-        let separator = keys.key(right.ids()[0]).clone();
+        let separator = keys.bytes(right.ids()[0]);
         let live = right.live();
         Some(Split { separator, right: self.add_leaf(right), live })
     }

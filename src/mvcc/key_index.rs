@@ -9,6 +9,7 @@
 //! at revision 1: nothing    3: 2    4: 4    5, 6, 7: nothing    8 and later: 8
 //! ```
 
+use crate::mvcc::owned::owned;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
@@ -23,28 +24,37 @@ pub(super) struct Mark {
     pub(super) tombstone: bool,
 }
 
-/// The revisions before the newest one. A single one is kept inline, because between two
-/// compactions most keys are written once or twice.
+/// The revisions before the newest one. A single one needs no list, and between two compactions
+/// most keys are written once or twice.
 #[derive(Debug)]
 enum Older {
-    None,
     One(Mark),
-    #[expect(clippy::box_collection, reason = "without the box, no entry fits a cache line")]
+    #[expect(clippy::box_collection, reason = "without the box, `One` takes twice the memory")]
     Many(Box<VecDeque<Mark>>),
 }
 
-/// A key and its revisions, in one cache line.
+/// The longest key that is copied into answers and events.
+const SHORT_KEY_BYTES: usize = 256;
+
+/// The bytes of a key. A short key has no reference count, which saves memory. A long key is shared
+/// with its readers, so that no step has to copy much.
+#[derive(Debug)]
+enum Key {
+    Short(Box<[u8]>),
+    Long(Box<Bytes>),
+}
+
+/// A key and its revisions.
 ///
 /// Invariants: `older` ascends and ends before `newest`; `Many` holds at least two.
 #[derive(Debug)]
-#[repr(align(64))]
 pub(super) struct KeyEntry {
-    pub(super) key: Bytes,
+    key: Key,
     newest: Mark,
-    older: Older,
+    older: Option<Box<Older>>,
 }
 
-const _: () = assert!(size_of::<KeyEntry>() == 64);
+const _: () = assert!(size_of::<KeyEntry>() == 40);
 
 impl KeyEntry {
     pub(super) fn newest(&self) -> Mark {
@@ -67,10 +77,10 @@ impl KeyEntry {
         if early(&self.newest) {
             return Some(self.newest);
         }
-        match &self.older {
-            Older::None => None,
-            Older::One(mark) => Some(*mark).filter(early),
-            Older::Many(older) => {
+        match self.older.as_deref() {
+            None => None,
+            Some(Older::One(mark)) => Some(*mark).filter(early),
+            Some(Older::Many(older)) => {
                 let after = older.partition_point(early);
                 after.checked_sub(1).map(|index| older[index])
             }
@@ -84,32 +94,33 @@ impl KeyEntry {
             "revision {mark:?} of a key is not after {newest:?}"
         );
         self.newest = mark;
-        match &mut self.older {
-            Older::None => self.older = Older::One(newest),
-            Older::One(first) => {
-                self.older = Older::Many(Box::new(VecDeque::from([*first, newest])));
+        match self.older.as_deref_mut() {
+            None => self.older = Some(Box::new(Older::One(newest))),
+            Some(Older::One(first)) => {
+                self.older =
+                    Some(Box::new(Older::Many(Box::new(VecDeque::from([*first, newest])))));
             }
-            Older::Many(older) => older.push_back(newest),
+            Some(Older::Many(older)) => older.push_back(newest),
         }
     }
 
     pub(super) fn oldest(&self) -> Mark {
-        match &self.older {
-            Older::None => self.newest,
-            Older::One(mark) => *mark,
-            Older::Many(older) => *older.front().expect("many are at least two"),
+        match self.older.as_deref() {
+            None => self.newest,
+            Some(Older::One(mark)) => *mark,
+            Some(Older::Many(older)) => *older.front().expect("many are at least two"),
         }
     }
 
     /// Removes the oldest revision. Returns false if it is the only one.
     pub(super) fn pop_oldest(&mut self) -> bool {
-        match &mut self.older {
-            Older::None => return false,
-            Older::One(_) => self.older = Older::None,
-            Older::Many(older) => {
+        match self.older.as_deref_mut() {
+            None => return false,
+            Some(Older::One(_)) => self.older = None,
+            Some(Older::Many(older)) => {
                 older.pop_front();
                 if older.len() == 1 {
-                    self.older = Older::One(older[0]);
+                    self.older = Some(Box::new(Older::One(older[0])));
                 } else if older.capacity() > 64 && older.len() * 4 < older.capacity() {
                     older.shrink_to_fit();
                 }
@@ -119,14 +130,13 @@ impl KeyEntry {
     }
 
     fn forget_all(&mut self) {
-        self.key = Bytes::new();
-        self.older = Older::None;
+        self.key = Key::Short(Box::default());
+        self.older = None;
     }
 }
 
-/// Keys in one piece of the table. 1024 would take 64 KiB exactly, which leaves no room for the
-/// alignment to a cache line, so that the allocator would use a quarter more.
-const PIECE_KEYS: usize = 1023;
+/// Keys in one piece of the table.
+const PIECE_KEYS: usize = 1024;
 
 /// All keys that have a record, by number. The table grows by pieces, so that no write has to wait
 /// while a large table is moved.
@@ -137,8 +147,12 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    pub(super) fn add(&mut self, key: Bytes, newest: Mark) -> KeyId {
-        let entry = KeyEntry { key, newest, older: Older::None };
+    pub(super) fn add(&mut self, key: &[u8], newest: Mark) -> KeyId {
+        let key = match key.len() {
+            ..=SHORT_KEY_BYTES => Key::Short(key.into()),
+            _ => Key::Long(Box::new(owned(key))),
+        };
+        let entry = KeyEntry { key, newest, older: None };
         if let Some(id) = self.free.pop() {
             *self.entry_mut(id) = entry;
             return id;
@@ -166,7 +180,34 @@ impl Keys {
         &mut self.pieces[id as usize / PIECE_KEYS][id as usize % PIECE_KEYS]
     }
 
-    pub(super) fn key(&self, id: KeyId) -> &Bytes {
-        &self.entry(id).key
+    pub(super) fn key(&self, id: KeyId) -> &[u8] {
+        match &self.entry(id).key {
+            Key::Short(key) => key,
+            Key::Long(key) => key,
+        }
+    }
+
+    /// The key, for a reader that keeps it after the state is unlocked.
+    pub(super) fn bytes(&self, id: KeyId) -> Bytes {
+        match &self.entry(id).key {
+            Key::Short(key) => owned(key),
+            Key::Long(key) => Bytes::clone(key),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_short_keys_are_copied_for_their_readers() {
+        let mut keys = Keys::default();
+        for (length, is_shared) in [(SHORT_KEY_BYTES, false), (SHORT_KEY_BYTES + 1, true)] {
+            let key = vec![7; length];
+            let id = keys.add(&key, Mark { main: 2, sub: 0, tombstone: false });
+            assert_eq!((keys.key(id), &*keys.bytes(id)), (&*key, &*key));
+            assert_eq!(keys.bytes(id).as_ptr() == keys.key(id).as_ptr(), is_shared);
+        }
     }
 }

@@ -78,7 +78,7 @@ impl Leaf {
         // If the key is here, it has this head. Keys with the same head are compared in full.
         let mut place = first;
         for &id in &self.ids[first..first + equal] {
-            match keys.key(id).as_ref().cmp(key) {
+            match keys.key(id).cmp(key) {
                 Ordering::Less => place += 1,
                 Ordering::Equal => return Ok(place),
                 Ordering::Greater => break,

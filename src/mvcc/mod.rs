@@ -46,6 +46,7 @@ pub mod revision;
 mod scripts;
 mod sort;
 pub mod store;
+mod sums;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -341,7 +341,7 @@ impl Store {
             let before = entry.before(record.main, record.sub);
             let first_since =
                 before.is_none_or(|mark| (mark.main, mark.sub) < (point.main, point.sub));
-            if first_since && range.contains(&entry.key) {
+            if first_since && range.contains(self.keys.key(record.key)) {
                 count += i64::from(before.is_some_and(|mark| !mark.tombstone));
                 count -= i64::from(!entry.newest().tombstone);
             }
@@ -437,7 +437,7 @@ impl Store {
         });
         cursor.visited += visited;
         cursor.after = match last {
-            Some(id) => Some(self.keys.key(id).clone()),
+            Some(id) => Some(self.keys.bytes(id)),
             None => after,
         };
         ended

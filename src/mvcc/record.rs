@@ -64,7 +64,7 @@ pub trait ColdValues {
 pub struct RecordRef<'a> {
     pub revision: Revision,
     pub tombstone: bool,
-    pub key: &'a Bytes,
+    pub key: &'a [u8],
     pub create_revision: i64,
     pub version: i64,
     pub lease: i64,

@@ -113,7 +113,7 @@ impl Restore {
                 id
             }
             Err(place) => {
-                let id = store.keys.add(owned(record.key), mark);
+                let id = store.keys.add(record.key, mark);
                 let entry = (id, !record.tombstone);
                 store.index.insert_near(&mut self.finger, &store.keys, place, entry);
                 id
@@ -272,7 +272,7 @@ impl Store {
         Record {
             revision: Revision::new(record.main, i64::from(record.sub)),
             tombstone: record.tombstone(),
-            key: self.keys.key(record.key).clone(),
+            key: self.keys.bytes(record.key),
             create_revision: record.create_revision,
             version: record.version,
             lease: record.lease,

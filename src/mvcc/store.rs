@@ -7,14 +7,13 @@ use crate::mvcc::hash_cursor::CompactionHashes;
 use crate::mvcc::index::Index;
 use crate::mvcc::key_index::{KeyId, Keys, Mark};
 use crate::mvcc::log::{RevisionLog, Version};
-use crate::mvcc::owned::owned;
 use crate::mvcc::pins::Pins;
 use crate::mvcc::queue::Queues;
 use crate::mvcc::record::{ColdValues, Swept, Value};
 use crate::mvcc::revision::Point;
+use crate::mvcc::sums::{KilledTotals, Sum};
 use crate::pb::mvccpb::KeyValue;
 use bytes::Bytes;
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The bytes that the quota counts for a record besides its key and its value. All members must use
@@ -27,34 +26,6 @@ pub const STATE_HASH_VERSION: u32 = 1;
 
 /// Reads the values that are not in memory.
 pub type SharedColdValues = Arc<dyn ColdValues + Send + Sync>;
-
-/// Sums over records. Records can be added and subtracted in any order.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Sum {
-    pub(super) bytes: u64,
-    pub(super) hash: u64,
-}
-
-impl Sum {
-    pub(super) fn add(&mut self, other: Sum) {
-        self.bytes += other.bytes;
-        self.hash = self.hash.wrapping_add(other.hash);
-    }
-
-    pub(super) fn sub(&mut self, other: Sum) {
-        self.bytes = self.bytes.checked_sub(other.bytes).expect("a sum holds its parts");
-        self.hash = self.hash.wrapping_sub(other.hash);
-    }
-}
-
-/// The sum of all records that a compaction at `main` or later kills, since the store began.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Doom {
-    pub(super) main: i64,
-    pub(super) sum: Sum,
-    /// The part of it that a compaction exactly at `main` spares: the tombstones of this revision.
-    pub(super) spared: Sum,
-}
 
 /// The multi-version store.
 ///
@@ -89,12 +60,7 @@ pub struct Store {
     pub(super) added: Sum,
     /// The sum of all records that compaction has killed, physically removed or not.
     pub(super) killed: Sum,
-    /// The sums of the records that a compaction at any revision would kill, so that `compact`
-    /// costs a binary search. Ascending, with one element for each revision after `compacted` that
-    /// ended a version.
-    pub(super) dooms: VecDeque<Doom>,
-    /// The sum of what compactions up to `compacted` have killed. `dooms` continues from it.
-    pub(super) doomed_before: Sum,
+    pub(super) killed_totals: KilledTotals,
     pub(super) compaction_hashes: CompactionHashes,
     pub(super) cold: Option<SharedColdValues>,
     pub(super) resident_bytes: u64,
@@ -141,8 +107,7 @@ impl Store {
             sweep_next: Point { main: 0, sub: 0 },
             added: Sum::default(),
             killed: Sum::default(),
-            dooms: VecDeque::new(),
-            doomed_before: Sum::default(),
+            killed_totals: KilledTotals::default(),
             compaction_hashes: CompactionHashes::default(),
             cold: None,
             resident_bytes: 0,
@@ -263,7 +228,7 @@ impl Store {
     /// The record as the API shows it, but without its value.
     pub(super) fn bare(&self, record: &Version) -> KeyValue {
         KeyValue {
-            key: self.keys.key(record.key).clone(),
+            key: self.keys.bytes(record.key),
             create_revision: record.create_revision,
             mod_revision: record.main,
             version: record.version,
@@ -339,7 +304,7 @@ impl Store {
                 id
             }
             None => {
-                let id = self.keys.add(owned(key), mark);
+                let id = self.keys.add(key, mark);
                 self.index.insert(&self.keys, id, true);
                 self.queues.created(key, main, id);
                 id
@@ -374,8 +339,7 @@ impl Store {
         let sum = self.sum(&record);
         self.doom_tombstone(main, sum);
         self.log.push(record);
-        let kv =
-            KeyValue { key: self.keys.key(id).clone(), mod_revision: main, ..KeyValue::default() };
+        let kv = KeyValue { key: self.keys.bytes(id), mod_revision: main, ..KeyValue::default() };
         Change { kv, prev, prev_is_cold, deleted: true, sub: i64::from(sub) }
     }
 
@@ -412,7 +376,7 @@ impl Store {
     /// Notes that a compaction later than `main` kills a tombstone of `main` with this sum.
     pub(super) fn doom_tombstone(&mut self, main: i64, sum: Sum) {
         self.doom(main, sum);
-        self.dooms.back_mut().expect("just added").spared.add(sum);
+        self.killed_totals.at(main).spared.add(sum);
     }
 
     /// The transaction `main` puts a key whose newest mark is a tombstone. If it deleted the key
@@ -420,19 +384,12 @@ impl Store {
     pub(super) fn spare_no_more(&mut self, main: i64, tombstone: Mark) {
         if tombstone.main == main {
             let sum = self.sum(self.record(tombstone));
-            self.dooms.back_mut().expect("it was doomed here").spared.sub(sum);
+            self.killed_totals.at(main).spared.sub(sum);
         }
     }
 
     /// Notes that a compaction at `main` or later kills a record with this sum.
     pub(super) fn doom(&mut self, main: i64, sum: Sum) {
-        match self.dooms.back_mut() {
-            Some(last) if last.main == main => last.sum.add(sum),
-            last => {
-                let mut total = last.map_or(self.doomed_before, |last| last.sum);
-                total.add(sum);
-                self.dooms.push_back(Doom { main, sum: total, spared: Sum::default() });
-            }
-        }
+        self.killed_totals.at(main).sum.add(sum);
     }
 }

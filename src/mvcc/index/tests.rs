@@ -25,8 +25,8 @@ impl Index {
             let leaf = self.leaf(node);
             leaf.check(keys);
             for id in leaf.ids() {
-                assert!(lower.is_none_or(|lower| keys.key(*id) >= lower));
-                assert!(upper.is_none_or(|upper| keys.key(*id) < upper));
+                assert!(lower.is_none_or(|lower| keys.key(*id) >= &lower[..]));
+                assert!(upper.is_none_or(|upper| keys.key(*id) < &upper[..]));
             }
             return;
         }
@@ -89,7 +89,7 @@ impl Run {
             }
             None => {
                 let mark = Mark { main: 2, sub: 0, tombstone: false };
-                let id = self.keys.add(key.clone(), mark);
+                let id = self.keys.add(&key, mark);
                 let live = id.is_multiple_of(2);
                 self.index.insert(&self.keys, id, live);
                 self.twin.insert(key, (id, live));
@@ -172,7 +172,7 @@ fn keys_that_ascend_are_told_apart_by_their_heads() {
     let (mut keys, mut index) = (Keys::default(), Index::default());
     for number in 0..300 {
         let mark = Mark { main: 2, sub: 0, tombstone: false };
-        let id = keys.add(Bytes::from(format!("/registry/pods/{number:05}")), mark);
+        let id = keys.add(format!("/registry/pods/{number:05}").as_bytes(), mark);
         index.insert(&keys, id, true);
     }
     index.check(&keys);
@@ -209,7 +209,7 @@ proptest! {
                     Err(place) => {
                         prop_assert_eq!(found, None);
                         let mark = Mark { main: 2, sub: 0, tombstone: !live };
-                        let id = keys.add(key.clone(), mark);
+                        let id = keys.add(&key, mark);
                         index.insert_near(&mut finger, &keys, place, (id, live));
                         prop_assert_eq!(index.get(&keys, &key), Some(id));
                     }

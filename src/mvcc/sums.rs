@@ -1,0 +1,80 @@
+//! Sums over records, and the sum that a compaction at each revision would kill.
+
+use std::collections::VecDeque;
+
+/// Sums over records. Records can be added and subtracted in any order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Sum {
+    pub(super) bytes: u64,
+    pub(super) hash: u64,
+}
+
+impl Sum {
+    pub(super) fn add(&mut self, other: Sum) {
+        self.bytes += other.bytes;
+        self.hash = self.hash.wrapping_add(other.hash);
+    }
+
+    pub(super) fn sub(&mut self, other: Sum) {
+        self.bytes = self.bytes.checked_sub(other.bytes).expect("a sum holds its parts");
+        self.hash = self.hash.wrapping_sub(other.hash);
+    }
+}
+
+/// The sum of all records that a compaction at `main` or later kills, since the store began.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KilledTotal {
+    main: i64,
+    pub(super) sum: Sum,
+    /// The part of it that a compaction exactly at `main` spares: the tombstones of this revision.
+    pub(super) spared: Sum,
+}
+
+/// Totals in one piece. (Small in tests, so that there are several pieces.)
+const PIECE_TOTALS: usize = if cfg!(test) { 3 } else { 1024 };
+
+/// One total for each revision since the last compaction that ended a version. With them, a
+/// compaction need not look at the records. There can be millions, so the list grows by pieces, and
+/// no write has to wait while it is moved.
+///
+/// Invariant: the totals ascend by `main`, and no piece is empty.
+#[derive(Default)]
+pub(super) struct KilledTotals {
+    pieces: VecDeque<Vec<KilledTotal>>,
+    /// The sum before the first total.
+    before: Sum,
+}
+
+impl KilledTotals {
+    /// The total of `main`, which must be the newest revision.
+    pub(super) fn at(&mut self, main: i64) -> &mut KilledTotal {
+        let last = self.pieces.back().and_then(|piece| piece.last());
+        if last.is_none_or(|last| last.main != main) {
+            let sum = last.map_or(self.before, |last| last.sum);
+            let total = KilledTotal { main, sum, spared: Sum::default() };
+            match self.pieces.back_mut().filter(|piece| piece.len() < PIECE_TOTALS) {
+                Some(piece) => piece.push(total),
+                None => self.pieces.push_back(vec![total]),
+            }
+        }
+        self.pieces.back_mut().and_then(|piece| piece.last_mut()).expect("it was just added")
+    }
+
+    /// Removes the totals up to `revision`. Returns the sum of all records that are dead after a
+    /// compaction at that revision.
+    pub(super) fn compact(&mut self, revision: i64) -> Sum {
+        let mut spared = Sum::default();
+        while let Some(piece) = self.pieces.front_mut() {
+            let reached = piece.partition_point(|total| total.main <= revision);
+            let Some(last) = piece.drain(..reached).next_back() else { break };
+            self.before = last.sum;
+            if last.main == revision {
+                spared = last.spared;
+            }
+            self.pieces.pop_front_if(|piece| piece.is_empty());
+        }
+        let mut killed = self.before;
+        killed.sub(spared);
+        killed
+    }
+}
