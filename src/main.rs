@@ -94,6 +94,7 @@ fn fail(text: &str) -> ExitCode {
 }
 
 fn run(config: Config) -> ExitCode {
+    memory::use_small_pages();
     log_to_stderr(&config);
     abort_on_panic();
     for warning in &config.warnings {
