@@ -9,6 +9,7 @@ use crate::env::rarely::Rarely;
 use crate::error::Error;
 use crate::metrics::Call;
 use crate::server::calls::handle::{Caller, Handle};
+use futures::TryFutureExt;
 use prost::Message;
 use std::future::Future;
 use std::sync::Arc;
@@ -90,19 +91,18 @@ impl Front {
     }
 
     /// Serves one unary call. `work` gets the caller and the request.
-    pub async fn unary<T, R, F>(
+    pub fn unary<T, R, F>(
         &self,
         call: &Call,
         request: Request<T>,
         work: impl FnOnce(Caller, T) -> F,
-    ) -> Result<Response<R>, Status>
+    ) -> impl Future<Output = Result<Response<R>, Status>>
     where
         T: Message + Audited,
         R: Message,
         F: Future<Output = Result<R, Error>>,
     {
-        let work = async |caller, request| work(caller, request).await.map_err(to_status);
-        self.unary_status(call, request, work).await
+        self.unary_status(call, request, |caller, request| work(caller, request).map_err(to_status))
     }
 
     /// Like `unary`, for calls whose errors are not all in `Error`.
@@ -122,7 +122,8 @@ impl Front {
         let begun = clock.now();
         call.received(asked);
         let mut record = self.record(call, request.get_ref(), || Origin::of(&request));
-        let answer = match self.admit("unary", request.metadata(), &proof(&request)).await {
+        let admitted = self.admit("unary", request.metadata(), &proof(&request)).await;
+        let answer = match admitted {
             Ok(caller) => {
                 record.iter_mut().for_each(|record| record.by(&caller.who));
                 work(caller, request.into_inner()).await

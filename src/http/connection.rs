@@ -3,12 +3,14 @@
 use crate::api::audit::Address;
 use crate::env::clock::Clock;
 use crate::http::authority::Lenient;
+use crate::http::gathered::Gathered;
 use crate::http::library;
 use crate::http::places::Place;
 use crate::http::site::Site;
 use crate::http::turn::Turn;
 use crate::tls::listener::Accepted;
 use crate::tls::stream::Stream;
+use futures::FutureExt;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -18,8 +20,10 @@ use std::future::{Future, pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::watch;
+use tonic::codegen::StdError;
 
 /// How long open requests may take to finish after the server stops. Watches never finish.
 pub const DRAIN: Duration = Duration::from_secs(1);
@@ -47,7 +51,7 @@ pub async fn serve(
     let clock = site.handle.shared().env.clock.clone();
     let builder = library::builder(&site);
     let turn = Turn::default();
-    let socket = TokioIo::new(Lenient::new(stream, turn.clone()));
+    let socket = Gathered::new(Lenient::new(stream, turn.clone()));
     let asked = AtomicBool::new(false);
     let service = service_fn(|mut request: Request<Incoming>| {
         asked.store(true, Ordering::Relaxed);
@@ -57,23 +61,22 @@ pub async fn serve(
         if let Some(address) = address {
             request.extensions_mut().insert(address);
         }
-        let site = site.clone();
-        async move { Ok::<_, Infallible>(site.answer(request, is_secure).await) }
+        site.clone().answer(request, is_secure).map(Ok::<_, Infallible>)
     });
-    let mut serving = pin!(builder.serve_connection(socket, service));
+    let mut serving = pin!(builder.serve_connection(TokioIo::new(socket.clone()), service));
     let ended = tokio::select! {
         biased;
-        ended = in_turns(&turn, serving.as_mut()) => ended,
+        ended = in_turns(&turn, &socket, serving.as_mut()) => ended,
         () = until_told(&mut stopped) => {
             serving.as_mut().graceful_shutdown();
-            in_turns(&turn, serving).await
+            in_turns(&turn, &socket, serving).await
         }
         () = silence(&*clock, FIRST_REQUEST, &asked) => {
             // A request that is already on its way is still answered.
             serving.as_mut().graceful_shutdown();
             tokio::select! {
                 biased;
-                ended = in_turns(&turn, serving) => ended,
+                ended = in_turns(&turn, &socket, serving) => ended,
                 () = silence(&*clock, DRAIN, &asked) => return,
             }
         }
@@ -104,11 +107,18 @@ pub async fn serve_late(accepted: Accepted, site: Arc<Site>, _place: Place) {
     }
 }
 
-/// Polls a connection, and starts a new turn for its socket each time.
-async fn in_turns<F: Future>(turn: &Turn, mut serving: Pin<&mut F>) -> F::Output {
+/// Polls a connection. Each poll is a turn for its socket, and at its end the answers are sent.
+async fn in_turns(
+    turn: &Turn,
+    socket: &Gathered<Lenient>,
+    mut serving: Pin<&mut impl Future<Output = Result<(), StdError>>>,
+) -> Result<(), StdError> {
     poll_fn(|cx| {
         turn.begin();
-        serving.as_mut().poll(cx)
+        match (serving.as_mut().poll(cx), socket.poll_send(cx)) {
+            (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
+            (served, _) => served,
+        }
     })
     .await
 }

@@ -14,9 +14,10 @@ use crate::api::max_message_bytes;
 use crate::api::status::to_status;
 use crate::api::watch::WatchService;
 use crate::error::Error;
+use crate::http::{aside, unary};
 use crate::pb::etcdserverpb::auth_server::AuthServer;
 use crate::pb::etcdserverpb::cluster_server::ClusterServer;
-use crate::pb::etcdserverpb::kv_server::KvServer;
+use crate::pb::etcdserverpb::kv_server::{Kv, KvServer};
 use crate::pb::etcdserverpb::lease_server::LeaseServer;
 use crate::pb::etcdserverpb::maintenance_server::MaintenanceServer;
 use crate::pb::etcdserverpb::watch_server::WatchServer;
@@ -24,12 +25,11 @@ use crate::pb::health::health_server::HealthServer;
 use crate::pb::v3electionpb::election_server::ElectionServer;
 use crate::pb::v3lockpb::lock_server::LockServer;
 use crate::server::calls::handle::Handle;
-use hyper::body::Body as HttpBody;
 use hyper::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::body::Body;
-use tonic::codegen::{Service, StdError};
+use tonic::codegen::Service;
 use tonic::{Code, Status};
 
 /// The end of the library's error for a message that is nested too deeply.
@@ -38,6 +38,7 @@ const TOO_DEEP: &str = "recursion limit reached";
 /// The services of the client port.
 pub struct Services {
     kv: KvServer<KvService>,
+    kv_methods: Arc<KvService>,
     cluster: ClusterServer<ClusterService>,
     maintenance: MaintenanceServer<MaintenanceService>,
     auth: AuthServer<AuthService>,
@@ -56,7 +57,8 @@ impl Services {
     pub fn new(handle: Handle, audit: Option<Arc<Audit>>) -> Services {
         let bytes = max_message_bytes(&handle);
         let front = Front::new(handle.clone()).with_audit(audit);
-        let kv = KvServer::new(KvService::new(front.clone()));
+        let kv_methods = Arc::new(KvService::new(front.clone()));
+        let kv = KvServer::from_arc(kv_methods.clone());
         let cluster = ClusterServer::new(ClusterService::new(front.clone()));
         let maintenance = MaintenanceServer::new(MaintenanceService::new(front.clone()));
         let auth = AuthServer::new(AuthService::new(front.clone()));
@@ -65,6 +67,7 @@ impl Services {
         let election = ElectionServer::new(ElectionService::new(front.clone()));
         Services {
             kv: kv.max_decoding_message_size(bytes),
+            kv_methods,
             cluster: cluster.max_decoding_message_size(bytes),
             maintenance: maintenance.max_decoding_message_size(bytes),
             auth: auth.max_decoding_message_size(bytes),
@@ -79,16 +82,27 @@ impl Services {
 }
 
 /// Answers one gRPC request, from the network or from the JSON gateway.
-pub async fn answer<B>(services: &Services, request: Request<B>) -> Response<Body>
-where
-    B: HttpBody + Send + 'static,
-    B::Error: Into<StdError> + Send + 'static,
-{
-    // Cloning is cheap, because the parts of a URI share one buffer.
-    let uri = request.uri().clone();
-    if let Err(refusal) = room_for_answer(&services.handle, uri.path()).await {
+pub async fn answer(services: &Services, request: &mut Request<Body>) -> Response<Body> {
+    if services.handle.shared().answers.is_full()
+        && let Err(refusal) = room_for_answer(&services.handle, request.uri().path()).await
+    {
         return refusal.into_http();
     }
+    let kv = &*services.kv_methods;
+    if let Some(response) = match request.uri().path() {
+        "/etcdserverpb.KV/Range" => unary::answer(request, |range| kv.range(range)).await,
+        "/etcdserverpb.KV/Put" => unary::answer(request, |put| kv.put(put)).await,
+        "/etcdserverpb.KV/Txn" => unary::answer(request, |txn| kv.txn(txn)).await,
+        _ => None,
+    } {
+        return response;
+    }
+    Box::pin(answer_by_library(services, std::mem::take(request))).await
+}
+
+async fn answer_by_library(services: &Services, request: Request<Body>) -> Response<Body> {
+    // Cloning is cheap, because the parts of a URI share one buffer.
+    let uri = request.uri().clone();
     let response = match service_of(uri.path()) {
         "etcdserverpb.KV" => services.kv.clone().call(request).await,
         "etcdserverpb.Cluster" => services.cluster.clone().call(request).await,
@@ -105,7 +119,7 @@ where
         }
     };
     let Ok(response) = response;
-    reword(uri.path(), response)
+    aside::encode(reword(uri.path(), response)).await
 }
 
 /// Waits while unread answers use up the memory for answers, if the answer to this call may be
@@ -114,7 +128,7 @@ async fn room_for_answer(handle: &Handle, path: &str) -> Result<(), Status> {
     let shared = handle.shared();
     let method = path.rsplit('/').next().unwrap_or("");
     let may_be_long = ["Range", "RangeStream", "Txn", "DeleteRange"].contains(&method);
-    if !may_be_long || !shared.answers.is_full() {
+    if !may_be_long {
         return Ok(());
     }
     tokio::select! {

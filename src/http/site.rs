@@ -3,7 +3,6 @@
 use crate::access::certificate::CertificateName;
 use crate::api::audit::Audit;
 use crate::http::access::Access;
-use crate::http::aside;
 use crate::http::gateway::Gateway;
 use crate::http::grpc::{self, Services};
 use crate::http::handshake::Door;
@@ -16,6 +15,7 @@ use crate::pb::raftpb::peer_server::PeerServer;
 use crate::server::calls::handle::Handle;
 use crate::server::peer_service::PeerService;
 use crate::server::peers::dialer::MESSAGE_BYTES_MAX;
+use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN};
 use hyper::{Request, Response};
@@ -116,23 +116,29 @@ impl Site {
         }
     }
 
-    /// Answers a request of a connection with TLS or without. The rare cases are boxed, because
-    /// they would make the future of every gRPC call larger, and it is moved several times.
-    pub async fn answer(&self, request: Request<Incoming>, is_secure: bool) -> Response<Body> {
-        match &self.role {
-            Role::Clients(services, _) if is_grpc(&request) => {
-                self.counted(aside::encode(grpc::answer(services, request).await).await)
+    /// Answers a request of a connection with TLS or without. The future is boxed, because the
+    /// library moves it several times. So are the rare cases within it, to keep it small.
+    pub fn answer(
+        self: Arc<Site>,
+        request: Request<Incoming>,
+        is_secure: bool,
+    ) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(async move {
+            match &self.role {
+                Role::Clients(services, _) if is_grpc(&request) => {
+                    self.counted(grpc::answer(services, &mut request.map(Body::new)).await)
+                }
+                Role::Peers(service) if is_grpc(&request) => {
+                    Box::pin(self.answer_member(service, request)).await
+                }
+                Role::Peers(_) => plain::answer_peer(&self.handle, &request),
+                Role::Clients(services, gateway) => {
+                    let calls = gateway.as_ref().map(|gateway| (&**services, gateway));
+                    Box::pin(self.answer_page(calls, request, is_secure)).await
+                }
+                Role::Probes => Box::pin(plain::answer(&self.handle, &request)).await,
             }
-            Role::Peers(service) if is_grpc(&request) => {
-                Box::pin(self.answer_member(service, request)).await
-            }
-            Role::Peers(_) => plain::answer_peer(&self.handle, &request),
-            Role::Clients(services, gateway) => {
-                let calls = gateway.as_ref().map(|gateway| (&**services, gateway));
-                Box::pin(self.answer_page(calls, request, is_secure)).await
-            }
-            Role::Probes => plain::answer(&self.handle, &request).await,
-        }
+        })
     }
 
     async fn answer_member(

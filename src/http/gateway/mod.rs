@@ -128,7 +128,7 @@ impl Gateway {
         if let Some(address) = head.extensions.get::<Address>() {
             request.extensions_mut().insert(*address);
         }
-        let mut answers = Answers::new(grpc::answer(services, request).await);
+        let mut answers = Answers::new(grpc::answer(services, &mut request.map(Body::new)).await);
         if method.is_server_streaming() {
             return Ok(lines(answers, from).await);
         }

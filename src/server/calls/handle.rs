@@ -496,7 +496,7 @@ impl Handle {
         let level = operations::of(&op).level;
         // Every version knows the operations of level 1.
         if level > 1 {
-            self.await_level(level).await?;
+            Box::pin(self.await_level(level)).await?;
         }
         let bytes = raftpb::Request { id: u64::MAX, op: None, ..Default::default() }.encoded_len()
             + op.encoded_len();

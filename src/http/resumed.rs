@@ -1,0 +1,37 @@
+//! A body whose first frames are already at hand.
+
+use bytes::Bytes;
+use hyper::body::{Body as HttpBody, Frame};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tonic::Status;
+use tonic::body::Body;
+
+/// A frame of a body; `None` at its end.
+pub type Next = Option<Result<Frame<Bytes>, Status>>;
+
+struct Resumed {
+    first: [Next; 2],
+    rest: Body,
+}
+
+/// A body that has up to two frames before those of `rest`.
+pub fn resumed(first: [Next; 2], rest: Body) -> Body {
+    Body::new(Resumed { first, rest })
+}
+
+impl HttpBody for Resumed {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Next> {
+        match self.first.iter_mut().find_map(Option::take) {
+            Some(frame) => Poll::Ready(Some(frame)),
+            None => Pin::new(&mut self.rest).poll_frame(cx),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.first.iter().all(Option::is_none) && self.rest.is_end_stream()
+    }
+}
