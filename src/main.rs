@@ -22,6 +22,7 @@ use detcd::env::flight::line::Writer;
 use detcd::env::line_file::LineFile;
 use detcd::env::real_disk::RealDisk;
 use detcd::env::recorder::{NoRecorder, Recorder};
+use detcd::env::wakes;
 use detcd::http::site::{Options, Site};
 use detcd::http::threads::Threads;
 use detcd::http::{self, access::Access};
@@ -381,6 +382,7 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
     }
     match Threads::start(count) {
         Ok(threads) => {
+            tokio::spawn(wakes::relay());
             // The allocator keeps memory back for each thread. They take turns.
             for _ in 0..count {
                 let clock = clock.clone();

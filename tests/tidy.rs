@@ -66,7 +66,7 @@ const BANS: &[(&str, &[&str], &str)] = &[
     ("lazy_static", &[], "a field of whoever owns the state"),
     (
         "thread_local!",
-        &["server/member/lock_order.rs", "server/runs/block_reader.rs"],
+        &["env/wakes.rs", "server/member/lock_order.rs", "server/runs/block_reader.rs"],
         "a field of whoever owns the state",
     ),
     ("LazyLock", &[], "a field of whoever owns the state"),

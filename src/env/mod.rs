@@ -24,6 +24,7 @@ pub mod real_disk;
 pub mod recorder;
 pub mod signal;
 pub mod sync_thread;
+pub mod wakes;
 
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;

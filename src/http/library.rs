@@ -14,10 +14,12 @@
 //!   others is answered before the next one is read.
 //! - The table of compressed headers has the 4 KiB of the RFC.
 
+use crate::env::wakes;
 use crate::http::site::{Role, Site};
 use crate::http::turn::TURN_BYTES;
+use hyper::rt::Executor;
 use hyper::server::conn::http1;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::TokioTimer;
 use hyper_util::server::conn::auto::Builder;
 use std::time::Duration;
 
@@ -52,8 +54,18 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The time for the headers of an HTTP/1 request, counted from the end of the previous request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Runs each call of HTTP/2 as a task.
+#[derive(Clone)]
+pub struct Calls;
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Calls {
+    fn execute(&self, call: F) {
+        tokio::spawn(wakes::batched(Box::pin(call)));
+    }
+}
+
 /// The settings for normal connections, in HTTP/1 and HTTP/2.
-pub fn builder(site: &Site) -> Builder<TokioExecutor> {
+pub fn builder(site: &Site) -> Builder<Calls> {
     let options = &site.options;
     let (stream_window, connection_window, streams, ping) = match &site.role {
         Role::Clients(..) | Role::Probes => {
@@ -64,7 +76,7 @@ pub fn builder(site: &Site) -> Builder<TokioExecutor> {
             (MEMBER_STREAM_WINDOW, MEMBER_CONNECTION_WINDOW, MEMBER_STREAMS_MAX, MEMBER_PING)
         }
     };
-    let mut builder = Builder::new(TokioExecutor::new());
+    let mut builder = Builder::new(Calls);
     builder
         .http1()
         .timer(TokioTimer::new())

@@ -6,6 +6,7 @@
 //!
 //! The section "Threads" in `server/mod.rs` says what calls and tasks may rely on.
 
+use crate::env::wakes;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -38,6 +39,7 @@ impl Threads {
             let runtime = Builder::new_current_thread().enable_all().build()?;
             let work = move || {
                 runtime.block_on(async {
+                    tokio::spawn(wakes::relay());
                     while let Some(begin) = given.recv().await {
                         begin();
                     }

@@ -106,6 +106,7 @@
 //! - A connection without a request is closed after a minute (`connection`).
 //! - Request headers: 16 KiB; in HTTP/1 64 KiB and 30 seconds (`library`).
 //! - Bytes that a connection reads before other connections run: 32 KiB (`turn`).
+//! - Bytes that a connection gathers for one system call: 64 KiB (`gathered`).
 //! - Unread data: 64 KiB per call, 4 MiB per connection. Then the client must wait (`library`).
 //! - Calls per connection: `--max-concurrent-streams`. Then the client must wait.
 //! - One message: `--max-request-bytes` plus 512 KiB; `received message larger than max`.
@@ -140,6 +141,7 @@ pub mod upkeep;
 use crate::env::Env;
 use crate::env::passwords::Passwords;
 use crate::env::recorder::{self, Standing};
+use crate::env::wakes;
 use crate::membership::Members;
 use crate::metrics::Metrics;
 use crate::pb::raftpb::Member;
@@ -371,8 +373,9 @@ fn spawn_tasks(parts: RingParts, handle: &Handle) -> Vec<JoinHandle<()>> {
     let checkpointer = Checkpointer::new(shared.clone(), peers.clone(), next);
     let outlets = Outlets { peers: peers.clone(), log, apply, offers };
     let tick = heartbeat / ring::ticker::TICKS_PER_HEARTBEAT;
+    let node = Node::new(core, shared.clone(), outlets, membership);
     vec![
-        tokio::spawn(Node::new(core, shared.clone(), outlets, membership).run(events)),
+        tokio::spawn(wakes::batched(Box::pin(node.run(events)))),
         tokio::spawn(ring::log_writer::run(wal, log_jobs, peers.clone(), shared.clone())),
         tokio::spawn(ring::applier::run(apply_jobs, shared.clone())),
         tokio::spawn(ring::applier::compactor(shared.clone())),
