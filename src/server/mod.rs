@@ -69,6 +69,7 @@
 //! | queue | bound | when it is full |
 //! |---|---|---|
 //! | inbox of `node` | 4,096 events | the sender waits, and so do the peers' streams |
+//! | proposals that wait for the next round | 64 requests or messages | they begin a round |
 //! | lease keep-alives | 200,000 | `too many requests` |
 //! | revisions in a watch stream | `Limits`: 1,024, and 8 MiB | the watchers read history |
 //! | requests that wait for their outcome | `Limits`: 20,000 and 256 MiB | `too many requests` |

@@ -20,5 +20,7 @@ pub mod node;
 pub mod reads;
 /// Decides which membership changes a leader proposes.
 pub mod reconfig_check;
+/// Lets proposals share a round of replication.
+pub mod rounds;
 /// Turns the clock into ticks.
 pub mod ticker;

@@ -8,6 +8,7 @@ use super::leave::leave;
 use super::log_writer::LogJob;
 use super::reads::Reads;
 use super::reconfig_check::MembershipOptions;
+use super::rounds::Rounds;
 use super::ticker::TICKS_PER_HEARTBEAT;
 use crate::apply::{operations, request};
 use crate::env::clock::Mono;
@@ -15,7 +16,7 @@ use crate::env::recorder::{self, RoleName, Transfer};
 use crate::error::{Error, Result};
 use crate::pb::raftpb;
 use crate::raft::core::{ProposeRefused, RaftCore};
-use crate::raft::message::{Index, Message, NodeId, Term};
+use crate::raft::message::{Index, Message, NodeId, Payload, Term};
 use crate::raft::ready::{ReadState, Ready, RoleKind, SnapshotOffer, SoftState};
 use crate::server::member::event::{Event, Installed};
 use crate::server::member::shared::Shared;
@@ -57,6 +58,9 @@ pub struct Node {
     reads: Reads,
     /// Requests that have not been sent to a leader yet, in order.
     unsent: VecDeque<Unsent>,
+    /// Proposals of other members that wait for the next round, in order.
+    forwarded: Vec<Message>,
+    rounds: Rounds,
     /// The term of the last entry that is applied.
     applied_term: Term,
     /// Membership changes that wait until the previous one is done, in order.
@@ -92,6 +96,8 @@ impl Node {
             outlets,
             reads,
             unsent: VecDeque::new(),
+            forwarded: Vec::new(),
+            rounds: Rounds::default(),
             applied_term: 0,
             conf_changes: VecDeque::new(),
             membership,
@@ -123,7 +129,7 @@ impl Node {
                 taken += 1;
                 next = if taken < DRAIN_EVENTS { inbox.try_recv().ok() } else { None };
             }
-            self.propose_unsent();
+            self.propose_if_due();
             self.propose_conf_changes();
             self.begin_reads();
             self.hand_out();
@@ -144,7 +150,7 @@ impl Node {
                 let deadline = self.shared.env.clock.now() + self.shared.request_timeout();
                 self.reads.enter(deadline, reply);
             }
-            Event::Peer(messages) => messages.into_iter().for_each(|m| self.core.step(m)),
+            Event::Peer(messages) => messages.into_iter().for_each(|m| self.receive(m)),
             Event::Unreachable(peer) => self.core.report_unreachable(peer),
             Event::Gone(peer) => self.core.suspect(peer),
             Event::Removed => self.leave(),
@@ -179,6 +185,14 @@ impl Node {
             Event::SnapshotSent { peer, ok } => self.core.report_snapshot(peer, ok),
             Event::TransferLeader { target, done } => self.transfer(target, done),
             Event::Stop => unreachable!("the loop ends at Stop"),
+        }
+    }
+
+    fn receive(&mut self, message: Message) {
+        if matches!(message.payload, Payload::Propose { .. }) {
+            self.forwarded.push(message);
+        } else {
+            self.core.step(message);
         }
     }
 
@@ -374,6 +388,25 @@ impl Node {
         } else if !member.peer_urls.is_empty() {
             self.outlets.peers.set(member.id, &member.peer_urls);
         }
+    }
+
+    /// Passes on the waiting proposals, unless they should wait for the next round.
+    fn propose_if_due(&mut self) {
+        let now = self.shared.env.clock.now();
+        self.note_round(now);
+        if !self.rounds.should_wait(now, self.unsent.len() + self.forwarded.len()) {
+            self.forwarded.drain(..).for_each(|message| self.core.step(message));
+            self.propose_unsent();
+            self.note_round(now);
+        }
+    }
+
+    /// A leader's round ends with the commit. A follower's ends with its sync, so that its
+    /// proposals travel with the acknowledgement.
+    fn note_round(&mut self, now: Mono) {
+        let core = &self.core;
+        let done = if core.is_leader() { core.commit_index() } else { core.persisted_index() };
+        self.rounds.note(now, (done, core.last_index()));
     }
 
     /// Sends the waiting proposals to the leader, which may be this member, in batches.
