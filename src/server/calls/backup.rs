@@ -18,6 +18,7 @@ use crate::mvcc::record::{RecordRef, Value};
 use crate::mvcc::revision::{Revision, stored_key};
 use crate::server::member::removal::RemovalPin;
 use crate::server::member::shared::Shared;
+use crate::server::member::throttle::Throttle;
 use crate::server::runs::table::to_place;
 use crate::storage::bbolt::writer::{Payload, Plan, Writer};
 use crate::storage::run::{Near, Run};
@@ -305,7 +306,8 @@ impl Outlet {
 
 async fn run(moment: Moment, outlet: &Outlet) -> Result<()> {
     let plan = plan(&moment).await?;
-    let mut stream = Stream { outlet, left: plan.bytes(), hash: Sha256::new() };
+    let throttle = Throttle::new(&outlet.shared);
+    let mut stream = Stream { outlet, throttle, left: plan.bytes(), hash: Sha256::new() };
     let (mut writer, piece) = (Writer::writing(plan), outlet.shared.limits.backup_piece_bytes);
     for bucket in &moment.small {
         writer.begin(bucket.name);
@@ -352,6 +354,7 @@ async fn plan(moment: &Moment) -> Result<Plan> {
 /// Sends the file in pieces, with its checksum as the last one.
 struct Stream<'a> {
     outlet: &'a Outlet,
+    throttle: Throttle,
     left: u64,
     hash: Sha256,
 }
@@ -361,6 +364,7 @@ impl Stream<'_> {
         let most = self.outlet.shared.limits.backup_piece_bytes;
         while !bytes.is_empty() {
             let piece = bytes.split_to(most.min(bytes.len()));
+            self.throttle.pass(piece.len(), &self.outlet.shared).await;
             self.hash.update(&piece);
             self.left -= piece.len() as u64;
             self.outlet.give(Ok(Piece { remaining: self.left, bytes: piece })).await?;

@@ -12,6 +12,7 @@ use crate::pb::raftpb::{FetchSnapshotRequest, SnapshotChunk};
 use crate::raft::message::{Index, NodeId};
 use crate::server::member::event::Event;
 use crate::server::member::shared::Shared;
+use crate::server::member::throttle::Throttle;
 use crate::server::peers::streams::Peers;
 use crate::storage::checkpoint::Checkpoint;
 use crate::storage::error::StorageError;
@@ -37,6 +38,7 @@ pub struct Outgoing {
     total: u64,
     ended: bool,
     begun: Mono,
+    throttle: Throttle,
 }
 
 impl Outgoing {
@@ -75,7 +77,8 @@ impl Outgoing {
         let stream =
             peers.transfers.enter(to, checkpoint, begun, shared.checkpoints.applied_bytes());
         shared.metrics.snapshot_send_inflights_total.with_label_values(&[&hex(to)]).inc();
-        Ok(Outgoing { shared, peers, to, stream, head, offset, total, ended: false, begun })
+        let (throttle, ended) = (Throttle::new(&shared), false);
+        Ok(Outgoing { shared, peers, to, stream, head, offset, total, ended, begun, throttle })
     }
 
     /// The next piece; `None` at the end.
@@ -102,6 +105,7 @@ impl Outgoing {
                 return Some(Err(refusal(&error)));
             }
         };
+        self.throttle.pass(data.len(), &self.shared).await;
         let (offset, crc32c) = (self.offset, crc32c::crc32c(&data));
         self.offset += data.len() as u64;
         Some(Ok(SnapshotChunk { offset, data, crc32c, total_bytes: self.total }))

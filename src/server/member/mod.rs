@@ -27,6 +27,8 @@ pub mod sign_in;
 pub mod space;
 /// Whether this member may answer from its state.
 pub mod standing;
+/// Makes long transfers pause for the writes of clients.
+pub mod throttle;
 /// The tokens of users.
 pub mod tokens;
 /// The watchers of this member.

@@ -107,6 +107,7 @@ pub struct View {
     pub leader: NodeId,
     pub is_leader: bool,
     pub is_learner: bool,
+    pub last_index: Index,
     pub commit: Index,
     pub applied: Index,
     /// Linearizable reads that wait for their read index.

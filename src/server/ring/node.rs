@@ -465,6 +465,7 @@ impl Node {
             self.hand_out_one(ready);
         }
         self.shared.update_view(|view| {
+            view.last_index = self.core.last_index();
             view.commit = self.core.commit_index();
             view.readers = self.reads.count();
             view.log_entries = self.core.last_index() + 1 - self.core.first_index();
