@@ -65,7 +65,8 @@ fn masked(text: &str) -> String {
             continue;
         }
         let is_number = word.len() > 4 && word.bytes().all(|byte| byte.is_ascii_digit());
-        let is_id = word.len() > 14 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        // Ids are printed without leading zeros, so they may have fewer than 16 digits.
+        let is_id = word.len() > 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         masked.push_str(if is_number || is_id { "_" } else { &word });
         word.clear();
         masked.push(letter);
@@ -82,6 +83,12 @@ fn masked(text: &str) -> String {
         false => line.to_string(),
     });
     lines.collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn an_id_that_begins_with_zeros_is_masked_too() {
+    let line = format!(r#""cluster_id":"{:x}","raft_term":2"#, 0x00ab_cdef_0123_4567_u64);
+    assert_eq!(masked(&line), r#""cluster_id":"_","raft_term":2"#);
 }
 
 #[test]
