@@ -173,11 +173,12 @@ fn holds_for(store: &Store, compare: &Compare, record: &Version) -> Result<bool>
             store.value(&record.value)?.cmp(&expected)
         }
         Ok(target) => {
+            let numbers = store.log.numbers(record);
             let actual = match target {
-                CompareTarget::Version => record.version,
-                CompareTarget::Create => record.create_revision,
+                CompareTarget::Version => numbers.version,
+                CompareTarget::Create => numbers.create_revision,
                 CompareTarget::Mod => record.main,
-                CompareTarget::Lease => record.lease,
+                CompareTarget::Lease => numbers.lease,
                 CompareTarget::Value => unreachable!("matched above"),
             };
             actual.cmp(&operand(compare, target))

@@ -1,27 +1,24 @@
 //! `Digest`: a 64-bit hash for the records in the state hash.
 
+use crate::mvcc::numbers::Numbers;
+
 /// An odd constant without a pattern: the fraction of the golden ratio.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The fields of a record that its digest covers besides its key and its value. In a tombstone, the
-/// last three are 0.
-pub(super) struct Fields {
-    pub(super) main: i64,
-    pub(super) sub: u32,
-    pub(super) create_revision: i64,
-    pub(super) version: i64,
-    pub(super) lease: i64,
-}
-
 /// A record's part of the state hash.
-pub(super) fn of_record(fields: &Fields, key: &[u8], value: &[u8]) -> u64 {
+pub(super) fn of_record(
+    (main, sub): (i64, u32),
+    numbers: Numbers,
+    key: &[u8],
+    value: &[u8],
+) -> u64 {
     let mut digest = Digest::new();
-    let tombstone = fields.version == 0;
-    digest.word(fields.main as u64);
-    digest.word(u64::from(fields.sub) << 1 | u64::from(tombstone));
-    digest.word(fields.create_revision as u64);
-    digest.word(fields.version as u64);
-    digest.word(fields.lease as u64);
+    let tombstone = numbers.version == 0;
+    digest.word(main as u64);
+    digest.word(u64::from(sub) << 1 | u64::from(tombstone));
+    digest.word(numbers.create_revision as u64);
+    digest.word(numbers.version as u64);
+    digest.word(numbers.lease as u64);
     digest.bytes(key);
     digest.bytes(value);
     digest.finish()

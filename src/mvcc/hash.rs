@@ -113,15 +113,16 @@ impl Store {
     fn append_record(&self, crc: u32, record: &Version) -> u32 {
         let (key, len) = stored_key(record.main, u64::from(record.sub), record.tombstone());
         let crc = crc32c::crc32c_append(crc, &key[..len]);
+        let numbers = self.log.numbers(record);
         let mut fields = KeyValue { key: self.keys.bytes(record.key), ..KeyValue::default() };
         if !record.tombstone() {
-            fields.create_revision = record.create_revision;
+            fields.create_revision = numbers.create_revision;
             fields.mod_revision = record.main;
-            fields.version = record.version;
+            fields.version = numbers.version;
         }
         let mut bytes = fields.encode_to_vec();
         if record.value.is_empty() {
-            encode_lease(record.lease, &mut bytes);
+            encode_lease(numbers.lease, &mut bytes);
             return crc32c::crc32c_append(crc, &bytes);
         }
         encode_key(VALUE_FIELD, WireType::LengthDelimited, &mut bytes);
@@ -132,7 +133,7 @@ impl Store {
             Value::Cold(location) => append_crc(crc, location.crc, u64::from(location.len)),
         };
         bytes.clear();
-        encode_lease(record.lease, &mut bytes);
+        encode_lease(numbers.lease, &mut bytes);
         crc32c::crc32c_append(crc, &bytes)
     }
 

@@ -6,6 +6,7 @@
 //! million keys, and a single large segment would have to be moved when it grows.
 
 use crate::mvcc::key_index::KeyId;
+use crate::mvcc::numbers::{Numbers, Packed};
 use crate::mvcc::record::Value;
 use crate::mvcc::work::Work;
 use bytes::Bytes;
@@ -18,14 +19,12 @@ const SEGMENT_RECORDS_MAX: usize = if cfg!(test) { 5 } else { 1 << 14 };
 /// The key number of a removed record, until its segment is packed.
 const REMOVED: KeyId = KeyId::MAX;
 
-/// One record in 80 bytes. The key itself is in `Keys`.
+/// One record in 64 bytes. The key itself is in `Keys`.
 #[derive(Debug)]
 pub(super) struct Version {
     pub(super) main: i64,
-    pub(super) create_revision: i64,
-    /// 0 in a tombstone.
-    pub(super) version: i64,
-    pub(super) lease: i64,
+    /// `RevisionLog::numbers` reads them.
+    numbers: Packed,
     /// This record's part of the state hash. It is kept because the value may not be in memory when
     /// a compaction kills the record.
     pub(super) digest: u64,
@@ -34,16 +33,16 @@ pub(super) struct Version {
     pub(super) key: KeyId,
 }
 
-const _: () = assert!(size_of::<Version>() == 80);
+const _: () = assert!(size_of::<Version>() == 64);
 
 impl Version {
-    pub(super) fn tombstone_at((main, sub): (i64, u32), key: KeyId) -> Version {
-        let value = Value::Resident(Bytes::new());
-        Version { main, create_revision: 0, version: 0, lease: 0, digest: 0, value, sub, key }
+    /// A record that gets its numbers when it enters the log.
+    pub(super) fn new((main, sub): (i64, u32), key: KeyId, value: Value, digest: u64) -> Version {
+        Version { main, numbers: Packed::TOMBSTONE, digest, value, sub, key }
     }
 
     pub(super) fn tombstone(&self) -> bool {
-        self.version == 0
+        self.numbers == Packed::TOMBSTONE
     }
 
     pub(super) fn is_removed(&self) -> bool {
@@ -63,9 +62,28 @@ struct Segment {
     first: (i64, u32),
     removed: usize,
     records: Vec<Version>,
+    /// The numbers that do not fit into their records.
+    listed: Vec<Numbers>,
 }
 
 impl Segment {
+    fn push(&mut self, mut record: Version, numbers: Numbers) {
+        record.numbers = Packed::new(record.main, numbers, &mut self.listed);
+        self.records.push(record);
+    }
+
+    fn drop_removed(&mut self) {
+        self.records.retain(|record| !record.is_removed());
+        // Round the capacity up to a power of two, so that the allocator can reuse the memory.
+        self.records.shrink_to(self.records.len().next_power_of_two());
+        self.removed = 0;
+        let listed = std::mem::take(&mut self.listed);
+        for record in &mut self.records {
+            let numbers = record.numbers.unpack(record.main, || &listed);
+            record.numbers = Packed::new(record.main, numbers, &mut self.listed);
+        }
+    }
+
     fn position(&self, main: i64, sub: u32) -> Option<usize> {
         // If every revision has one record and none is removed, the position is known.
         let guess = main as usize & (SEGMENT_REVISIONS - 1);
@@ -90,7 +108,7 @@ impl RevisionLog {
         self.len
     }
 
-    pub(super) fn push(&mut self, record: Version) {
+    pub(super) fn push(&mut self, record: Version, numbers: Numbers) {
         let (id, first) = (record.main >> SEGMENT_BITS, record.order());
         self.len += 1;
         self.work.note(1);
@@ -98,19 +116,33 @@ impl RevisionLog {
             let end = last.records.last().expect("no segment is empty").order();
             assert!(end < first, "record {record:?} is not after {end:?}");
             if last.id == id && last.records.len() < SEGMENT_RECORDS_MAX {
-                last.records.push(record);
+                last.push(record, numbers);
                 return;
             }
             last.records.shrink_to_fit();
         }
-        let mut records = Vec::with_capacity(SEGMENT_REVISIONS);
-        records.push(record);
-        self.segments.push_back(Segment { id, first, removed: 0, records });
+        let records = Vec::with_capacity(SEGMENT_REVISIONS);
+        let mut segment = Segment { id, first, removed: 0, records, listed: Vec::new() };
+        segment.push(record, numbers);
+        self.segments.push_back(segment);
+    }
+
+    /// The numbers of a record of this log.
+    pub(super) fn numbers(&self, record: &Version) -> Numbers {
+        record.numbers.unpack(record.main, || {
+            let index = self.segment_again(record.main, record.sub);
+            &self.segments[index.expect("the record's segment is there")].listed
+        })
     }
 
     /// The only segment that can have the record of this revision.
     fn segment(&self, main: i64, sub: u32) -> Option<usize> {
         self.work.note(1);
+        self.segment_again(main, sub)
+    }
+
+    /// The same for a record whose visit is counted already.
+    fn segment_again(&self, main: i64, sub: u32) -> Option<usize> {
         let oldest = self.segments.front()?;
         let begins = |at: usize| Some(self.segments.get(at)?.first <= (main, sub));
         let guess = usize::try_from((main >> SEGMENT_BITS) - oldest.id).unwrap_or(0);
@@ -148,10 +180,7 @@ impl RevisionLog {
         if segment.removed * 2 < segment.records.len() {
             return;
         }
-        segment.records.retain(|record| !record.is_removed());
-        // Round the capacity up to a power of two, so that the allocator can reuse the memory.
-        segment.records.shrink_to(segment.records.len().next_power_of_two());
-        segment.removed = 0;
+        segment.drop_removed();
         if segment.records.is_empty() {
             self.segments.remove(index);
         }

@@ -5,7 +5,8 @@
 //! meanwhile, and a watcher can be told what it missed.
 //!
 //! - `store` holds the central type, `Store`, and ties the other files together.
-//! - `log` holds the records in the order of their revisions, in 80 bytes each beside the value.
+//! - `log` holds the records in the order of their revisions, in 64 bytes each beside the value.
+//! - `numbers` packs three numbers of a record into the room of one.
 //! - `key_index` lists the revisions of each key, `index` the keys in order, with counts.
 //! - `queue` keeps the keys of some ranges in the order of creation, for locks and elections.
 //! - `txn`, `compare`, `range`, `compact`, `history`, `hash`, `recheck` and `restore` are the
@@ -32,6 +33,7 @@ mod index;
 mod key_index;
 mod leaf;
 mod log;
+mod numbers;
 mod owned;
 pub mod pins;
 #[cfg(test)]

@@ -132,8 +132,8 @@ fn order(request: &RangeRequest) -> Order {
 }
 
 /// Whether a record passes the request's filters by revision. A filter of 0 is off.
-fn passes(request: &RangeRequest, record: &Version) -> bool {
-    let (created, modified) = (record.create_revision, record.main);
+fn passes(store: &Store, request: &RangeRequest, record: &Version) -> bool {
+    let (created, modified) = (store.log.numbers(record).create_revision, record.main);
     (request.max_mod_revision == 0 || modified <= request.max_mod_revision)
         && (request.min_mod_revision == 0 || modified >= request.min_mod_revision)
         && (request.max_create_revision == 0 || created <= request.max_create_revision)
@@ -223,10 +223,10 @@ impl Store {
             }
             if range.contains(self.keys.key(id)) {
                 if let Some(before) = self.visible_at(id, point) {
-                    keys.remove(&(before.create_revision, id));
+                    keys.remove(&(self.log.numbers(before).create_revision, id));
                 }
                 if let Some(now) = self.visible_at(id, self.tip()) {
-                    keys.insert((now.create_revision, id));
+                    keys.insert((self.log.numbers(now).create_revision, id));
                 }
             }
         }
@@ -240,7 +240,7 @@ impl Store {
             return Ok(RangeResult::default());
         };
         let mut found = RangeResult { kvs: Vec::new(), more: false, count: 1 };
-        if !request.count_only && passes(request, record) {
+        if !request.count_only && passes(self, request, record) {
             let bare = request.keys_only;
             found.kvs.push(if bare { self.bare(record) } else { self.key_value(record)? });
         }
@@ -465,7 +465,7 @@ impl Store {
             if failure.is_some() {
                 return self.ask(record, &mut bytes, max_bytes);
             }
-            if passes(&cursor.request, record) {
+            if passes(self, &cursor.request, record) {
                 cut = cursor.request.limit > 0 && cursor.returned == cursor.request.limit;
                 if !cut {
                     match self.result(cursor, record) {
@@ -513,13 +513,13 @@ impl Store {
             if failure.is_some() {
                 return self.ask(record, &mut asked_bytes, ASKED_BYTES_MAX);
             }
-            let passes = passes(&cursor.request, record);
+            let passes = passes(self, &cursor.request, record);
             cut = passes && cursor.counted && best.offered() >= offers_max;
             if passes && best.offered() < offers_max {
                 let key = match target {
                     SortTarget::Key => unreachable!("an order by key walks"),
-                    SortTarget::Version => SortKey::Number(record.version),
-                    SortTarget::Create => SortKey::Number(record.create_revision),
+                    SortTarget::Version => SortKey::Number(self.log.numbers(record).version),
+                    SortTarget::Create => SortKey::Number(self.log.numbers(record).create_revision),
                     SortTarget::Mod => SortKey::Number(record.main),
                     SortTarget::Value => match self.value(&record.value) {
                         Ok(value) => SortKey::Value(value),
@@ -533,7 +533,7 @@ impl Store {
             }
             cursor.count += i64::from(!cursor.counted);
             if let Some(queue) = &mut cursor.queue {
-                queue.push((record.create_revision, record.key));
+                queue.push((self.log.numbers(record).create_revision, record.key));
             }
             if cut { Next::Stop } else { Next::GoOn }
         });

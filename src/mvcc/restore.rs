@@ -1,11 +1,12 @@
 //! Copies records out of a store and into one: for checkpoints, snapshots and values that move to
 //! disk.
 
-use crate::mvcc::digest::{Fields, of_record};
+use crate::mvcc::digest::of_record;
 use crate::mvcc::hash_cursor::CompactionHashes;
 use crate::mvcc::index::finger::Finger;
 use crate::mvcc::key_index::Mark;
 use crate::mvcc::log::Version;
+use crate::mvcc::numbers::Numbers;
 use crate::mvcc::owned::owned;
 use crate::mvcc::record::{Location, Record, RecordRef, Swept, Value};
 use crate::mvcc::revision::Revision;
@@ -42,13 +43,17 @@ impl Lent<'_> {
     /// The record's part of the state hash. Long to compute if the value is large, so the caller
     /// may do it on another thread.
     pub fn digest(&self) -> u64 {
-        let (main, sub) = (self.revision.main, small(self.revision.sub));
-        let [create_revision, version, lease] = match self.tombstone {
-            true => [0; 3],
-            false => [self.create_revision, self.version, self.lease],
-        };
-        let fields = Fields { main, sub, create_revision, version, lease };
-        of_record(&fields, self.key, self.value)
+        let revision = (self.revision.main, small(self.revision.sub));
+        of_record(revision, self.numbers(), self.key, self.value)
+    }
+
+    fn numbers(&self) -> Numbers {
+        let Lent { create_revision, version, lease, .. } = *self;
+        if self.tombstone {
+            Numbers::default()
+        } else {
+            Numbers { create_revision, version, lease }
+        }
     }
 
     /// Whether this is the record that etcd writes to raise the revision after a restore with
@@ -119,24 +124,13 @@ impl Restore {
                 id
             }
         };
-        let mut version = Version::tombstone_at((main, sub), id);
-        if !record.tombstone {
-            assert!(record.version > 0, "a put has a version: {record:?}");
-            version.create_revision = record.create_revision;
-            version.version = record.version;
-            version.lease = record.lease;
-            version.value = match location {
-                Some(place) => Value::Cold(place),
-                None => Value::Resident(owned(record.value)),
-            };
-        }
-        version.digest = digest;
-        store.add_sums(&version);
-        if record.tombstone {
-            let sum = store.sum(&version);
-            store.doom_tombstone(main, sum);
-        }
-        store.log.push(version);
+        assert!(record.tombstone || record.version > 0, "a put has a version: {record:?}");
+        let value = match location {
+            _ if record.tombstone => Value::Resident(Bytes::new()),
+            Some(place) => Value::Cold(place),
+            None => Value::Resident(owned(record.value)),
+        };
+        store.enter(Version::new((main, sub), id, value, digest), record.numbers());
     }
 
     pub fn finish(mut self, restored: Restored) -> Store {
@@ -210,13 +204,14 @@ impl Store {
     ) -> Option<Revision> {
         self.step(from, up_to, max_records, |record| {
             if self.survives_at(record, compacted) {
+                let Numbers { create_revision, version, lease } = self.log.numbers(record);
                 each(RecordRef {
                     revision: Revision::new(record.main, i64::from(record.sub)),
                     tombstone: record.tombstone(),
                     key: self.keys.key(record.key),
-                    create_revision: record.create_revision,
-                    version: record.version,
-                    lease: record.lease,
+                    create_revision,
+                    version,
+                    lease,
                     value: &record.value,
                 });
             }
@@ -269,13 +264,14 @@ impl Store {
     }
 
     fn as_record(&self, record: &Version) -> Record {
+        let Numbers { create_revision, version, lease } = self.log.numbers(record);
         Record {
             revision: Revision::new(record.main, i64::from(record.sub)),
             tombstone: record.tombstone(),
             key: self.keys.bytes(record.key),
-            create_revision: record.create_revision,
-            version: record.version,
-            lease: record.lease,
+            create_revision,
+            version,
+            lease,
             value: record.value.clone(),
         }
     }

@@ -2,11 +2,12 @@
 
 use crate::error::Result;
 use crate::mvcc::change::Change;
-use crate::mvcc::digest::{Digest, Fields, of_record};
+use crate::mvcc::digest::{Digest, of_record};
 use crate::mvcc::hash_cursor::CompactionHashes;
 use crate::mvcc::index::Index;
 use crate::mvcc::key_index::{KeyId, Keys, Mark};
 use crate::mvcc::log::{RevisionLog, Version};
+use crate::mvcc::numbers::Numbers;
 use crate::mvcc::pins::Pins;
 use crate::mvcc::queue::Queues;
 use crate::mvcc::record::{ColdValues, Swept, Value};
@@ -227,13 +228,14 @@ impl Store {
 
     /// The record as the API shows it, but without its value.
     pub(super) fn bare(&self, record: &Version) -> KeyValue {
+        let Numbers { create_revision, version, lease } = self.log.numbers(record);
         KeyValue {
             key: self.keys.bytes(record.key),
-            create_revision: record.create_revision,
+            create_revision,
             mod_revision: record.main,
-            version: record.version,
+            version,
             value: Bytes::new(),
-            lease: record.lease,
+            lease,
         }
     }
 
@@ -295,8 +297,9 @@ impl Store {
                 } else {
                     let record = self.record(newest);
                     (prev, prev_is_cold) = self.ended(record);
-                    create_revision = record.create_revision;
-                    version = record.version + 1;
+                    let before = self.log.numbers(record);
+                    create_revision = before.create_revision;
+                    version = before.version + 1;
                     let sum = self.sum(record);
                     self.doom(main, sum);
                 }
@@ -310,16 +313,9 @@ impl Store {
                 id
             }
         };
-        let value = Value::Resident(value);
-        let mut record =
-            Version { main, create_revision, version, lease, digest: 0, value, sub, key: id };
-        self.append(&mut record);
-        let Value::Resident(value) = &record.value else {
-            unreachable!("the value was made resident above")
-        };
-        let mut kv = self.bare(&record);
-        kv.value = value.clone();
-        self.log.push(record);
+        self.append((main, sub), id, Numbers { create_revision, version, lease }, value.clone());
+        let key = self.keys.bytes(id);
+        let kv = KeyValue { key, create_revision, mod_revision: main, version, value, lease };
         Change { kv, prev, prev_is_cold, deleted: false, sub: i64::from(sub) }
     }
 
@@ -328,43 +324,38 @@ impl Store {
         let ended = self.record(self.keys.entry(id).newest());
         assert!(!ended.tombstone(), "a delete at {main}.{sub} of a key that is deleted");
         let (prev, prev_is_cold) = self.ended(ended);
-        let (sum, created) = (self.sum(ended), ended.create_revision);
+        let (sum, created) = (self.sum(ended), self.log.numbers(ended).create_revision);
         self.doom(main, sum);
         let mark = Mark { main, sub, tombstone: true };
         self.keys.entry_mut(id).push(mark);
         self.index.set_live(&self.keys, id, false);
         self.queues.deleted(self.keys.key(id), created, id);
-        let mut record = Version::tombstone_at((main, sub), id);
-        self.append(&mut record);
-        let sum = self.sum(&record);
-        self.doom_tombstone(main, sum);
-        self.log.push(record);
+        self.append((main, sub), id, Numbers::default(), Bytes::new());
         let kv = KeyValue { key: self.keys.bytes(id), mod_revision: main, ..KeyValue::default() };
         Change { kv, prev, prev_is_cold, deleted: true, sub: i64::from(sub) }
     }
 
-    /// Computes the digest of a record that is about to enter the log, and adds the record to the
-    /// sums.
-    pub(super) fn append(&mut self, record: &mut Version) {
-        let Value::Resident(value) = &record.value else {
-            unreachable!("a record enters the log with its value")
-        };
-        record.digest = self.digest(record, value);
-        self.add_sums(record);
+    /// Adds a new record to the log and to the sums.
+    fn append(&mut self, (main, sub): (i64, u32), id: KeyId, numbers: Numbers, value: Bytes) {
+        let digest = of_record((main, sub), numbers, self.keys.key(id), &value);
+        self.enter(Version::new((main, sub), id, Value::Resident(value), digest), numbers);
     }
 
     /// Like `append`, for a record that already has its digest.
-    pub(super) fn add_sums(&mut self, record: &Version) {
+    pub(super) fn enter(&mut self, record: Version, numbers: Numbers) {
         self.resident_bytes += record.value.resident_bytes();
-        let sum = self.sum(record);
+        let sum = self.sum(&record);
         self.added.add(sum);
+        if numbers.version == 0 {
+            self.doom_tombstone(record.main, sum);
+        }
+        self.log.push(record, numbers);
     }
 
     /// A record's digest: the record's part of the state hash, if its value is `value`.
     pub(super) fn digest(&self, record: &Version, value: &[u8]) -> u64 {
-        let Version { main, sub, create_revision, version, lease, .. } = *record;
-        let fields = Fields { main, sub, create_revision, version, lease };
-        of_record(&fields, self.keys.key(record.key), value)
+        let key = self.keys.key(record.key);
+        of_record((record.main, record.sub), self.log.numbers(record), key, value)
     }
 
     /// A record's part of `live_bytes` and of the state hash.
@@ -374,7 +365,7 @@ impl Store {
     }
 
     /// Notes that a compaction later than `main` kills a tombstone of `main` with this sum.
-    pub(super) fn doom_tombstone(&mut self, main: i64, sum: Sum) {
+    fn doom_tombstone(&mut self, main: i64, sum: Sum) {
         self.doom(main, sum);
         self.killed_totals.at(main).spared.add(sum);
     }

@@ -261,7 +261,7 @@ impl Store {
         if request.ignore_value || request.ignore_lease {
             let newest = self.newest(&request.key).expect("checked before the first write");
             if request.ignore_lease {
-                lease = newest.lease;
+                lease = self.log.numbers(newest).lease;
             }
             // An earlier operation of this transaction wrote it, so the value is in memory.
             if request.ignore_value && newest.main > self.revision {

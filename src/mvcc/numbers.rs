@@ -1,0 +1,77 @@
+//! The create revision, the version and the lease of a record, in 8 bytes instead of 24.
+
+/// The numbers of a record besides its revision. All are 0 in a tombstone.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Numbers {
+    pub(super) create_revision: i64,
+    pub(super) version: i64,
+    pub(super) lease: i64,
+}
+
+/// `Numbers` as a record holds them. Those with a lease or with a large number do not fit. They are
+/// in a list beside the records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Packed {
+    /// The revisions since the key was created, or `LISTED`.
+    age: u32,
+    /// The version, or the position in the list.
+    number: u32,
+}
+
+const LISTED: u32 = u32::MAX;
+
+impl Packed {
+    pub(super) const TOMBSTONE: Packed = Packed { age: 0, number: 0 };
+
+    /// Packs the numbers of a record of revision `main`. Adds them to `list` if they do not fit.
+    pub(super) fn new(main: i64, numbers: Numbers, list: &mut Vec<Numbers>) -> Packed {
+        if numbers.version == 0 {
+            return Packed::TOMBSTONE;
+        }
+        let age = u32::try_from(main.saturating_sub(numbers.create_revision)).ok();
+        let age = age.filter(|age| *age != LISTED);
+        if let (Some(age), Ok(number), 0) = (age, numbers.version.try_into(), numbers.lease) {
+            return Packed { age, number };
+        }
+        let number = u32::try_from(list.len()).expect("a list belongs to one segment");
+        list.push(numbers);
+        Packed { age: LISTED, number }
+    }
+
+    /// The reverse of `new`. It asks for the list only if it needs it.
+    pub(super) fn unpack<'a>(self, main: i64, list: impl FnOnce() -> &'a [Numbers]) -> Numbers {
+        match self {
+            Packed::TOMBSTONE => Numbers::default(),
+            Packed { age: LISTED, number } => list()[number as usize],
+            Packed { age, number } => {
+                Numbers { create_revision: main - i64::from(age), version: number.into(), lease: 0 }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_numbers_come_back_and_only_unusual_ones_are_listed() {
+        let (main, most) = (1 << 40, i64::from(u32::MAX));
+        let mut list = Vec::new();
+        for (create_revision, version, lease, is_listed) in [
+            (0, 0, 0, false),
+            (main, 1, 0, false),
+            (main - most + 1, most, 0, false),
+            (main, 1, -7, true),
+            (main - most, 2, 0, true),
+            (main - 1, most + 1, 0, true),
+            (main + 1, 1, 0, true),
+            (i64::MIN, i64::MAX, 0, true),
+        ] {
+            let (numbers, before) = (Numbers { create_revision, version, lease }, list.len());
+            let packed = Packed::new(main, numbers, &mut list);
+            assert_eq!(packed.unpack(main, || &list), numbers);
+            assert_eq!(list.len() > before, is_listed, "{numbers:?}");
+        }
+    }
+}
