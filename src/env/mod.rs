@@ -15,6 +15,7 @@ pub mod disk;
 pub mod flight;
 pub mod line_file;
 pub mod locks;
+mod long_files;
 pub mod mem_disk;
 pub mod names;
 pub mod pace;

@@ -2,6 +2,7 @@
 
 use crate::env::descriptors;
 use crate::env::disk::{Disk, File};
+use crate::env::long_files;
 use crate::env::sync_thread::{SyncThread, Synced};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -67,7 +68,7 @@ impl Disk for RealDisk {
 
     fn remove_long<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
         let path = path.to_path_buf();
-        Box::pin(blocking(move || fs::remove_file(path)))
+        Box::pin(blocking(move || long_files::remove(&path)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {

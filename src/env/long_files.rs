@@ -1,0 +1,91 @@
+//! Removes long files without stopping the disk.
+//!
+//! A file system with the option `discard` tells the device about all blocks of a removed file at
+//! once. For a segment of the log, that was measured to delay every sync by 34 ms. So the file
+//! loses its name first, and then its blocks in small steps.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const STEP_BYTES: u64 = 1 << 20;
+/// The pause after a step is this many times as long as the step.
+const PAUSE_FACTOR: u32 = 4;
+/// The time for a step and its pause, on average. If a file takes longer, its rest is freed at once.
+const STEP_TIME_MAX: Duration = Duration::from_millis(8);
+/// The command of Linux's `fcntl` that chooses a file's signal. The crate `libc` lacks it.
+const F_SETSIG: libc::c_int = 10;
+
+/// Removes a file. Blocks the thread until its space is free, unless somebody still uses the file.
+pub fn remove(path: &Path) -> io::Result<()> {
+    let file = File::options().write(true).open(path);
+    fs::remove_file(path)?;
+    if let (Ok(file), Some(dir)) = (file, path.parent()) {
+        shorten(&file, dir)?;
+    }
+    Ok(())
+}
+
+/// Shortens a file that was removed from `dir`. Whatever is left is freed when the file is closed.
+fn shorten(file: &File, dir: &Path) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    // A backup may have linked the file, or may be reading it.
+    if metadata.len() <= STEP_BYTES || metadata.nlink() > 0 || !is_open_only_here(file) {
+        return Ok(());
+    }
+    // Otherwise a power failure could bring the name back, with only a part of the data.
+    let Ok(dir) = File::open(dir) else { return Ok(()) };
+    dir.sync_all()?;
+    let steps = metadata.len() / STEP_BYTES;
+    let deadline = Instant::now() + STEP_TIME_MAX.mul_f64(steps as f64);
+    for steps_left in (0..steps).rev() {
+        let begun = Instant::now();
+        if file.set_len(steps_left * STEP_BYTES).is_err() || begun > deadline {
+            break;
+        }
+        std::thread::sleep((begun.elapsed() * PAUSE_FACTOR).min(STEP_TIME_MAX));
+    }
+    Ok(())
+}
+
+/// Asks the kernel for a write lease, which it grants only if nobody else has the file open.
+fn is_open_only_here(file: &File) -> bool {
+    // SAFETY: the descriptor is open, and these commands take only a number.
+    let set = |command, to: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, to) == 0 };
+    // Whoever opens the file during the lease causes a signal. SIGURG does not end the process.
+    set(F_SETSIG, libc::SIGURG)
+        && set(libc::F_SETLEASE, libc::F_WRLCK)
+        && set(libc::F_SETLEASE, libc::F_UNLCK)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::OpenOptionsExt;
+
+    #[test]
+    fn a_removed_file_is_shortened_only_if_nobody_else_can_read_it() -> io::Result<()> {
+        const LENGTH: u64 = 3 * STEP_BYTES + 5;
+        let dir = process::scratch_dir("long-files")?;
+        let (path, link) = (dir.join("file"), dir.join("link"));
+        File::create(&path)?.set_len(LENGTH)?;
+        fs::hard_link(&path, &link)?;
+        remove(&path)?;
+        assert_eq!(fs::metadata(&link)?.len(), LENGTH);
+
+        let reader = File::open(&link)?;
+        remove(&link)?;
+        assert_eq!(reader.metadata()?.len(), LENGTH);
+
+        File::create(&path)?.set_len(LENGTH)?;
+        let grants_leases = is_open_only_here(&File::options().write(true).open(&path)?);
+        // Such a descriptor can't read, so it does not count as open.
+        let observer = File::options().read(true).custom_flags(libc::O_PATH).open(&path)?;
+        remove(&path)?;
+        assert!(observer.metadata()?.len() < LENGTH || !grants_leases);
+        fs::remove_dir(dir)
+    }
+}
