@@ -128,6 +128,7 @@ async fn measure(options: &CompareOptions, program: &Path) -> Result<Measured, S
     let busiest_thread = usage::busiest_thread(&pids, &threads) / elapsed.as_secs_f64();
     let seen = watcher.await.map_err(text)??;
     let samples = std::mem::take(&mut *run.samples.lock().expect("no task panics"));
+    println!("  p99 of leases over time: {:.0?} ms", samples[LEASES].p99_over_time_ms(15));
     let mut reports = Vec::new();
     for (name, sample) in NAMES.into_iter().zip(samples) {
         let mut report = Report::new(name.to_string(), sample, elapsed);

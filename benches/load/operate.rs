@@ -19,6 +19,8 @@ pub const QUOTA: [&str; 1] = ["--quota-backend-bytes=68719476736"];
 const RESTART_MAX: Duration = Duration::from_secs(120);
 const JOIN_MAX: Duration = Duration::from_secs(1200);
 const LIST_KEYS: u64 = 30_000;
+/// A single member of detcd takes a checkpoint at each multiple of this index.
+const CHECKPOINT_ENTRIES: u64 = 10_000;
 /// Puts a second beside a backup or a compaction.
 const RATE: u64 = 500;
 /// The loop: these keys of so many bytes, written until the total is reached.
@@ -71,12 +73,13 @@ async fn many_keys(
     let pids = cluster.pids();
     let words = format!("--order sequential --total {keys} --val-size {size}");
     let fill = load(&url, &pids, "fill", &words, keys).await?;
-    tokio::time::sleep(Duration::from_secs(5)).await;
     figures.insert("1 fill, puts/s", fill.per_second());
+    figures.insert("list of 30,000 keys, after the fill, ms", millis(list(&url).await?));
+    // This list finds the memory of the one before, in the client too. A later one does not.
+    figures.insert("list of 30,000 keys, at once again, ms", millis(list(&url).await?));
+    tokio::time::sleep(Duration::from_secs(5)).await;
     figures.insert("2 memory after the fill, MiB", usage::rss_mib(&pids));
-    let first = list(&url).await?;
-    figures.insert("list of 30,000 keys, the first, ms", millis(first));
-    figures.insert("list of 30,000 keys, the second, ms", millis(list(&url).await?));
+    figures.insert("list of 30,000 keys, five seconds later, ms", millis(list(&url).await?));
     cluster.kill(0).map_err(text)?;
     let begin = Instant::now();
     cluster.spawn(0).map_err(text)?;
@@ -88,6 +91,10 @@ async fn many_keys(
     let words = format!("--order random --total {} --val-size {size}", keys / 2);
     load(&url, &pids, "overwrite", &words, keys).await?;
 
+    approach_checkpoint(&url, keys, size).await?;
+    let beside = puts_beside(&url, keys, async {}).await?.0;
+    figures.insert("5 put p99 in 5 s with a checkpoint, ms", beside.percentiles_ms[2]);
+    figures.insert("5 put max in 5 s with a checkpoint, ms", beside.percentiles_ms[4]);
     let quiet = puts_beside(&url, keys, tokio::time::sleep(Duration::from_secs(10))).await?.0;
     figures.insert("5 put p99 alone, ms", quiet.percentiles_ms[2]);
     figures.insert("5 put max alone, ms", quiet.percentiles_ms[4]);
@@ -106,6 +113,16 @@ async fn many_keys(
     figures.insert("join of a new member, ms", millis(joined?));
     figures.insert("join, put p99 beside it, ms", beside.percentiles_ms[2]);
     figures.insert("join, put max beside it, ms", beside.percentiles_ms[4]);
+    Ok(())
+}
+
+/// Writes until detcd's next checkpoint is one second of puts away.
+async fn approach_checkpoint(url: &str, keys: u64, size: usize) -> Result<(), String> {
+    let mut client = MaintenanceClient::new(open(url).await?);
+    let index = client.status(pb::StatusRequest {}).await.map_err(text)?.into_inner().raft_index;
+    let total = 2 * CHECKPOINT_ENTRIES - index % CHECKPOINT_ENTRIES - RATE;
+    load(url, &[], "approach", &format!("--total {total} --val-size {size}"), keys).await?;
+    tokio::time::sleep(Duration::from_secs(5)).await;
     Ok(())
 }
 

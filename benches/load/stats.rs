@@ -45,6 +45,16 @@ impl Sample {
         *self.errors.entry(text).or_default() += 1;
     }
 
+    /// The p99 of each of `parts` equal parts of the run, in order. It shows when a run was slow.
+    pub fn p99_over_time_ms(&self, parts: usize) -> Vec<f64> {
+        let p99 = |part: &[u32]| {
+            let mut sorted = part.to_vec();
+            sorted.sort_unstable();
+            percentile_ms(&sorted, 0.99)
+        };
+        self.latencies_us.chunks(self.latencies_us.len() / parts + 1).map(p99).collect()
+    }
+
     /// Adds what another client saw.
     pub fn merge(&mut self, other: Sample) {
         self.latencies_us.extend_from_slice(&other.latencies_us);
