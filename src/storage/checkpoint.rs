@@ -261,6 +261,8 @@ async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(),
 const SMALL_BYTES: u64 = 4 << 20;
 /// This many small neighbours are worth a rewrite.
 const SMALL_NEIGHBOURS: usize = 4;
+/// A rewrite looks at each of its runs for each record.
+const MERGED_RUNS_MAX: usize = 32;
 
 /// The neighbouring runs that should be rewritten as one next, if any: a run that is more than half
 /// dead, otherwise a group of small ones.
@@ -274,7 +276,13 @@ pub fn next_rewrite(runs: &[RunMeta]) -> Option<Range<usize>> {
         if run.bytes >= SMALL_BYTES {
             start = position + 1;
         } else if position + 1 - start >= SMALL_NEIGHBOURS {
-            return Some(start..position + 1);
+            // Take the next ones too if the result stays small, or it would be rewritten again.
+            let mut bytes = 0;
+            let small = runs[start..].iter().take(MERGED_RUNS_MAX).take_while(|run| {
+                bytes += run.bytes;
+                bytes < SMALL_BYTES
+            });
+            return Some(start..start + small.count().max(SMALL_NEIGHBOURS));
         }
     }
     None
@@ -298,6 +306,8 @@ mod tests {
         assert_eq!(next_rewrite(&[large, small, small, small]), None);
         assert_eq!(next_rewrite(&[large, small, small, small, small]), Some(1..5));
         assert_eq!(next_rewrite(&[small, small, large, small, small]), None);
+        assert_eq!(next_rewrite(&[small; 9]), Some(0..4));
+        assert_eq!(next_rewrite(&[run(9000, 9000); 99]), Some(0..MERGED_RUNS_MAX));
         let dead = run(64 << 20, 31 << 20);
         assert_eq!(next_rewrite(&[small, small, small, small, dead]), Some(4..5));
     }

@@ -93,7 +93,7 @@ pub struct RunMeta {
 }
 
 /// The position of one block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BlockEntry {
     pub offset: u64,
     /// The offset that the block would have if nothing was compressed.

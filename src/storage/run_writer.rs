@@ -2,12 +2,13 @@
 
 use crate::env::disk::{Disk, File};
 use crate::env::pace::Pace;
-use crate::env::yield_now;
+use crate::env::{aside, yield_now};
 use crate::storage::error::StorageError;
 use crate::storage::record::{Record, RecordRevision, ValuePlace};
 use crate::storage::run::{self, BlockEntry, Format, Run, RunMeta, Scan, Stored, Trailer};
 use crate::storage::segment::TEMPORARY;
 use bytes::{BufMut, BytesMut};
+use std::mem::take;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,10 +16,13 @@ use std::sync::Arc;
 pub const CHUNK_BYTES: usize = 256 << 10;
 /// The cost of looking at a record, as a number of copied bytes, because short records take time
 /// too.
-const RECORD_COST_BYTES: usize = 100;
+pub const RECORD_COST_BYTES: usize = 100;
 /// The number of bytes written between two syncs, so that a sync of the log never has to wait for
 /// more.
 pub const SYNC_BYTES: u64 = 1 << 20;
+/// After this many blocks in a row that do not shrink, the rest of a chunk is not tried. The values
+/// are probably encrypted.
+const FAILURES_MAX: u32 = 3;
 
 /// A run that is being written, under a temporary name.
 pub struct RunWriter {
@@ -28,26 +32,22 @@ pub struct RunWriter {
     file: Arc<dyn File>,
     id: u64,
     format: Format,
-    /// The complete blocks that are not written yet, and the open block.
-    buffer: BytesMut,
-    /// The offset in the file at which `buffer` begins, and the offset up to which the file is
+    /// The blocks that are not written yet.
+    chunk: Chunk,
+    /// The offset in the file at which the chunk begins, and the offset up to which the file is
     /// synced.
     offset: u64,
     synced: u64,
-    /// The offset in `buffer` at which the open block begins, if there is one.
-    block: Option<usize>,
-    block_first: RecordRevision,
-    block_records: u32,
-    /// The offset that the open block, or the next one, would have if nothing was compressed.
+    /// The offset that the next record would have in the same block, if nothing was compressed.
     plain_offset: u64,
-    /// Bytes encoded since other tasks could run.
-    encoded: usize,
     index: Vec<BlockEntry>,
     first: RecordRevision,
     last: Option<RecordRevision>,
     records: u64,
     /// Whether the run must survive a power failure. If not, nothing waits for the device.
     pub durable: bool,
+    /// Whether another thread compresses the blocks. That needs a runtime, which tools do not have.
+    pub compresses_aside: bool,
     /// The file was renamed to its final name, or was removed.
     finished: bool,
 }
@@ -72,8 +72,9 @@ impl RunWriter {
     ) -> Result<RunWriter, StorageError> {
         let path = dir.join(format!("{}{TEMPORARY}", run::file_name(id)));
         let file = create_afresh(&*disk, &path)?;
-        let mut buffer = BytesMut::with_capacity(CHUNK_BYTES + format.block_bytes());
-        buffer.put_slice(&run::encode_header(id, format));
+        let mut chunk = Chunk::default();
+        chunk.plain.reserve(CHUNK_BYTES + 2 * format.block_bytes());
+        chunk.sealed.put_slice(&run::encode_header(id, format));
         Ok(RunWriter {
             disk,
             dir: dir.to_path_buf(),
@@ -81,19 +82,16 @@ impl RunWriter {
             file,
             id,
             format,
-            buffer,
+            chunk,
             offset: 0,
             synced: 0,
-            block: None,
-            block_first: RecordRevision::default(),
-            block_records: 0,
             plain_offset: run::HEADER_BYTES,
-            encoded: 0,
             index: Vec::new(),
             first: RecordRevision::default(),
             last: None,
             records: 0,
             durable: true,
+            compresses_aside: false,
             finished: false,
         })
     }
@@ -106,83 +104,57 @@ impl RunWriter {
         } else {
             self.first = revision;
         }
-        let before = if self.block.is_some() { self.last.map_or(0, |last| last.main) } else { 0 };
-        let start = *self.block.get_or_insert_with(|| {
-            let start = self.buffer.len();
-            self.buffer.put_bytes(0, run::BLOCK_HEADER_BYTES);
-            (self.block_first, self.block_records) = (revision, 0);
-            start
-        });
-        let value = record.encode(&mut self.buffer, before);
-        self.block_records += 1;
+        let mut before = self.last.map_or(0, |last| last.main);
+        let is_full = |block: &BlockEntry| {
+            block.plain_length as usize + run::BLOCK_HEADER_BYTES >= self.format.block_bytes()
+        };
+        if self.chunk.blocks.last().is_none_or(is_full) {
+            self.begin_block(revision).await?;
+            before = 0;
+        }
+        let Chunk { plain, blocks, .. } = &mut self.chunk;
+        let (start, block) = (plain.len(), blocks.last_mut().expect("a block was begun"));
+        let offset = self.plain_offset + (record.encode(plain, before) - start) as u64;
+        block.plain_length += short(plain.len() - start);
+        block.records += 1;
+        self.plain_offset = block.plain_end();
         self.records += 1;
         self.last = Some(revision);
-        let length = u32::try_from(record.value.len()).expect("a value is shorter than 4 GiB");
-        let offset = self.plain_offset + (value - start) as u64;
-        if self.buffer.len() - start >= self.format.block_bytes() {
-            self.close_block();
-            if self.buffer.len() >= CHUNK_BYTES {
-                self.flush().await?;
-            } else if self.encoded >= CHUNK_BYTES {
-                self.encoded = 0;
-                yield_now().await;
-            }
-        }
-        Ok(ValuePlace { run: self.id, offset, length })
+        Ok(ValuePlace { run: self.id, offset, length: short(record.value.len()) })
     }
 
-    fn close_block(&mut self) {
-        let Some(start) = self.block.take() else { return };
-        let offset = self.offset + start as u64;
-        let records_at = start + run::BLOCK_HEADER_BYTES;
-        let plain_length = self.buffer.len() - records_at;
-        if self.format == Format::Compressed {
-            self.compress(records_at);
+    async fn begin_block(&mut self, first: RecordRevision) -> Result<(), StorageError> {
+        if self.chunk.plain.len() >= CHUNK_BYTES {
+            self.seal().await;
+            self.flush().await?;
         }
-        let length = self.buffer.len() - records_at;
-        let short = |length| u32::try_from(length).expect("a block is shorter than 4 GiB");
-        let (length, plain_length) = (short(length), short(plain_length));
-        let crc = run::block_crc(self.id, offset, &self.buffer[records_at..]);
-        self.buffer[start..start + 4].copy_from_slice(&crc.to_le_bytes());
-        self.buffer[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
-        let block = BlockEntry {
-            offset,
-            plain_offset: self.plain_offset,
-            crc,
-            length,
-            plain_length,
-            records: self.block_records,
-            first: self.block_first,
-        };
-        self.plain_offset = block.plain_end();
-        self.encoded += plain_length as usize;
-        self.index.push(block);
+        let plain_offset = self.plain_offset;
+        self.chunk.blocks.push(BlockEntry { plain_offset, first, ..BlockEntry::default() });
+        self.plain_offset += run::BLOCK_HEADER_BYTES as u64;
+        Ok(())
     }
 
-    /// Compresses the buffer from `at` on, if that saves at least an eighth.
-    fn compress(&mut self, at: usize) {
-        let plain = &self.buffer[at..];
-        let compressed = lz4_flex::block::compress(plain);
-        if compressed.len() <= plain.len() / 8 * 7 {
-            self.buffer.truncate(at);
-            self.buffer.put_slice(&compressed);
-        }
+    async fn seal(&mut self) {
+        let (chunk, run, offset) = (take(&mut self.chunk), (self.id, self.format), self.offset);
+        let seal = move || chunk.seal(run, offset);
+        self.chunk = if self.compresses_aside { aside(seal).await } else { seal() };
+        self.index.append(&mut self.chunk.blocks);
     }
 
     async fn flush(&mut self) -> Result<(), StorageError> {
         let failed = |error| StorageError::io(&self.path, "writing", error);
-        let data = self.buffer.split().freeze();
+        let data = self.chunk.sealed.split().freeze();
         let length = data.len() as u64;
         self.file.write(self.offset, data).await.map_err(failed)?;
         self.offset += length;
-        // The file no longer uses the buffer's memory, so it can be used again.
-        self.buffer.reserve(CHUNK_BYTES + self.format.block_bytes());
-        self.encoded = 0;
         if self.durable && self.offset - self.synced >= SYNC_BYTES {
             self.file.sync().await.map_err(failed)?;
             self.synced = self.offset;
         }
-        yield_now().await;
+        // Otherwise, other tasks have just had their turn.
+        if !self.compresses_aside {
+            yield_now().await;
+        }
         Ok(())
     }
 
@@ -190,10 +162,10 @@ impl RunWriter {
     /// `None` if there was no record; then there is no file either.
     pub async fn finish(mut self) -> Result<Option<RunMeta>, StorageError> {
         let Some(last) = self.last else { return Ok(None) };
-        self.close_block();
+        self.seal().await;
         let index = run::encode_index(&self.index, self.format);
         let trailer = Trailer {
-            index_offset: self.offset + self.buffer.len() as u64,
+            index_offset: self.offset + self.chunk.sealed.len() as u64,
             index_length: index.len() as u64,
             records: self.records,
             first: self.first,
@@ -201,8 +173,8 @@ impl RunWriter {
             index_crc: crc32c::crc32c(&index),
         };
         let (trailer, fingerprint) = trailer.encode();
-        self.buffer.put_slice(&index);
-        self.buffer.put_slice(&trailer);
+        self.chunk.sealed.put_slice(&index);
+        self.chunk.sealed.put_slice(&trailer);
         self.flush().await?;
         if self.durable {
             publish(&*self.disk, &self.dir, &self.path, &*self.file, self.id).await?;
@@ -221,6 +193,49 @@ impl RunWriter {
             fingerprint,
         }))
     }
+}
+
+/// The blocks of one write.
+#[derive(Default)]
+struct Chunk {
+    /// `seal` sets their offsets, lengths and checksums.
+    blocks: Vec<BlockEntry>,
+    /// The records of the blocks.
+    plain: BytesMut,
+    /// The bytes for the file.
+    sealed: BytesMut,
+}
+
+impl Chunk {
+    /// Compresses the blocks and gives them their headers. `sealed` will be written at `offset`.
+    fn seal(mut self, (id, format): (u64, Format), offset: u64) -> Chunk {
+        self.sealed.reserve(self.plain.len() + self.blocks.len() * run::BLOCK_HEADER_BYTES);
+        let (mut rest, mut failures) = (&self.plain[..], 0);
+        for block in &mut self.blocks {
+            let plain = rest.split_off(..block.plain_length as usize).expect("it was encoded");
+            let tries = format == Format::Compressed && failures < FAILURES_MAX;
+            let compressed = if tries { compress(plain) } else { None };
+            failures = if compressed.is_some() { 0 } else { failures + 1 };
+            let stored = compressed.as_deref().unwrap_or(plain);
+            block.offset = offset + self.sealed.len() as u64;
+            block.length = short(stored.len());
+            block.crc = run::block_crc(id, block.offset, stored);
+            self.sealed.put_u32_le(block.crc);
+            self.sealed.put_u32_le(block.length);
+            self.sealed.put_slice(stored);
+        }
+        self.plain.clear();
+        self
+    }
+}
+
+/// Compresses a block, if that saves at least an eighth.
+fn compress(plain: &[u8]) -> Option<Vec<u8>> {
+    Some(lz4_flex::block::compress(plain)).filter(|shrunk| shrunk.len() <= plain.len() / 8 * 7)
+}
+
+fn short(length: usize) -> u32 {
+    u32::try_from(length).expect("a block is shorter than 4 GiB")
 }
 
 /// Creates an empty file. Replaces a file that an earlier attempt left.
@@ -263,21 +278,17 @@ pub async fn write_run(
     writer.finish().await
 }
 
-/// Writes the records that `keep` accepts from several runs into one run `id`, in the order of
-/// revisions.
+/// Writes the records that `keep` accepts from several runs into one, in the order of revisions.
 ///
 /// No revision may occur in two of the runs. `keep` may only drop a tombstone if no older run has a
 /// record of its key, which only the caller can know. Writes of clients do not wait for a rewrite,
 /// so it works at the speed of `pace`.
 pub async fn rewrite(
-    disk: &Arc<dyn Disk>,
-    dir: &Path,
-    (id, format): (u64, Format),
+    mut writer: RunWriter,
     runs: &[&Run],
     mut keep: impl FnMut(&Record) -> bool,
     pace: &mut Pace,
 ) -> Result<Option<RunMeta>, StorageError> {
-    let mut writer = RunWriter::new(disk.clone(), dir, id, format)?;
     let mut heads = Vec::with_capacity(runs.len());
     for run in runs {
         let mut scan = run.scan();
@@ -428,6 +439,22 @@ mod tests {
     }
 
     #[test]
+    fn compression_goes_on_after_values_that_do_not_shrink() {
+        let (_, disk) = disk();
+        let mut noise = SmallRng::seed_from_u64(1);
+        let mut written = records(1..3000, 1000);
+        for record in &mut written[..100] {
+            record.value = record.value.iter().map(|_| noise.random::<u8>()).collect();
+        }
+        let records = written.iter().cloned();
+        block_on(write_run(&disk, dir(), (1, Format::Compressed), records, |_, _| {}))
+            .expect("in memory");
+        let run = open(&disk, 1);
+        assert!(run.meta().bytes < run.plain_bytes() / 4);
+        assert_eq!(all(&run), written);
+    }
+
+    #[test]
     fn of_values_that_are_read_in_order_a_damaged_block_costs_its_own() {
         let (_, disk) = disk();
         let written = records(1..3000, 300);
@@ -480,12 +507,14 @@ mod tests {
         let both = [&first, &second];
         let keep = |record: &Record| record.main % 3 != 0;
         let mut pace = Pace::new(Arc::new(ManualClock::new()));
-        let merged = rewrite(&disk, dir(), (3, Format::Compressed), &both, keep, &mut pace);
+        let writer =
+            |id| RunWriter::new(disk.clone(), dir(), id, Format::Compressed).expect("in memory");
+        let merged = rewrite(writer(3), &both, keep, &mut pace);
         let meta = block_on(merged).expect("in memory").expect("some are kept");
         let expected: Vec<_> = records(1..500, 100).into_iter().filter(keep).collect();
         assert_eq!(all(&open(&disk, 3)), expected);
         assert_eq!(meta.records, expected.len() as u64);
-        let nothing = rewrite(&disk, dir(), (9, Format::Compressed), &both, |_| false, &mut pace);
+        let nothing = rewrite(writer(9), &both, |_| false, &mut pace);
         assert_eq!(block_on(nothing).expect("in memory"), None);
     }
 

@@ -14,7 +14,7 @@ use detcd::storage::manifest::Manifest;
 use detcd::storage::record::Record;
 use detcd::storage::run::Format;
 use detcd::storage::run_receiver::{RunReceiver, verify_run};
-use detcd::storage::run_writer::{rewrite, write_run};
+use detcd::storage::run_writer::{RunWriter, rewrite, write_run};
 use detcd::storage::segment::WalMetadata;
 use detcd::storage::wal::{Wal, WalBatch, WalOptions};
 use futures::executor::block_on;
@@ -202,7 +202,8 @@ impl Member {
         let id = next_numbers(&*disk, &run_dir(), 0, None)?.run;
         let keep = |record: &Record| !is_dead(record.main, compact);
         let mut pace = Pace::new(Arc::new(ManualClock::new()));
-        let run = rewrite(&disk, &run_dir(), (id, format_of(id)), &runs, keep, &mut pace).await?;
+        let writer = RunWriter::new(disk.clone(), &run_dir(), id, format_of(id))?;
+        let run = rewrite(writer, &runs, keep, &mut pace).await?;
         manifest.runs = run.into_iter().collect();
         manifest.compact_revision = compact;
         self.adopt(manifest).await?;

@@ -22,6 +22,7 @@ use crate::server::member::event::Event;
 use crate::server::member::shared::Shared;
 use crate::server::peers::streams::Peers;
 use crate::server::runs::load::places;
+use crate::server::runs::outline;
 use crate::server::runs::table::{to_revision, to_stored};
 use crate::server::upkeep::state_check;
 use crate::storage::checkpoint::{NextNumbers, clean_up, next_rewrite};
@@ -41,9 +42,14 @@ use std::time::Duration;
 const CHUNK_RECORDS: usize = 256;
 /// Records that are only looked at in one step.
 const LOOK_RECORDS: usize = 4096;
-/// A checkpoint that starts this soon after the last one means a high write rate. Eviction and
-/// rewriting must then keep up, and the writers wait for the disk anyway.
-const SOON: Duration = Duration::from_secs(5);
+/// The write rate is high if `CheckpointOptions::log_bytes` are written within this time. Eviction
+/// and rewriting must then keep up, and the writers wait for the disk anyway.
+const SOON: Duration = Duration::from_secs(4);
+/// After this many rewrites, a checkpoint that is due comes first. A compaction can leave hundreds
+/// of runs to rewrite, and no value leaves memory without a checkpoint.
+const REWRITES_IN_A_ROW: usize = 8;
+/// If less than one of this many bytes is live, a rewrite reads the values one by one.
+const SPARSE: u64 = 8;
 /// How long background work runs between two pauses when the write rate is high.
 const HURRIED_BURST: Duration = Duration::from_millis(2);
 
@@ -70,10 +76,13 @@ pub struct Checkpointer {
     rewritten: bool,
     /// Up to this revision, all values that runs hold are evicted from memory. It may be too low.
     pub(super) evicted: Revision,
-    /// When the last checkpoint was started. At first, when this `Checkpointer` was created.
-    begun: Mono,
+    /// The time and the applied bytes when the last checkpoint was started. At first, when this
+    /// `Checkpointer` was created.
+    begun: (Mono, u64),
     /// How long background work runs between two pauses.
     burst: Duration,
+    /// The compaction for whose removal of records the rewrites began to wait.
+    awaited: Option<i64>,
 }
 
 impl Checkpointer {
@@ -83,19 +92,38 @@ impl Checkpointer {
             (newest, if newest == 0 { 0 } else { state.store.revision() })
         };
         let (dir, evicted) = (shared.checkpoints.run_dir.clone(), Revision::default());
-        let (begun, burst) = (shared.env.clock.now(), BURST);
+        let (begun, burst) = ((shared.env.clock.now(), 0), BURST);
         let rewritten = false;
-        Checkpointer { shared, peers, dir, next, index, revision, rewritten, evicted, begun, burst }
+        Checkpointer {
+            shared,
+            peers,
+            dir,
+            next,
+            index,
+            revision,
+            rewritten,
+            evicted,
+            begun,
+            burst,
+            awaited: None,
+        }
     }
 
     /// Takes a checkpoint, and a second one if runs were rewritten after it.
     pub async fn checkpoint(&mut self) -> Result<(), StorageError> {
-        let last = std::mem::replace(&mut self.begun, self.shared.env.clock.now());
-        self.burst = if self.begun - last < SOON { HURRIED_BURST } else { BURST };
+        let is_frequent = self.shared.env.clock.now() - self.begun.0 < SOON;
+        self.choose_burst();
         self.take().await?;
         let evicted = self.evict().await;
         self.is_whole(evicted)?;
-        while let Some(range) = self.next_rewrite() {
+        if is_frequent && self.awaits_removal() {
+            return Ok(());
+        }
+        for done in 0.. {
+            let Some(range) = self.next_rewrite() else { break };
+            if done >= REWRITES_IN_A_ROW && self.shared.is_checkpoint_due() {
+                return Ok(());
+            }
             let rewritten = self.rewrite(range).await;
             if !self.is_whole(rewritten)? {
                 break;
@@ -111,6 +139,27 @@ impl Checkpointer {
             self.take().await?;
         }
         Ok(())
+    }
+
+    /// Adapts background work to the write rate since the last checkpoint.
+    fn choose_burst(&mut self) {
+        let (now, bytes) = (self.shared.env.clock.now(), self.shared.checkpoints.applied_bytes());
+        let (then, bytes_then) = std::mem::replace(&mut self.begun, (now, bytes));
+        let share = (bytes - bytes_then) as f64 / self.shared.checkpoints.options.log_bytes as f64;
+        self.burst =
+            if share > (now - then).div_duration_f64(SOON) { HURRIED_BURST } else { BURST };
+    }
+
+    /// Whether rewrites should wait until the compacted records are removed. Otherwise they copy
+    /// records that are about to die. They never wait beyond the next compaction.
+    fn awaits_removal(&mut self) -> bool {
+        let compacted = self.shared.state().store.compact_revision();
+        if self.shared.removal.is_done(compacted) {
+            self.awaited = None;
+            return false;
+        }
+        let is_urgent = self.burst != BURST || self.shared.space.is_disk_full();
+        *self.awaited.get_or_insert(compacted) == compacted && !is_urgent
     }
 
     /// The next runs to rewrite. A damaged run must be repaired first.
@@ -142,6 +191,9 @@ impl Checkpointer {
         let (image, state_hash, pin, bytes) = {
             let state = self.shared.state_between_entries().await;
             let bytes = self.shared.checkpoints.applied_bytes();
+            if let Some(own) = state.members.iter().position(|m| m.id == self.shared.member_id) {
+                self.shared.checkpoints.set_turn(own, state.members.iter().count());
+            }
             (state.image(), state.state_hash(), self.shared.removal.pin(), bytes)
         };
         if image.revision > self.revision {
@@ -175,6 +227,12 @@ impl Checkpointer {
 
     pub(super) fn disk(&self) -> Arc<dyn Disk> {
         self.shared.env.disk.clone()
+    }
+
+    fn writer(&self, id: u64, format: Format) -> Result<RunWriter, StorageError> {
+        let mut writer = RunWriter::new(self.disk(), &self.dir, id, format)?;
+        writer.compresses_aside = true;
+        Ok(writer)
     }
 
     /// The pace for background work, which no client waits for.
@@ -224,7 +282,7 @@ impl Checkpointer {
             let (index, level) = (image.applied.index, COMPRESSED_CHECKPOINTS);
             self.shared.env.recorder.record(&recorder::Event::NeedsLevel { index, level });
         }
-        let mut writer = RunWriter::new(self.disk(), &self.dir, id, format)?;
+        let (mut writer, mut pace) = (self.writer(id, format)?, self.pace());
         let mut buried = self.shared.runs.buried(image.revision).into_iter().peekable();
         while let Some(from) = next {
             let Some(step) = self.records(from, image) else { return Ok(Written::Damage) };
@@ -237,8 +295,7 @@ impl Checkpointer {
                 let value = value_of(&record);
                 writer.push(&to_stored(record, value)).await?;
             }
-            // There may have been nothing to write.
-            yield_now().await;
+            if self.has_time(image) { pace.rest().await } else { yield_now().await }
         }
         for (revision, key) in buried {
             writer.push(&tombstone(revision, key)).await?;
@@ -252,6 +309,13 @@ impl Checkpointer {
         let run = Run::open(&*self.disk(), &self.dir, id).await;
         self.shared.runs.open(run.map_err(StorageError::of_new_file)?);
         Ok(Written::Run(id))
+    }
+
+    /// Whether the checkpoint of this image may pause for clients. It should end before the next
+    /// member's turn, and before many new values have gathered in memory.
+    fn has_time(&self, image: &Image) -> bool {
+        let since = self.shared.view().applied.saturating_sub(image.applied.index);
+        self.burst == BURST && since < self.shared.checkpoints.options.entries / 4
     }
 
     /// Some records of the image, from a revision on, and the revision at which to continue. They
@@ -345,8 +409,17 @@ impl Checkpointer {
             let revision = Revision::new(record.main, record.sub);
             must_hide || shared.state().store.knows(revision)
         };
-        let (disk, mut pace) = (self.disk(), self.pace());
-        let written = rewrite(&disk, &self.dir, (id, format), &old, keep, &mut pace).await?;
+        let outline = match metas[..] {
+            [only] if only.live_bytes < only.bytes / SPARSE => {
+                outline::open(&*self.disk(), &self.dir, old[0]).await
+            }
+            _ => None,
+        };
+        let (writer, mut pace) = (self.writer(id, format)?, self.pace());
+        let written = match outline {
+            Some(outline) => outline::rewrite(writer, (old[0], &outline), keep, &mut pace).await?,
+            None => rewrite(writer, &old, keep, &mut pace).await?,
+        };
         if written.is_some() {
             self.shared.runs.open(Run::open(&*self.disk(), &self.dir, id).await?);
             self.moved(id).await?;

@@ -24,7 +24,7 @@ async fn update(shared: &Shared) -> Result<(), StorageError> {
     let failed = |error| StorageError::io(dir, "managing the outlines in", error);
     let present = outline::list(&**disk, dir).map_err(failed)?;
     let runs = shared.runs.metas();
-    for id in present.iter().filter(|id| runs.iter().all(|run| run.id != **id)) {
+    for id in present.difference(&runs.iter().map(|run| run.id).collect()) {
         outline::remove(&**disk, dir, *id).await.map_err(failed)?;
     }
     let mut pace = Pace::new(shared.env.clock.clone());

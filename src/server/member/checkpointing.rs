@@ -67,6 +67,8 @@ struct Progress {
     newest_bytes: u64,
     /// Another member waits for a checkpoint that includes this entry.
     wanted: Index,
+    /// Checkpoints are due this many entries after each multiple of `CheckpointOptions::entries`.
+    offset: u64,
 }
 
 impl Checkpointing {
@@ -109,10 +111,17 @@ impl Checkpointing {
         self.progress().applied_bytes
     }
 
+    /// Notes this member's position among `members`. They take their checkpoints in turn, so that a
+    /// quorum is never busy with them at the same time.
+    pub fn set_turn(&self, position: usize, members: usize) {
+        self.progress().offset = self.options.entries / members as u64 * position as u64;
+    }
+
     pub fn is_due(&self) -> bool {
         let (newest, options, progress) = (self.newest(), &self.options, self.progress());
-        let Progress { applied, applied_bytes, newest_bytes, wanted } = *progress;
-        applied - newest >= options.entries
+        let Progress { applied, applied_bytes, newest_bytes, wanted, offset } = *progress;
+        let turns_until = |index: Index| Some(index.checked_sub(offset)? / options.entries);
+        turns_until(applied) > turns_until(newest)
             || (newest < wanted && applied >= wanted)
             || applied_bytes - newest_bytes >= options.log_bytes
     }
@@ -145,5 +154,27 @@ impl Checkpointing {
         }
         self.wake();
         self.newest.wait_for(|newest| *newest >= index).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_take_their_checkpoints_in_turn() {
+        let indexes = |position| {
+            let options = CheckpointOptions { entries: 90, ..CheckpointOptions::default() };
+            let checkpoints = Checkpointing::new(options, PathBuf::new(), 0);
+            checkpoints.set_turn(position, 3);
+            let is_due = |index: &Index| {
+                checkpoints.applied(*index, 0);
+                checkpoints.is_due()
+            };
+            // Each checkpoint begins a little late, which must not move the next one.
+            let due = (0..280).step_by(7).filter(is_due);
+            due.inspect(|index| checkpoints.taken(*index, 0)).collect::<Vec<_>>()
+        };
+        assert_eq!([0, 1, 2].map(indexes), [[91, 182, 273], [35, 126, 210], [63, 154, 245]]);
     }
 }

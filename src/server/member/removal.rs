@@ -35,6 +35,11 @@ impl Removal {
         self.done.set(revision);
     }
 
+    /// Whether everything is removed that was compacted at `revision`.
+    pub fn is_done(&self, revision: i64) -> bool {
+        self.done.get() >= revision
+    }
+
     /// Completes when everything is removed that was compacted at `revision`.
     pub async fn wait_done(&self, revision: i64) {
         self.done.wait_for(|done| *done >= revision).await;

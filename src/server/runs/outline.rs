@@ -1,17 +1,18 @@
 //! Outlines: the records of a run without their values. With them, a start takes as long as the
-//! keys need, however large the values are.
+//! keys need, however large the values are, and a rewrite need not read dead values.
 //!
 //! An outline is a run of its own, in the directory `outlines`. In place of a value it has a
 //! `summary`. Outlines only save time: a run whose outline is missing or damaged is read itself.
 
 use super::load::{Loaded, parts};
+use super::table::to_place;
 use crate::env::disk::Disk;
 use crate::env::pace::Pace;
 use crate::mvcc::record::Location;
 use crate::storage::error::StorageError;
 use crate::storage::record::{Record, RecordRevision};
-use crate::storage::run::{self, Format, Run, Stored};
-use crate::storage::run_writer::RunWriter;
+use crate::storage::run::{self, Format, Near, Run, RunMeta, Stored};
+use crate::storage::run_writer::{self, CHUNK_BYTES, RECORD_COST_BYTES, RunWriter};
 use crate::storage::varint::Reader;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;
@@ -35,15 +36,20 @@ pub struct Outlines {
 
 impl Outlines {
     pub async fn open(&self, run: &Run) -> Option<Arc<Run>> {
-        let meta = run.meta();
-        if !self.runs.contains(&meta.id) {
+        if !self.runs.contains(&run.meta().id) {
             return None;
         }
-        let outline = Run::open(&*self.disk, &self.run_dir.join(DIR), meta.id).await.ok()?;
-        let found = outline.meta();
-        let fits = (found.records, found.last) == (meta.records, meta.last);
-        fits.then(|| Arc::new(outline))
+        open(&*self.disk, &self.run_dir, run).await
     }
+}
+
+/// The outline of a run, if it has one.
+pub async fn open(disk: &dyn Disk, run_dir: &Path, run: &Run) -> Option<Arc<Run>> {
+    let meta = run.meta();
+    let outline = Run::open(disk, &run_dir.join(DIR), meta.id).await.ok()?;
+    let found = outline.meta();
+    let fits = (found.records, found.last) == (meta.records, meta.last);
+    fits.then(|| Arc::new(outline))
 }
 
 /// The bytes that stand for a value in an outline.
@@ -100,6 +106,38 @@ pub async fn write(
         pace.rest().await;
     }
     writer.finish().await.map(|_| ())
+}
+
+/// Rewrites one run like `run_writer::rewrite`, but reads only the values that it keeps. After a
+/// compaction, most runs keep few or none.
+pub async fn rewrite(
+    mut writer: RunWriter,
+    (run, outline): (&Run, &Run),
+    keep: impl Fn(&Record) -> bool,
+    pace: &mut Pace,
+) -> Result<Option<RunMeta>, StorageError> {
+    let (mut scan, mut near, mut done, mut cost) = (outline.scan(), Near::default(), None, 0);
+    while let Ok(next) = scan.next().await {
+        let Some(stored) = next else { return writer.finish().await };
+        let Ok(Loaded { mut record, location, .. }) = load(run, stored) else { break };
+        if keep(&record) {
+            if let Some(location) = location {
+                record.value = run.value_near(to_place(location), &mut near).await?;
+                // Each value may have needed a block of its own.
+                cost += run.format().block_bytes();
+            }
+            writer.push(&record).await?;
+        }
+        done = Some(record.revision());
+        cost += record.key.len() + record.value.len() + RECORD_COST_BYTES;
+        if cost >= CHUNK_BYTES {
+            cost = 0;
+            pace.rest().await;
+        }
+    }
+    // The rest of the outline is damaged.
+    let keep = |record: &Record| Some(record.revision()) > done && keep(record);
+    run_writer::rewrite(writer, &[run], keep, pace).await
 }
 
 /// The runs that have an outline. Creates the directory if it is missing.

@@ -83,7 +83,7 @@ mod tests {
     use crate::env::pace::Pace;
     use crate::storage::record::Record;
     use crate::storage::run::{Format, file_name};
-    use crate::storage::run_writer::write_run;
+    use crate::storage::run_writer::{RunWriter, write_run};
     use std::collections::BTreeSet;
     use std::path::{Path, PathBuf};
 
@@ -138,6 +138,20 @@ mod tests {
             self.disk.set_contents(&path, bytes);
         }
 
+        /// Rewrites the run by its outline, and checks that the wanted records are left.
+        async fn rewrite(&self, keep: fn(&Record) -> bool) -> Result<(), StorageError> {
+            let outline = outline::open(&self.disk, &self.dir, &self.run).await.expect("it fits");
+            let writer = RunWriter::new(Arc::new(self.disk.clone()), &self.dir, 9, Format::Plain)?;
+            let mut pace = Pace::new(Arc::new(ManualClock::new()));
+            outline::rewrite(writer, (&self.run, &outline), keep, &mut pace).await?;
+            let run = Run::open(&self.disk, &self.dir, 9).await?;
+            let mut scan = run.scan();
+            for wanted in records().filter(keep).map(Some).chain([None]) {
+                assert_eq!(scan.next().await?.map(|stored| stored.record), wanted);
+            }
+            Ok(())
+        }
+
         /// The state hash after a start that may use the outlines of these runs.
         async fn start(&self, runs: &[u64]) -> Result<u64, StorageError> {
             let (disk, run_dir) = (Arc::new(self.disk.clone()), self.dir.clone());
@@ -167,6 +181,24 @@ mod tests {
         let path = |id| Path::new("/runs/outlines").join(file_name(id));
         member.disk.set_contents(&path(1), other.disk.contents(&path(2)).expect("it was written"));
         assert_eq!(member.start(&[1]).await.expect("it is whole"), from_run);
+    }
+
+    #[tokio::test]
+    async fn a_rewrite_reads_only_the_values_that_it_keeps() {
+        let member = Member::new(1).await;
+        member.damage(Path::new(""));
+        member
+            .rewrite(|record| record.tombstone || record.main < 20)
+            .await
+            .expect("these are whole");
+        member.rewrite(|_| true).await.expect_err("a value is damaged");
+    }
+
+    #[tokio::test]
+    async fn a_rewrite_goes_on_with_the_run_where_the_outline_is_damaged() {
+        let member = Member::new(1).await;
+        member.damage(Path::new("outlines"));
+        member.rewrite(|record| record.main % 3 != 0).await.expect("the run is whole");
     }
 
     #[tokio::test]
