@@ -5,6 +5,7 @@
 use crate::client::{bounded, channel, get_request, kv, leader, put, put_request, wait_writable};
 use crate::program;
 use detcd::pb::etcdserverpb as pb;
+use detcd::storage::segment::SegmentName;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::maintenance_client::MaintenanceClient;
 use pb::request_op::Request;
@@ -226,7 +227,7 @@ const LARGE_KEYS: usize = 20;
 async fn with_released_logs(members: usize) -> Cluster {
     let cluster = started(members).await;
     put_large(&cluster, 0..LARGE_COUNT).await;
-    wait_for_release(&cluster).await;
+    wait_for_release(&cluster, 1).await;
     cluster
 }
 
@@ -251,21 +252,24 @@ async fn put_large(cluster: &Cluster, numbers: std::ops::Range<usize>) {
     }
 }
 
-/// Waits until every running member has released the first segment of its log.
-async fn wait_for_release(cluster: &Cluster) {
+/// Waits until no running member has this entry in its log any more.
+async fn wait_for_release(cluster: &Cluster, entry: u64) {
     let begin = Instant::now();
-    let first = |index: usize| cluster.members[index].dir.join("member/wal");
-    let holds = |index: usize| cluster.is_running(index) && holds_first_segment(&first(index));
+    let log = |index: usize| cluster.members[index].dir.join("member/wal");
+    let holds = |index: usize| cluster.is_running(index) && holds_entry(&log(index), entry);
     while (0..cluster.members.len()).any(holds) {
         assert!(begin.elapsed() < PATIENCE, "no log was released");
+        // A log is released by checkpoints, and these need writes. A failed one does no harm.
+        let _written = put(&cluster.endpoints()[0], "more", "writes").await;
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
-fn holds_first_segment(dir: &Path) -> bool {
+fn holds_entry(dir: &Path, entry: u64) -> bool {
     let files = fs::read_dir(dir).expect("a member has a log");
-    let mut names = files.map(|file| file.expect("a readable directory").file_name());
-    names.any(|name| name.to_string_lossy().starts_with("0000000000000000-"))
+    let names = files.map(|file| file.expect("a readable directory").file_name());
+    let mut segments = names.filter_map(|name| SegmentName::parse(name.to_str()?));
+    segments.any(|segment| segment.first_index <= entry)
 }
 
 /// Flips bits in all checkpoint files of a member with this extension.
@@ -411,8 +415,11 @@ async fn what_nobody_has_any_more_is_given_up_by_hand() {
     put_large(&cluster, 0..20).await;
     all(&urls[2]).await;
     cluster.kill(2).expect("the member dies");
-    put_large(&cluster, 20..LARGE_COUNT + 20).await;
-    wait_for_release(&cluster).await;
+    put_large(&cluster, 20..23).await;
+    let mut client = MaintenanceClient::new(channel(&urls[0]));
+    let missed = bounded(client.status(pb::StatusRequest {})).await.expect("a status").raft_index;
+    put_large(&cluster, 23..LARGE_COUNT + 20).await;
+    wait_for_release(&cluster, missed).await;
     lose_two_states(&mut cluster);
     start_all(&mut cluster);
     let begin = Instant::now();
