@@ -78,7 +78,13 @@ const BANS: &[(&str, &[&str], &str)] = &[
     ("tokio::fs", &[], "env.disk"),
     (
         "std::thread",
-        &["env/sync_thread.rs", "env/line_file.rs", "env/mem_disk.rs", "http/threads.rs"],
+        &[
+            "env/sync_thread.rs",
+            "env/line_file.rs",
+            "env/long_files.rs",
+            "env/mem_disk.rs",
+            "http/threads.rs",
+        ],
         "a task; blocking work goes through env",
     ),
     ("thread_rng", &[], "a stream seeded from env.seed"),

@@ -45,7 +45,7 @@ pub trait Disk: Send + Sync {
     /// Removes a file. It stays readable where it is still open.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a file that may be long. That takes time, and other files can be synced meanwhile.
+    /// Removes a file that may be long. Its space may become free only a few seconds later.
     fn remove_long<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move { self.remove(path) })
     }

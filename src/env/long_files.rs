@@ -9,46 +9,49 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Mutex;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 const STEP_BYTES: u64 = 1 << 20;
 /// The pause after a step is this many times as long as the step.
-const PAUSE_FACTOR: u32 = 4;
-/// The time for a step and its pause, on average. If a file takes longer, its rest is freed at once.
-const STEP_TIME_MAX: Duration = Duration::from_millis(8);
+const PAUSE_FACTOR: u32 = 8;
+const PAUSE_MAX: Duration = Duration::from_millis(10);
+/// After this time the rest of a file is freed at once, so that removals keep up with any writes.
+const TIME_MAX: Duration = Duration::from_secs(2);
 /// The command of Linux's `fcntl` that chooses a file's signal. The crate `libc` lacks it.
 const F_SETSIG: libc::c_int = 10;
 
-/// Removes a file. Blocks the thread until its space is free, unless somebody still uses the file.
-pub fn remove(path: &Path) -> io::Result<()> {
+/// Held while a file is shortened. Steps of several files would fill each other's pauses.
+static TURN: Mutex<()> = Mutex::new(());
+
+/// Removes a file. Returns the thread that frees its space, if there is one. Nobody has to wait for
+/// it: whatever is left is freed when the file is closed.
+pub fn remove(path: &Path) -> io::Result<Option<JoinHandle<()>>> {
     let file = File::options().write(true).open(path);
     fs::remove_file(path)?;
-    if let (Ok(file), Some(dir)) = (file, path.parent()) {
-        shorten(&file, dir)?;
-    }
-    Ok(())
-}
-
-/// Shortens a file that was removed from `dir`. Whatever is left is freed when the file is closed.
-fn shorten(file: &File, dir: &Path) -> io::Result<()> {
+    let (Ok(file), Some(Ok(dir))) = (file, path.parent().map(File::open)) else { return Ok(None) };
     let metadata = file.metadata()?;
     // A backup may have linked the file, or may be reading it.
-    if metadata.len() <= STEP_BYTES || metadata.nlink() > 0 || !is_open_only_here(file) {
-        return Ok(());
+    if metadata.len() <= STEP_BYTES || metadata.nlink() > 0 || !is_open_only_here(&file) {
+        return Ok(None);
     }
     // Otherwise a power failure could bring the name back, with only a part of the data.
-    let Ok(dir) = File::open(dir) else { return Ok(()) };
     dir.sync_all()?;
-    let steps = metadata.len() / STEP_BYTES;
-    let deadline = Instant::now() + STEP_TIME_MAX.mul_f64(steps as f64);
-    for steps_left in (0..steps).rev() {
+    let thread = thread::Builder::new().name("remove".to_string());
+    Ok(thread.spawn(move || shorten(&file, metadata.len())).ok())
+}
+
+fn shorten(file: &File, length: u64) {
+    let deadline = Instant::now() + TIME_MAX;
+    let _turn = TURN.lock();
+    for steps_left in (0..length / STEP_BYTES).rev() {
         let begun = Instant::now();
         if file.set_len(steps_left * STEP_BYTES).is_err() || begun > deadline {
-            break;
+            return;
         }
-        std::thread::sleep((begun.elapsed() * PAUSE_FACTOR).min(STEP_TIME_MAX));
+        thread::sleep((begun.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
     }
-    Ok(())
 }
 
 /// Asks the kernel for a write lease, which it grants only if nobody else has the file open.
@@ -69,6 +72,7 @@ mod tests {
     #[test]
     fn a_removed_file_is_shortened_only_if_nobody_else_can_read_it() -> io::Result<()> {
         const LENGTH: u64 = 3 * STEP_BYTES + 5;
+        let remove = |path: &Path| remove(path).map(|thread| thread.map(JoinHandle::join));
         let dir = process::scratch_dir("long-files")?;
         let (path, link) = (dir.join("file"), dir.join("link"));
         File::create(&path)?.set_len(LENGTH)?;

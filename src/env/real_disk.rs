@@ -68,7 +68,7 @@ impl Disk for RealDisk {
 
     fn remove_long<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
         let path = path.to_path_buf();
-        Box::pin(blocking(move || long_files::remove(&path)))
+        Box::pin(blocking(move || long_files::remove(&path).map(drop)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
