@@ -85,7 +85,11 @@ mod tests {
         assert_eq!(reader.metadata()?.len(), LENGTH);
 
         File::create(&path)?.set_len(LENGTH)?;
-        let grants_leases = is_open_only_here(&File::options().write(true).open(&path)?);
+        let probe = File::options().write(true).open(&path)?;
+        // SAFETY: the descriptor is open, and the command takes only a number.
+        let code = unsafe { libc::fcntl(probe.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) };
+        let grants_leases = code == 0;
+        drop(probe);
         // Such a descriptor can't read, so it does not count as open.
         let observer = File::options().read(true).custom_flags(libc::O_PATH).open(&path)?;
         remove(&path)?;
