@@ -25,8 +25,8 @@ const F_SETSIG: libc::c_int = 10;
 /// Held while a file is shortened. Steps of several files would fill each other's pauses.
 static TURN: Mutex<()> = Mutex::new(());
 
-/// Removes a file. Returns the thread that frees its space, if there is one. Nobody has to wait for
-/// it: whatever is left is freed when the file is closed.
+/// Removes a file. Returns the thread that frees its space, if there is one. The caller need not
+/// wait for it: the kernel frees the rest when the file is closed.
 pub fn remove(path: &Path) -> io::Result<Option<JoinHandle<()>>> {
     let file = File::options().write(true).open(path);
     fs::remove_file(path)?;
@@ -58,7 +58,7 @@ fn shorten(file: &File, length: u64) {
 fn is_open_only_here(file: &File) -> bool {
     // SAFETY: the descriptor is open, and these commands take only a number.
     let set = |command, to: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, to) == 0 };
-    // Whoever opens the file during the lease causes a signal. SIGURG does not end the process.
+    // The kernel sends a signal if the file is opened during the lease. SIGURG is harmless.
     set(F_SETSIG, libc::SIGURG)
         && set(libc::F_SETLEASE, libc::F_WRLCK)
         && set(libc::F_SETLEASE, libc::F_UNLCK)

@@ -48,7 +48,7 @@ const SOON: Duration = Duration::from_secs(4);
 /// After this many rewrites, a checkpoint that is due comes first. A compaction can leave hundreds
 /// of runs to rewrite, and no value leaves memory without a checkpoint.
 const REWRITES_IN_A_ROW: usize = 8;
-/// If less than one of this many bytes is live, a rewrite reads the values one by one.
+/// A rewrite reads only the live values if they are less than `1 / SPARSE` of the run.
 const SPARSE: u64 = 8;
 /// How long background work runs between two pauses when the write rate is high.
 const HURRIED_BURST: Duration = Duration::from_millis(2);
@@ -81,7 +81,7 @@ pub struct Checkpointer {
     begun: (Mono, u64),
     /// How long background work runs between two pauses.
     burst: Duration,
-    /// The compaction for whose removal of records the rewrites began to wait.
+    /// The revision of the compaction that rewrites are waiting for.
     awaited: Option<i64>,
 }
 

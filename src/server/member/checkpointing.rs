@@ -112,7 +112,7 @@ impl Checkpointing {
     }
 
     /// Notes this member's position among `members`. They take their checkpoints in turn, so that a
-    /// quorum is never busy with them at the same time.
+    /// quorum is seldom busy with them at the same time.
     pub fn set_turn(&self, position: usize, members: usize) {
         self.progress().offset = self.options.entries / members as u64 * position as u64;
     }
