@@ -568,6 +568,14 @@ mod tests {
         assert!(totals.reaches_everything(), "some kind of event never happened: {totals:?}");
     }
 
+    /// A false alarm. A leader refused a newcomer, because it was promoting a learner. That learner
+    /// had long been silent, so the leader rightly stepped down. The trap had counted two voters,
+    /// and took the second for the newcomer.
+    #[test]
+    fn a_promoted_learner_is_not_taken_for_a_newcomer() {
+        assert_eq!(run(118_484_984, 500).err(), None);
+    }
+
     #[test]
     fn a_seed_has_one_history() {
         for seed in 0..50 {

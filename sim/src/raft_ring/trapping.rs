@@ -349,7 +349,8 @@ impl Ring {
         let member = self.members.get_mut(&leader).expect("a member of the ring");
         self.stats.conf_changes += member.apply(usize::MAX);
         self.drain(leader)?;
-        if self.voters(leader) != 2 {
+        // The leader refuses the newcomer if another change is under way.
+        if !self.core(leader).is_some_and(|core| core.conf_state().voters.contains(&newcomer)) {
             return Ok(());
         }
         self.pass_time(leader, ELECTION_TICKS)?;
