@@ -38,6 +38,8 @@ fn main() -> ExitCode {
 }
 
 fn start(words: &[String]) -> Result<(), String> {
+    // The first value takes some 50 ms to make, which must not count as time of the server.
+    workload::value(0);
     if ["compare", "operate", "kubernetes"].contains(&words[0].as_str()) {
         let options = CompareOptions::parse(&words[1..], env!("CARGO_BIN_EXE_detcd"))?;
         if options.etcd.as_os_str().is_empty() && words[0] == "compare" {
