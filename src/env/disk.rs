@@ -89,6 +89,12 @@ pub trait File: Send + Sync {
     /// Reads `length` bytes from `offset` on. Other tasks run while it waits for the device.
     fn read(&self, offset: u64, length: usize) -> BoxFuture<'_, io::Result<Bytes>>;
 
+    /// Like `read`, for work that passes through a whole file. If the system allows it, the read
+    /// adds nothing to the page cache, where it would displace the data that clients ask for.
+    fn read_once(&self, offset: u64, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
+        self.read(offset, length)
+    }
+
     /// Writes to the page cache, and extends the file if needed. If the device lags far behind, the
     /// kernel makes the calling thread wait.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;

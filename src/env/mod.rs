@@ -25,6 +25,7 @@ pub mod real_disk;
 pub mod recorder;
 pub mod signal;
 pub mod sync_thread;
+mod uncached;
 pub mod wakes;
 
 use crate::env::clock::Clock;

@@ -4,6 +4,7 @@ use crate::env::descriptors;
 use crate::env::disk::{Disk, File};
 use crate::env::long_files;
 use crate::env::sync_thread::{SyncThread, Synced};
+use crate::env::uncached;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use std::fs;
@@ -206,6 +207,19 @@ impl File for RealFile {
             }
             let file = self.file.clone();
             blocking(move || file.read_exact_at(&mut bytes, offset).map(|()| bytes.freeze())).await
+        })
+    }
+
+    fn read_once(&self, offset: u64, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
+        Box::pin(async move {
+            if !uncached::seems_cached(&self.file, offset) {
+                let file = self.file.clone();
+                // Direct reads are not always possible. A real error comes again below.
+                if let Ok(bytes) = blocking(move || uncached::read(&file, offset, length)).await {
+                    return Ok(bytes);
+                }
+            }
+            self.read(offset, length).await
         })
     }
 

@@ -24,7 +24,7 @@ use crate::env::disk::{Disk, File};
 use crate::storage::error::StorageError;
 use crate::storage::record::{Record, RecordRevision, RecordView, ValuePlace};
 use crate::storage::varint::Reader;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use std::io;
 use std::ops::Range;
@@ -34,7 +34,7 @@ use std::sync::Arc;
 pub const MAGIC: [u8; 8] = *b"detcdRUN";
 pub const HEADER_BYTES: u64 = 64;
 /// Bytes per read when a whole run is read. (Small in tests, so that some runs need several reads.)
-const SCAN_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 256 << 10 };
+const SCAN_BYTES: u64 = if cfg!(test) { 20 << 10 } else { 256 << 10 };
 pub const BLOCK_HEADER_BYTES: usize = 8;
 pub const TRAILER_BYTES: usize = 72;
 pub const TRAILER_MAGIC: u32 = 0x4e55_5244;
@@ -334,20 +334,22 @@ impl Run {
         let is_near = run == self.meta.id && records.is_some();
         let records = match records {
             Some(records) if is_near && last == number => records,
-            _ if is_near && last + 1 == number => {
+            _ if is_near && last < number && number <= self.end_of_read(last) => {
+                let skipped = self.index[number].offset - self.index[last].end();
+                ahead.advance(ahead.len().min(skipped as usize));
                 if ahead.is_empty() {
                     // If blocks can't be read together, each may still be readable alone.
                     ahead = self.read_ahead(number).await.unwrap_or_default();
                 }
                 let block = ahead.split_to(ahead.len().min(self.index[number].length()));
                 match block.is_empty() {
-                    true => self.block(number).await?,
+                    true => self.block_once(number).await?,
                     false => self.verified(number, block)?,
                 }
             }
             _ => {
                 ahead = Bytes::new();
-                self.block(number).await?
+                self.block_once(number).await?
             }
         };
         let run = self.meta.id;
@@ -383,25 +385,35 @@ impl Run {
     /// Reads some blocks, beginning with block `first`, and verifies them. Returns the number of
     /// the next block, and how many bytes were read.
     pub async fn verify_blocks(&self, first: usize) -> Result<(usize, u64), StorageError> {
-        let end = self.end_of_read(first);
-        let length = self.verify_range(first..end).await?;
-        Ok((end, length))
+        let (end, bytes) = (self.end_of_read(first), self.read_ahead(first).await?);
+        self.verify_within(first..end, self.index[first].offset, &bytes)?;
+        Ok((end, bytes.len() as u64))
     }
 
-    /// Verifies the blocks that begin in the `length` bytes from `offset` on.
-    pub async fn verify_blocks_from(&self, offset: u64, length: usize) -> Result<(), StorageError> {
-        let first = self.index.partition_point(|block| block.offset < offset);
-        let end = self.index.partition_point(|block| block.offset < offset + length as u64);
-        self.verify_range(first..end).await.map(|_| ())
+    /// Reads a piece of the file for another member, and verifies the blocks that begin in it.
+    pub async fn piece(&self, offset: u64, length: usize) -> Result<Bytes, StorageError> {
+        let end = self.meta.bytes.clamp(offset, offset + length as u64);
+        let before = |offset| self.index.partition_point(|block| block.offset < offset);
+        let blocks = before(offset)..before(end);
+        let read_end = self.index[blocks.clone()].last().map_or(end, |last| last.end().max(end));
+        let bytes = self.read_once((offset, (read_end - offset) as usize)).await?;
+        self.verify_within(blocks, offset, &bytes)?;
+        Ok(bytes.slice(..(end - offset) as usize))
     }
 
-    async fn verify_range(&self, blocks: Range<usize>) -> Result<u64, StorageError> {
-        let mut bytes = self.read_blocks(blocks.clone()).await?;
-        let length = bytes.len() as u64;
+    /// Verifies blocks within `bytes`, which were read from `offset` on.
+    fn verify_within(
+        &self,
+        blocks: Range<usize>,
+        offset: u64,
+        bytes: &Bytes,
+    ) -> Result<(), StorageError> {
         for number in blocks {
-            self.verified(number, bytes.split_to(self.index[number].length()))?;
+            let block = &self.index[number];
+            let start = (block.offset - offset) as usize;
+            self.verified(number, bytes.slice(start..start + block.length()))?;
         }
-        Ok(length)
+        Ok(())
     }
 
     /// Reads header, index and trailer again, because memory has had them since the run was opened.
@@ -422,6 +434,10 @@ impl Run {
         self.verified(number, bytes)
     }
 
+    async fn block_once(&self, number: usize) -> Result<Bytes, StorageError> {
+        self.verified(number, self.read_once(self.extent(number..number + 1)).await?)
+    }
+
     /// Like `block`, but returns None if the block is not in the page cache, instead of waiting for
     /// the device.
     pub fn block_now(&self, number: usize) -> Result<Option<Bytes>, StorageError> {
@@ -436,13 +452,18 @@ impl Run {
 
     /// Reads neighbouring blocks at once, without verifying them.
     async fn read_blocks(&self, blocks: Range<usize>) -> Result<Bytes, StorageError> {
-        let blocks = &self.index[blocks];
-        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else {
-            return Ok(Bytes::new());
-        };
-        let length = usize::try_from(last.end() - first.offset).expect("blocks fit memory");
-        let read = self.file.read(first.offset, length).await;
-        read.map_err(|error| self.unreadable(error))
+        let (offset, length) = self.extent(blocks);
+        self.file.read(offset, length).await.map_err(|error| self.unreadable(error))
+    }
+
+    async fn read_once(&self, (offset, length): (u64, usize)) -> Result<Bytes, StorageError> {
+        self.file.read_once(offset, length).await.map_err(|error| self.unreadable(error))
+    }
+
+    /// The offset and the length of one or more neighbouring blocks.
+    fn extent(&self, blocks: Range<usize>) -> (u64, usize) {
+        let (offset, end) = (self.index[blocks.start].offset, self.index[blocks.end - 1].end());
+        (offset, usize::try_from(end - offset).expect("blocks fit memory"))
     }
 
     fn unreadable(&self, error: io::Error) -> StorageError {
@@ -506,7 +527,7 @@ impl Run {
 
     /// Reads several blocks from `first` on, without verifying them.
     async fn read_ahead(&self, first: usize) -> Result<Bytes, StorageError> {
-        self.read_blocks(first..self.end_of_read(first)).await
+        self.read_once(self.extent(first..self.end_of_read(first))).await
     }
 
     /// The end of the blocks, from `first` on, that fit into one read. It includes at least one
@@ -519,13 +540,6 @@ impl Run {
 
     fn place(&self, offset: u64, length: usize) -> ValuePlace {
         ValuePlace { run: self.meta.id, offset, length: length as u32 }
-    }
-
-    /// Reads a piece of the file without verifying it, to send it to another member.
-    pub async fn raw(&self, offset: u64, length: usize) -> Result<Bytes, StorageError> {
-        let left = usize::try_from(self.meta.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let read = self.file.read(offset, length.min(left)).await;
-        read.map_err(|error| self.unreadable(error))
     }
 }
 

@@ -141,7 +141,7 @@ mod tests {
         let send = |spoil: bool| {
             let mut receiver = RunReceiver::new(disk.clone(), dir(), meta)?;
             while receiver.received() < meta.bytes {
-                let mut piece = block_on(run.raw(receiver.received(), 10_000))?.to_vec();
+                let mut piece = block_on(run.piece(receiver.received(), 10_000))?.to_vec();
                 if spoil && receiver.received() == 30_000 {
                     piece[5] ^= 1;
                 }

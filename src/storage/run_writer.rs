@@ -477,8 +477,12 @@ mod tests {
             }
         }
         assert!((1..100).contains(&unread), "{unread} values");
+        // A transfer finds the damage too, even if the block is longer than a piece.
+        let pieces = (0..run.meta().bytes).step_by(100).map(|at| block_on(run.piece(at, 100)));
+        assert_eq!(pieces.filter(Result::is_err).count(), 1);
         // Reads in any order work too.
-        for place in places.iter().step_by(7).rev() {
+        let with_gaps = [7, 30, 500].into_iter().flat_map(|gap| places.iter().step_by(gap));
+        for place in places.iter().step_by(7).rev().chain(with_gaps) {
             let value = block_on(run.value_near(*place, &mut near));
             assert_eq!(value.ok(), block_on(run.value(*place)).ok());
         }

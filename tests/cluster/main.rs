@@ -5,6 +5,7 @@
 //! comparison.
 
 mod audit;
+mod backup;
 mod checkpoint;
 mod client;
 mod connections;

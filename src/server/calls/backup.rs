@@ -22,6 +22,7 @@ use crate::server::member::throttle::Throttle;
 use crate::server::runs::table::to_place;
 use crate::storage::bbolt::writer::{Payload, Plan, Writer};
 use crate::storage::run::{Near, Run};
+use crate::storage::run_writer::RECORD_COST_BYTES;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -33,6 +34,8 @@ use tokio::sync::mpsc;
 const BACKUPS_MAX: usize = 4;
 /// The most pieces that wait for their reader.
 const PIECES_MAX: usize = 8;
+/// A chunk ends once its records fill this many pieces, because a value may have megabytes.
+const CHUNK_PIECES: usize = 2;
 /// A reader that takes no piece for this long is disconnected, because compaction waits for it.
 const READER_PATIENCE: Duration = Duration::from_secs(60);
 /// How long to wait for the repair of a value in a damaged run.
@@ -130,7 +133,14 @@ impl Moment {
     /// The next records, starting at `from`, with the runs that hold their values.
     fn chunk(&self, from: Revision) -> Result<Chunk> {
         let (mut heads, mut items, mut runs) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let (mut value_bytes, mut left_out) = (0, None);
+        let bytes_max = CHUNK_PIECES * self.shared.limits.backup_piece_bytes;
         let next = self.each(from, |record| {
+            if heads.len() + value_bytes >= bytes_max {
+                left_out.get_or_insert(record.revision);
+                return;
+            }
+            value_bytes += record.value.len();
             put_record_head(&record, &mut heads);
             if let Value::Cold(location) = record.value
                 && !runs.contains_key(&location.run)
@@ -146,7 +156,7 @@ impl Moment {
                 lease: record.lease,
             });
         })?;
-        Ok(Chunk { shared: self.shared.clone(), heads, items, runs, next })
+        Ok(Chunk { shared: self.shared.clone(), heads, items, runs, next: left_out.or(next) })
     }
 
     /// The current revision, if a restore has raised it above the last record. etcd stores such a
@@ -342,9 +352,11 @@ async fn plan(moment: &Moment) -> Result<Plan> {
         }
         writer.end();
     }
-    let mut walk = Walk::new(moment);
+    let (shared, mut walk) = (&moment.shared, Walk::new(moment));
+    let mut throttle = Throttle::new(shared);
     writer.begin(buckets::KEY);
     while walk.plan_step(|key, length| writer.push(key, Payload::Length(length)))? {
+        throttle.pass(shared.limits.backup_chunk_records * RECORD_COST_BYTES, shared).await;
         yield_now().await;
     }
     writer.end();

@@ -122,8 +122,7 @@ impl Outgoing {
             let end = start + run.meta().bytes;
             if self.offset < end {
                 // Damaged data must not be sent, and it must be reported on this member for repair.
-                run.verify_blocks_from(self.offset - start, piece).await?;
-                return run.raw(self.offset - start, piece).await;
+                return run.piece(self.offset - start, piece).await;
             }
             start = end;
         }

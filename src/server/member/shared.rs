@@ -31,7 +31,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 /// Limits on requests and their answers.
 #[derive(Clone, Debug)]
@@ -206,6 +206,8 @@ pub struct Shared {
     /// How often an installed snapshot has replaced the whole state.
     pub swaps: Signal<u64>,
     pub(super) standing: Signal<Standing>,
+    /// Wakes the transfers that pause until an entry is applied.
+    pub(super) next_apply: Notify,
 
     pending: Mutex<Pending>,
     view: Mutex<View>,
@@ -284,6 +286,7 @@ impl Shared {
             hashes: Mutex::new(hashes),
             swaps: Signal::new(0),
             standing: Signal::new(parts.standing),
+            next_apply: Notify::new(),
             pending: Mutex::new(pending),
             view: Mutex::new(View { applied, ..View::default() }),
             chance: Mutex::new(chance),
@@ -356,6 +359,7 @@ impl Shared {
     /// call.
     pub fn applied(&self, index: Index, bytes: u64) {
         self.update_view(|view| view.applied = index);
+        self.next_apply.notify_waiters();
         self.checkpoints.applied(index, bytes);
         if self.is_checkpoint_due() {
             self.checkpoints.wake();

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 /// The least bytes between two pauses.
 const STEP_BYTES: u64 = 128 << 10;
-const PAUSE: Duration = Duration::from_millis(1);
+/// A pause ends with the next apply, or after this time.
+const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// A transfer pauses only while it is this many times as fast as the writes. A new member has to
 /// catch up with them, and compacted records stay until a backup has ended.
 const LEAD: u64 = 4;
@@ -36,10 +37,18 @@ impl Throttle {
         // The first turn reads the requests that have arrived, and the second proposes them.
         yield_now().await;
         yield_now().await;
-        let view = shared.view();
-        if view.applied < view.last_index {
-            shared.env.clock.sleep(PAUSE).await;
+        let (applied, view) = (shared.next_apply.notified(), shared.view());
+        if view.applied >= view.last_index {
+            return;
         }
+        tokio::select! {
+            biased;
+            () = applied => {}
+            () = shared.env.clock.sleep(PAUSE_MAX) => {}
+        }
+        // The first turn encodes the answers, and the second sends them.
+        yield_now().await;
+        yield_now().await;
     }
 
     fn may_pause(&mut self, bytes: u64, applied_bytes: u64) -> bool {

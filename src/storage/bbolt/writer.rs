@@ -189,7 +189,10 @@ impl Writer {
     pub fn take(&mut self, piece: usize) -> Bytes {
         let Some(out) = &mut self.out else { return Bytes::new() };
         let pages = piece.next_multiple_of(PAGE_BYTES);
-        out.split_to(out.len() / pages * pages).freeze()
+        let taken = out.split_to(out.len() / pages * pages).freeze();
+        // About as much will follow. A buffer that grows in steps copies its bytes each time.
+        out.reserve(taken.len() + taken.len() / 2);
+        taken
     }
 
     fn push_to(&mut self, tree: &mut Tree, flags: u32, key: &[u8], value: Payload) {
