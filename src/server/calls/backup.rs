@@ -18,7 +18,7 @@ use crate::mvcc::record::{RecordRef, Value};
 use crate::mvcc::revision::{Revision, stored_key};
 use crate::server::member::removal::RemovalPin;
 use crate::server::member::shared::Shared;
-use crate::server::member::throttle::Throttle;
+use crate::server::member::throttle::{Pause, Throttle};
 use crate::server::runs::table::to_place;
 use crate::storage::bbolt::writer::{Payload, Plan, Writer};
 use crate::storage::run::{Near, Run};
@@ -316,7 +316,7 @@ impl Outlet {
 
 async fn run(moment: Moment, outlet: &Outlet) -> Result<()> {
     let plan = plan(&moment).await?;
-    let throttle = Throttle::new(&outlet.shared);
+    let throttle = Throttle::new(&outlet.shared, Pause::UntilApplied);
     let mut stream = Stream { outlet, throttle, left: plan.bytes(), hash: Sha256::new() };
     let (mut writer, piece) = (Writer::writing(plan), outlet.shared.limits.backup_piece_bytes);
     for bucket in &moment.small {
@@ -353,7 +353,7 @@ async fn plan(moment: &Moment) -> Result<Plan> {
         writer.end();
     }
     let (shared, mut walk) = (&moment.shared, Walk::new(moment));
-    let mut throttle = Throttle::new(shared);
+    let mut throttle = Throttle::new(shared, Pause::UntilApplied);
     writer.begin(buckets::KEY);
     while walk.plan_step(|key, length| writer.push(key, Payload::Length(length)))? {
         throttle.pass(shared.limits.backup_chunk_records * RECORD_COST_BYTES, shared).await;

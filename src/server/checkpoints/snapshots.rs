@@ -12,7 +12,7 @@ use crate::pb::raftpb::{FetchSnapshotRequest, SnapshotChunk};
 use crate::raft::message::{Index, NodeId};
 use crate::server::member::event::Event;
 use crate::server::member::shared::Shared;
-use crate::server::member::throttle::Throttle;
+use crate::server::member::throttle::{Pause, Throttle};
 use crate::server::peers::streams::Peers;
 use crate::storage::checkpoint::Checkpoint;
 use crate::storage::error::StorageError;
@@ -77,7 +77,7 @@ impl Outgoing {
         let stream =
             peers.transfers.enter(to, checkpoint, begun, shared.checkpoints.applied_bytes());
         shared.metrics.snapshot_send_inflights_total.with_label_values(&[&hex(to)]).inc();
-        let (throttle, ended) = (Throttle::new(&shared), false);
+        let (throttle, ended) = (Throttle::new(&shared, Pause::Full), false);
         Ok(Outgoing { shared, peers, to, stream, head, offset, total, ended, begun, throttle })
     }
 

@@ -9,14 +9,23 @@ use std::time::Duration;
 
 /// The least bytes between two pauses.
 const STEP_BYTES: u64 = 128 << 10;
-/// A pause ends with the next apply, or after this time.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// A transfer pauses only while it is this many times as fast as the writes. A new member has to
 /// catch up with them, and compacted records stay until a backup has ended.
 const LEAD: u64 = 4;
 
+/// How long a transfer pauses for a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pause {
+    /// Until the next entry is applied, but not longer than `PAUSE_MAX`.
+    UntilApplied,
+    /// Always `PAUSE_MAX`. Shorter pauses were measured to bring a new member its data no sooner.
+    Full,
+}
+
 /// The pauses of one transfer.
 pub struct Throttle {
+    pause: Pause,
     /// `Checkpointing::applied_bytes` when the transfer began.
     applied_bytes: u64,
     sent_bytes: u64,
@@ -25,8 +34,9 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    pub fn new(shared: &Shared) -> Throttle {
-        Throttle { applied_bytes: shared.checkpoints.applied_bytes(), sent_bytes: 0, step_end: 0 }
+    pub fn new(shared: &Shared, pause: Pause) -> Throttle {
+        let applied_bytes = shared.checkpoints.applied_bytes();
+        Throttle { pause, applied_bytes, sent_bytes: 0, step_end: 0 }
     }
 
     /// Must be awaited for each piece of the transfer.
@@ -43,7 +53,7 @@ impl Throttle {
         }
         tokio::select! {
             biased;
-            () = applied => {}
+            () = applied, if self.pause == Pause::UntilApplied => {}
             () = shared.env.clock.sleep(PAUSE_MAX) => {}
         }
         // The first turn encodes the answers, and the second sends them.
@@ -67,7 +77,8 @@ mod tests {
 
     #[test]
     fn a_transfer_pauses_once_a_step_and_only_while_it_is_ahead_of_the_writes() {
-        let mut throttle = Throttle { applied_bytes: 1 << 30, sent_bytes: 0, step_end: 0 };
+        let mut throttle =
+            Throttle { pause: Pause::Full, applied_bytes: 1 << 30, sent_bytes: 0, step_end: 0 };
         let mut half_step = |written| throttle.may_pause(STEP_BYTES / 2, (1 << 30) + written);
         assert_eq!([0; 4].map(&mut half_step), [false, true, false, true]);
         assert_eq!([STEP_BYTES; 4].map(&mut half_step), [false, false, false, true]);
