@@ -184,8 +184,11 @@ impl Handle {
             shared.check_trusted()?;
             let state = shared.state();
             state.judge(&caller.who).check_lease_keys(request.id)?;
-            let found = state.lessor.time_to_live(request.id, Duration::ZERO);
-            response.keys = found.map(|found| found.keys).unwrap_or_default();
+            match state.lessor.time_to_live(request.id, Duration::ZERO) {
+                Some(found) => response.keys = found.keys,
+                // The lease has ended since the leader answered.
+                None => (response.ttl, response.granted_ttl) = (-1, 0),
+            }
         }
         response.header = Some(self.header());
         Ok(response)
