@@ -30,6 +30,8 @@ pub enum Standing {
 pub enum Transfer {
     /// A leader offers its state.
     Offered,
+    /// This member will fetch the state because of an offer.
+    Accepted,
     /// The transfer of a checkpoint starts.
     Begun,
     /// The stream had broken, and the transfer continues where it stopped.

@@ -91,6 +91,8 @@ pub enum Guarantee {
     NoPanic,
     /// A member stops only because of a fault that the plan gave it.
     NoNeedlessStop,
+    /// A member that has installed a state fetches another one only after a new offer.
+    NoNeedlessTransfer,
 }
 
 impl Guarantee {

@@ -54,6 +54,8 @@ pub struct MemberView {
     pub applied: u64,
     /// Another member's state is on its way to it.
     pub receives: bool,
+    /// A leader has offered it a state since it last installed one.
+    pub has_offer: bool,
     /// The index and the revision of its newest checkpoint.
     pub checkpoint: (u64, i64),
     /// How often it has replaced runs by others.

@@ -9,6 +9,9 @@
 //!
 //! After a crash before step 2 the old state remains. After a later crash the next start completes
 //! the install (`storage/checkpoint.rs`, `finish_install`).
+//!
+//! Each run is loaded into the new state as soon as it has arrived. So the sender sees progress
+//! until nearly the end, and it keeps its log only for a receiver that makes progress.
 
 use super::checkpointer::Checkpointer;
 use crate::apply::machine::{Position, StateMachine};
@@ -21,14 +24,15 @@ use crate::pb::raftpb::{FetchSnapshotRequest, SnapshotChunk};
 use crate::raft::message::{Index, NodeId};
 use crate::raft::ready::SnapshotOffer;
 use crate::server::member::event::{Event, Swap};
-use crate::server::runs::restore::restore;
+use crate::server::member::shared::Shared;
+use crate::server::runs::restore::Loader;
 use crate::server::upkeep::state_check::Rebuild;
 use crate::storage::error::StorageError;
 use crate::storage::manifest::Manifest;
 use crate::storage::run::{Run, RunMeta};
 use crate::storage::run_receiver::RunReceiver;
 use bytes::{Buf, Bytes, BytesMut};
-use std::path::Path;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// After this many streams in a row without any progress, wait for the leader's next offer.
@@ -51,7 +55,7 @@ enum Broken {
 impl From<StorageError> for Broken {
     fn from(error: StorageError) -> Broken {
         match error {
-            // The received data is damaged: by the sender or the network, not by this disk.
+            // Only the received data is damaged. This member still has its own state.
             StorageError::Damaged { .. } => Broken::Transfer(error.to_string()),
             error => Broken::Storage(error),
         }
@@ -69,6 +73,7 @@ pub async fn install(owner: &mut Checkpointer, offer: SnapshotOffer) -> Result<(
         return Ok(());
     }
     let shared = owner.shared.clone();
+    shared.env.recorder.record(&recorder::Event::Transfer(Step::Accepted));
     shared.env.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let source = Source { from: offer.from, index: offer.index, index_min: 0 };
     let done = install_from(owner, source).await;
@@ -77,10 +82,9 @@ pub async fn install(owner: &mut Checkpointer, offer: SnapshotOffer) -> Result<(
 }
 
 async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), StorageError> {
-    let Some((manifest, metas)) = receive(owner, source, ATTEMPTS_MAX).await? else {
+    let Some((received, metas)) = receive(owner, source, ATTEMPTS_MAX).await? else {
         return Ok(());
     };
-    let Some(received) = restore_received(owner, &manifest, &metas).await? else { return Ok(()) };
     let index = received.applied().index;
     let (reply, allowed) = oneshot::channel();
     let asked = owner.shared.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
@@ -122,20 +126,15 @@ pub async fn rebuild(owner: &mut Checkpointer, wish: Rebuild) -> Result<(), Stor
 
 /// Rebuilds the state. Returns whether a state was installed.
 async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, StorageError> {
-    let Some((manifest, metas)) = receive(owner, source, REBUILD_ATTEMPTS_MAX).await? else {
+    let Some((received, metas)) = receive(owner, source, REBUILD_ATTEMPTS_MAX).await? else {
         return Ok(false);
     };
-    if manifest.applied_index < source.index_min {
-        tracing::warn!(
-            index = manifest.applied_index,
-            "the checkpoint of the other member is too old"
-        );
+    let index = received.applied().index;
+    if index < source.index_min {
+        tracing::warn!(index, "the checkpoint of the other member is too old");
         return Ok(false);
     }
-    match restore_received(owner, &manifest, &metas).await? {
-        Some(received) => swap(owner, received, metas).await.map(|()| true),
-        None => Ok(false),
-    }
+    swap(owner, received, metas).await.map(|()| true)
 }
 
 /// The member that sends a checkpoint, its preferred index, and the least index that is enough.
@@ -146,12 +145,13 @@ struct Source {
     index_min: Index,
 }
 
-/// Receives a whole checkpoint and opens its runs. `None` after `attempts` tries without progress.
+/// Receives a whole checkpoint and opens its runs. `None` after `attempts` tries without progress,
+/// or if its state is wrong.
 async fn receive(
     owner: &Checkpointer,
     source: Source,
     attempts: u32,
-) -> Result<Option<(Manifest, Vec<RunMeta>)>, StorageError> {
+) -> Result<Option<(StateMachine, Vec<RunMeta>)>, StorageError> {
     let mut transfer = Transfer::default();
     let (shared, from) = (owner.shared.clone(), hex(source.from));
     let (metrics, from) = (&shared.metrics, [from.as_str()]);
@@ -171,10 +171,8 @@ async fn receive(
                 durations.with_label_values(&from).observe(took);
                 metrics.snap_db_save_total_duration_seconds.observe(took);
                 metrics.snapshot_receive_success.with_label_values(&from).inc();
-                let (manifest, runs) = transfer.into_parts();
-                let metas = runs.iter().map(|run| *run.meta()).collect();
-                runs.into_iter().for_each(|run| shared.runs.open(run));
-                return Ok(Some((manifest, metas)));
+                let metas = transfer.runs.iter().map(|run| *run.meta()).collect();
+                return Ok(into_state(transfer, &shared).map(|state| (state, metas)));
             }
             Err(Broken::Storage(error)) => return Err(error),
             Err(broken @ (Broken::Transfer(_) | Broken::Sender(_))) => {
@@ -203,21 +201,19 @@ struct Transfer {
     /// Bytes of the manifest and its length, until it is complete.
     head: BytesMut,
     manifest: Option<Manifest>,
-    runs: Vec<Run>,
+    /// It exists once the manifest is complete, and has the records of `runs`.
+    loader: Option<Loader>,
+    runs: Vec<Arc<Run>>,
     receiver: Option<RunReceiver>,
 }
 
 impl Transfer {
-    fn into_parts(self) -> (Manifest, Vec<Run>) {
-        (self.manifest.expect("a whole transfer holds the manifest"), self.runs)
-    }
-
     /// Processes the next piece.
     async fn take(&mut self, owner: &Checkpointer, mut data: Bytes) -> Result<(), Broken> {
         self.received += data.len() as u64;
         while !data.is_empty() {
             if self.manifest.is_none() {
-                self.take_head(&mut data, &owner.dir)?;
+                self.take_head(&mut data, owner)?;
                 continue;
             }
             let receiver = match &mut self.receiver {
@@ -229,13 +225,16 @@ impl Transfer {
             receiver.push(piece).await?;
             if receiver.missing() == 0 {
                 let receiver = self.receiver.take().expect("it was just filled");
-                self.runs.push(receiver.finish().await?);
+                let run = Arc::new(receiver.finish().await?);
+                let loader = self.loader.as_mut().expect("runs come behind the manifest");
+                loader.add(&run, None).await?;
+                self.runs.push(run);
             }
         }
         Ok(())
     }
 
-    fn take_head(&mut self, data: &mut Bytes, dir: &Path) -> Result<(), Broken> {
+    fn take_head(&mut self, data: &mut Bytes, owner: &Checkpointer) -> Result<(), Broken> {
         self.head.extend_from_slice(data);
         data.clear();
         let Some(length) = self.head.first_chunk::<8>() else { return Ok(()) };
@@ -248,7 +247,11 @@ impl Transfer {
             let mut head = std::mem::take(&mut self.head).freeze();
             head.advance(8);
             let manifest = head.split_to(end - 8);
-            self.manifest = Some(Manifest::decode(&manifest, &dir.join("received"))?);
+            let manifest = Manifest::decode(&manifest, &owner.dir.join("received"))?;
+            let bytes = manifest.runs.iter().map(|run| run.bytes).fold(0, u64::saturating_add);
+            let budget = owner.shared.checkpoints.options.resident_bytes;
+            self.loader = Some(Loader::new(&owner.shared.runs, bytes, budget));
+            self.manifest = Some(manifest);
             *data = head;
         }
         Ok(())
@@ -337,40 +340,27 @@ async fn fetch(
     }
 }
 
-/// Loads the state of a received checkpoint. Returns `None` if it can't be read any more, or if its
-/// hash is wrong because the sender's copy is damaged.
-async fn restore_received(
-    owner: &Checkpointer,
-    received: &Manifest,
-    metas: &[RunMeta],
-) -> Result<Option<StateMachine>, StorageError> {
-    let (shared, table) = (&owner.shared, &owner.shared.runs);
-    let restored =
-        Restored { revision: received.revision, compact_revision: received.compact_revision };
-    let budget = shared.checkpoints.options.resident_bytes;
-    let store = match restore(table, metas, restored, budget, None).await {
-        Ok(store) => store,
-        Err(damaged @ StorageError::Damaged { .. }) => {
-            // The data was correct when it arrived, and this member still has its own state.
-            tracing::error!(%damaged, "a received snapshot was damaged on the disk of this member");
-            return Ok(None);
-        }
-        Err(error) => return Err(error),
-    };
+/// Opens the runs of a whole transfer, and returns its state. `None` if the sender's copy is
+/// damaged.
+fn into_state(transfer: Transfer, shared: &Shared) -> Option<StateMachine> {
+    let (received, loader) = transfer.manifest.zip(transfer.loader).expect("it is whole");
+    transfer.runs.into_iter().for_each(|run| shared.runs.open(run));
+    let Manifest { revision, compact_revision, .. } = received;
+    let store = loader.finish(Restored { revision, compact_revision });
     let applied = Position { index: received.applied_index, term: received.applied_term };
     let min_ttl = shared.lease_ttl_secs_min;
     let state = match StateMachine::from_image(store, applied, &received.sections, min_ttl) {
         Ok(state) => state,
         Err(bad) => {
             tracing::error!(%bad, "cannot load a received snapshot");
-            return Ok(None);
+            return None;
         }
     };
     if recorded_hash(&received.sections).is_some_and(|hash| hash != state.state_hash()) {
         tracing::error!("a received snapshot has the wrong hash, so its sender is damaged");
-        return Ok(None);
+        return None;
     }
-    Ok(Some(state))
+    Some(state)
 }
 
 /// Replaces the current state by a verified one. No entries are applied meanwhile.

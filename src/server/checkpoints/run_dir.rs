@@ -24,6 +24,7 @@ pub async fn run(
             offer = offers.recv() => {
                 let Some(offer) = offer else { return };
                 let installed = installer::install(&mut owner, offer).await;
+                forget(&mut offers);
                 if !survives(&shared, installed) {
                     return;
                 }
@@ -31,6 +32,7 @@ pub async fn run(
             rebuild = rebuilds.recv() => {
                 let Some(rebuild) = rebuild else { return };
                 let rebuilt = installer::rebuild(&mut owner, rebuild).await;
+                forget(&mut offers);
                 if !survives(&shared, rebuilt) {
                     return;
                 }
@@ -59,6 +61,12 @@ pub async fn run(
             }
         }
     }
+}
+
+/// Drops the offer that came during a transfer. It was made for the earlier state, and would have
+/// everything fetched once more. If the member still needs a state, the leader offers it again.
+fn forget(offers: &mut mpsc::Receiver<SnapshotOffer>) {
+    let _outdated = offers.try_recv();
 }
 
 /// Whether to continue. A permanent failure stops the server.

@@ -20,9 +20,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A receiver must take a piece within this many election timeouts. This includes the time to load
-/// the state, during which it takes nothing.
+/// A receiver must take a piece within this many election timeouts.
 pub const PATIENCE_ELECTIONS: u32 = 15;
+/// After the last piece, the receiver gets this much more time for each record. It has to remove
+/// the compacted ones, and to free its old state.
+const MICROS_PER_RECORD: u64 = 5;
 
 /// The checkpoints that are being sent, at most one to each member.
 #[derive(Default)]
@@ -39,6 +41,17 @@ struct Transfer {
     /// Bytes of all entries that this member had applied when the transfer began.
     applied_bytes: u64,
     is_whole: bool,
+}
+
+impl Transfer {
+    /// The time that the receiver may need without taking a piece, because the state is large.
+    fn extra_time(&self) -> Duration {
+        if !self.is_whole {
+            return Duration::ZERO;
+        }
+        let records: u64 = self.checkpoint.manifest.runs.iter().map(|run| run.records).sum();
+        Duration::from_micros(records * MICROS_PER_RECORD)
+    }
 }
 
 /// The current values by which `review` judges a transfer.
@@ -99,7 +112,7 @@ impl Transfers {
         Some(transfer.checkpoint.clone())
     }
 
-    /// Notes that the receiver has taken the whole checkpoint, and now loads it.
+    /// Notes that the receiver has taken the whole checkpoint, and now installs it.
     pub fn finish(&self, to: NodeId, stream: u64) {
         let mut inner = self.lock();
         if let Some(transfer) = inner.get_mut(&to).filter(|transfer| transfer.stream == stream) {
@@ -122,7 +135,8 @@ impl Transfers {
                 return false;
             }
             let written = moment.applied_bytes.saturating_sub(transfer.applied_bytes);
-            let is_stuck = moment.now - transfer.taken_at >= moment.patience;
+            let is_stuck =
+                moment.now - transfer.taken_at >= moment.patience + transfer.extra_time();
             let is_behind = written > transfer.taken_bytes + moment.margin_bytes;
             if is_stuck {
                 given_up.push((*to, "it has taken nothing for too long"));
@@ -144,6 +158,7 @@ impl Transfers {
 mod tests {
     use super::*;
     use crate::storage::manifest::Manifest;
+    use crate::storage::run::RunMeta;
 
     fn checkpoint(applied_index: Index) -> Arc<Checkpoint> {
         let manifest = Manifest { applied_index, ..Manifest::default() };
@@ -180,6 +195,21 @@ mod tests {
         assert_eq!(transfers.oldest_index(), Some(7), "it has to load it yet");
         transfers.review(&moment(14_000, 9_900), |to, index| (to, index) == (1, 7));
         assert_eq!(transfers.oldest_index(), None);
+    }
+
+    #[test]
+    fn a_large_state_gets_more_time_after_its_last_piece() {
+        let ((first, last), records) = (Default::default(), 10_000_000);
+        let run = RunMeta { id: 1, first, last, records, bytes: 0, live_bytes: 0, fingerprint: 0 };
+        let manifest = Manifest { runs: vec![run], ..Manifest::default() };
+        let large = Arc::new(Checkpoint { manifest, runs: Vec::new() });
+        let transfers = Transfers::default();
+        transfers.enter(1, large.clone(), at(0), 0);
+        transfers.finish(2, transfers.enter(2, large, at(0), 0));
+        for (secs, left) in [(14, 2), (15, 1), (64, 1), (65, 0)] {
+            transfers.review(&moment(secs, 0), |_, _| false);
+            assert_eq!(transfers.count(), left, "after {secs} s");
+        }
     }
 
     #[test]

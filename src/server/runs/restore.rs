@@ -28,30 +28,65 @@ pub async fn restore(
     budget_bytes: u64,
     outlines: Option<&Outlines>,
 ) -> Result<Store, StorageError> {
-    let mut restore = Restore::new(Some(table.clone()));
     let open = |meta: &RunMeta| table.get(meta.id).expect("the runs of a state are open");
     let runs: Vec<Arc<Run>> = runs.iter().map(open).collect();
-    let is_cold = runs.iter().map(|run| run.plain_bytes()).sum::<u64>() > budget_bytes;
-    for run in runs {
+    let bytes = runs.iter().map(|run| run.plain_bytes()).sum();
+    let mut loader = Loader::new(table, bytes, budget_bytes);
+    for run in &runs {
+        loader.add(run, outlines).await?;
+    }
+    Ok(loader.finish(restored))
+}
+
+/// Fills a store with one run after the other.
+pub struct Loader {
+    restore: Restore,
+    /// How many more bytes of runs may have their values in memory.
+    room_bytes: u64,
+}
+
+impl Loader {
+    /// `least_bytes` is what all runs together are known to hold. It may be too low.
+    pub fn new(table: &Arc<RunTable>, least_bytes: u64, budget_bytes: u64) -> Loader {
+        let room_bytes = if least_bytes > budget_bytes { 0 } else { budget_bytes };
+        Loader { restore: Restore::new(Some(table.clone())), room_bytes }
+    }
+
+    /// Enters the records of the next run.
+    ///
+    /// # Errors
+    /// When the run is damaged or can't be read. The loader is then useless.
+    pub async fn add(
+        &mut self,
+        run: &Arc<Run>,
+        outlines: Option<&Outlines>,
+    ) -> Result<(), StorageError> {
+        let is_cold = run.plain_bytes() > self.room_bytes;
+        self.room_bytes = self.room_bytes.saturating_sub(run.plain_bytes());
         let mut last = None;
         if is_cold
             && let Some(outlines) = outlines
-            && let Some(outline) = outlines.open(&run).await
+            && let Some(outline) = outlines.open(run).await
         {
             let of_run = run.clone();
             let load = move |stored| outline::load(&of_run, stored);
             let records = parts(&outline, RecordRevision::default(), PARTS_AHEAD, load);
-            if let Err(error) = enter(&mut restore, records, &mut last, is_cold).await {
+            if let Err(error) = enter(&mut self.restore, records, &mut last, is_cold).await {
                 tracing::warn!(%error, "an outline can't be used; reading the values themselves");
             }
         }
         if last != Some(run.meta().last) {
             let load = |stored| Ok(Loaded::new(stored));
-            let records = parts(&run, last.unwrap_or_default(), PARTS_AHEAD, load);
-            enter(&mut restore, records, &mut last, is_cold).await?;
+            let records = parts(run, last.unwrap_or_default(), PARTS_AHEAD, load);
+            enter(&mut self.restore, records, &mut last, is_cold).await?;
         }
+        Ok(())
     }
-    Ok(restore.finish(restored))
+
+    /// The store. All its runs must be open in the table by now.
+    pub fn finish(self, restored: Restored) -> Store {
+        self.restore.finish(restored)
+    }
 }
 
 /// Enters the records after `last`, and keeps `last` at the one that was entered last.
@@ -181,6 +216,19 @@ mod tests {
         let path = |id| Path::new("/runs/outlines").join(file_name(id));
         member.disk.set_contents(&path(1), other.disk.contents(&path(2)).expect("it was written"));
         assert_eq!(member.start(&[1]).await.expect("it is whole"), from_run);
+    }
+
+    #[tokio::test]
+    async fn a_run_that_holds_more_than_was_known_stays_within_the_budget() {
+        let (member, table) = (Member::new(1).await, Arc::new(RunTable::new(Vec::new())));
+        table.open(member.run.clone());
+        let bytes = member.run.plain_bytes();
+        for (budget, is_in_memory) in [(bytes, true), (bytes - 1, false)] {
+            let mut loader = Loader::new(&table, 0, budget);
+            loader.add(&member.run, None).await.expect("it is whole");
+            let store = loader.finish(Restored { revision: LAST, compact_revision: -1 });
+            assert_eq!(store.resident_bytes() > 0, is_in_memory);
+        }
     }
 
     #[tokio::test]

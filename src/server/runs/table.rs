@@ -106,8 +106,9 @@ impl RunTable {
     }
 
     /// Makes a run readable that does not belong to the state yet.
-    pub fn open(&self, run: Run) {
-        self.lock().open.insert(run.meta().id, Arc::new(run));
+    pub fn open(&self, run: impl Into<Arc<Run>>) {
+        let run = run.into();
+        self.lock().open.insert(run.meta().id, run);
     }
 
     /// Keeps a run open until another state is installed. The run was to join the state, but it was

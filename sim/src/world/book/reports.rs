@@ -329,6 +329,7 @@ impl SharedBook {
                 {
                     let view = &mut self.lock().members[member];
                     (view.applied, view.checkpoint) = (*index, (*index, *revision));
+                    view.has_offer = false;
                 }
                 let (index, term) = (*index, *term);
                 let (revision, state_hash) = (*revision, *state_hash);
@@ -337,8 +338,11 @@ impl SharedBook {
             }
             Event::Transfer(step) => {
                 self.line(format_args!("m{member} state of another member: {step:?}"));
+                let at = self.now();
+                let checked = transfer::check(at, *step, member, &self.lock().members[member]);
+                checked.unwrap_or_else(|violation| self.violated(violation));
                 let book = &mut *self.lock();
-                transfer::note(*step, &mut book.members[member].receives, &mut book.marks);
+                transfer::note(*step, &mut book.members[member], &mut book.marks);
                 if *step == Transfer::Begun {
                     self.transfers.update(|transfers| *transfers += 1);
                 }

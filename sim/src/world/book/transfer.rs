@@ -1,15 +1,28 @@
-//! Sets marks for the steps of a state transfer.
+//! Checks the steps of a state transfer, and sets marks for them.
 
+use super::MemberView;
+use crate::checker::{Guarantee, Violation};
 use crate::marks::Marks;
+use crate::moment::Nanos;
 use detcd::env::recorder::Transfer;
 
-/// Handles one step. `receives` says whether a state is on its way to the member.
-pub fn note(step: Transfer, receives: &mut bool, marks: &mut Marks) {
+/// Handles one step of a transfer to a member.
+pub fn note(step: Transfer, view: &mut MemberView, marks: &mut Marks) {
+    view.has_offer |= step == Transfer::Offered;
     match step {
-        Transfer::Offered if *receives => marks.reach("second snapshot during an install"),
-        Transfer::Offered => {}
-        Transfer::Begun => *receives = true,
+        Transfer::Offered if view.receives => marks.reach("second snapshot during an install"),
+        Transfer::Offered | Transfer::Accepted => {}
+        Transfer::Begun => view.receives = true,
         Transfer::Resumed => marks.reach("install resumed after a break"),
-        Transfer::Ended => *receives = false,
+        Transfer::Ended => view.receives = false,
     }
+}
+
+/// After an install, a member may only accept a new offer.
+pub fn check(at: Nanos, step: Transfer, member: usize, view: &MemberView) -> Result<(), Violation> {
+    if step != Transfer::Accepted || view.has_offer {
+        return Ok(());
+    }
+    let text = format!("member {member} fetches a state that was offered before its last install");
+    Err(Violation::new(Guarantee::NoNeedlessTransfer, Some(at), text))
 }
