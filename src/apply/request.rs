@@ -58,16 +58,18 @@ struct Envelope {
 
 /// Decodes any bytes that may be a log entry of kind Normal.
 ///
-/// The protobuf decoder limits how deep messages may be nested. The transaction is decoded on its
-/// own, so that it may use all levels, as it could when the client sent it.
+/// The protobuf decoder limits how deep messages may be nested. A transaction that is too deep
+/// is decoded on its own. It may then use all levels, as it could when the client sent it.
 ///
 /// # Errors
 /// A description of what is invalid in the bytes.
 pub fn try_decode(data: &Bytes) -> Result<raftpb::Request, DecodeError> {
-    let Envelope { id, username, auth_revision, by_server, txn } = Envelope::decode(data.clone())?;
-    let Some(txn) = txn else { return raftpb::Request::decode(data.clone()) };
-    let op = Some(Op::Txn(TxnRequest::decode(txn)?));
-    Ok(raftpb::Request { id, username, auth_revision, by_server, op })
+    raftpb::Request::decode(data.clone()).or_else(|error| {
+        let Envelope { id, username, auth_revision, by_server, txn } =
+            Envelope::decode(data.clone())?;
+        let op = Some(Op::Txn(TxnRequest::decode(txn.ok_or(error)?)?));
+        Ok(raftpb::Request { id, username, auth_revision, by_server, op })
+    })
 }
 
 /// Builds the bytes of a log entry of kind ConfChange.
