@@ -41,7 +41,10 @@ pub struct Origin {
 
 impl Origin {
     pub fn of<T>(request: &Request<T>) -> Origin {
-        let sent = request.extensions();
+        Origin::new(request.extensions())
+    }
+
+    pub fn new(sent: &tonic::Extensions) -> Origin {
         let certificate = sent.get::<CertificateName>().map(|name| name.common_name.clone());
         Origin {
             certificate: certificate.filter(|name| !name.is_empty()),

@@ -1,10 +1,11 @@
 //! The common first part of all calls: reads their metadata and counts them.
 
-use crate::access::certificate::CertificateName;
 use crate::access::identity::Proof;
 use crate::api::audit::subject::Audited;
 use crate::api::audit::{Audit, Origin, Record};
+use crate::api::metadata::Metadata;
 use crate::api::status::to_status;
+use crate::env::clock::Mono;
 use crate::env::rarely::Rarely;
 use crate::error::Error;
 use crate::metrics::Call;
@@ -14,10 +15,10 @@ use prost::Message;
 use std::future::Future;
 use std::sync::Arc;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Extensions, Request, Response, Status};
 
 /// Answers longer than this are marked with [`LongAnswer`].
-const LONG_ANSWER_BYTES: usize = 1 << 20;
+pub const LONG_ANSWER_BYTES: usize = 1 << 20;
 
 /// Marks an answer that takes long to encode.
 #[derive(Clone, Copy)]
@@ -30,6 +31,16 @@ pub struct Front {
     audit: Option<Arc<Audit>>,
     /// After an outage, thousands of slow requests may end together.
     slow: Arc<Rarely>,
+}
+
+/// A unary call whose metadata was read.
+pub struct Begun {
+    at: Mono,
+    asked_bytes: usize,
+    record: Option<Box<Record>>,
+    proof: Proof,
+    /// Whether the caller requires a leader, or why the call is refused.
+    require_leader: Result<bool, Status>,
 }
 
 impl Front {
@@ -66,24 +77,19 @@ impl Front {
         metadata: &MetadataMap,
         proof: &Proof,
     ) -> Result<Caller, Status> {
-        let require_leader = self.count(kind, metadata)?;
+        let require_leader = self.count(kind, &Metadata::of(metadata))?;
         self.handle.await_token(proof).await;
         Ok(Caller { who: self.handle.identify(proof), require_leader })
     }
 
     /// Counts a request. Returns whether its caller requires a leader.
-    fn count(&self, kind: &str, metadata: &MetadataMap) -> Result<bool, Status> {
-        let version = match metadata.get("client-api-version").map(|value| value.to_str()) {
-            None => "unknown",
-            Some(Ok(version)) => known_version(version),
-            Some(Err(_)) => {
-                let text = "etcdserver: invalid client api version";
-                return Err(Status::new(Code::InvalidArgument, text));
-            }
-        };
+    fn count(&self, kind: &str, metadata: &Metadata<'_>) -> Result<bool, Status> {
+        let invalid =
+            || Status::new(Code::InvalidArgument, "etcdserver: invalid client api version");
+        let version = metadata.version().ok_or_else(invalid)?;
         let counter = &self.handle.metrics().client_requests_total;
         counter.with_label_values(&[kind, version]).inc();
-        let require_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
+        let require_leader = metadata.requires_leader();
         if require_leader && !self.handle.has_leader() {
             return Err(to_status(Error::NoLeader));
         }
@@ -117,98 +123,79 @@ impl Front {
         R: Message,
         F: Future<Output = Result<R, Status>>,
     {
-        call.begin();
-        let (asked, clock) = (request.get_ref().encoded_len(), &self.handle.shared().env.clock);
-        let begun = clock.now();
-        call.received(asked);
-        let mut record = self.record(call, request.get_ref(), || Origin::of(&request));
-        let admitted = self.admit("unary", request.metadata(), &proof(&request)).await;
-        let answer = match admitted {
-            Ok(caller) => {
-                record.iter_mut().for_each(|record| record.by(&caller.who));
-                work(caller, request.into_inner()).await
-            }
+        let (metadata, extensions, message) = request.into_parts();
+        let mut begun = self.begin(call, &Metadata::of(&metadata), &extensions, &message);
+        drop((metadata, extensions));
+        let answer = match self.caller(&mut begun).await {
+            Ok(caller) => work(caller, message).await,
             Err(refusal) => Err(refusal),
         };
-        if let Some(record) = record {
-            record.end(answer.as_ref().err());
-        }
-        let took = clock.now() - begun;
-        if took > self.handle.shared().limits.slow_request
-            && let Some(others) = self.slow.allows(clock.now())
-        {
-            let answered = answer.as_ref().map_or(0, Message::encoded_len);
-            let (call, took) = (call.path(), format!("{took:?}"));
-            // The text is etcd's.
-            tracing::warn!(
-                call,
-                took,
-                asked_bytes = asked,
-                answered_bytes = answered,
-                others,
-                "request stats"
-            );
-        }
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(status) => {
-                call.end(status.code() as i32);
-                return Err(status);
-            }
-        };
-        let bytes = answer.encoded_len();
-        call.sent(bytes);
-        call.end(0);
-        let mut response = Response::new(answer);
+        let bytes = self.end(call, begun, answer.as_ref());
+        let mut response = Response::new(answer?);
         if bytes > LONG_ANSWER_BYTES {
             response.extensions_mut().insert(LongAnswer);
         }
         Ok(response)
     }
-}
 
-/// The version as a metric label. Labels stay in memory, so a text that does not look like a
-/// version becomes `unknown`.
-fn known_version(version: &str) -> &str {
-    let (major, minor) = version.split_once('.').unwrap_or(("", ""));
-    let digits = |part: &str| {
-        (1..=2).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
-    };
-    if digits(major) && digits(minor) { version } else { "unknown" }
+    /// The first step of a unary call: counts it, and reads its metadata.
+    pub fn begin(
+        &self,
+        call: &Call,
+        metadata: &Metadata<'_>,
+        extensions: &Extensions,
+        message: &(impl Message + Audited),
+    ) -> Begun {
+        call.begin();
+        let (asked_bytes, at) = (message.encoded_len(), self.handle.shared().env.clock.now());
+        call.received(asked_bytes);
+        Begun {
+            at,
+            asked_bytes,
+            record: self.record(call, message, || Origin::new(extensions)),
+            proof: metadata.proof(extensions),
+            require_leader: self.count("unary", metadata),
+        }
+    }
+
+    /// The second step: finds out who the caller is.
+    pub async fn caller(&self, begun: &mut Begun) -> Result<Caller, Status> {
+        let require_leader = begun.require_leader.clone()?;
+        self.handle.await_token(&begun.proof).await;
+        let who = self.handle.identify(&begun.proof);
+        begun.record.iter_mut().for_each(|record| record.by(&who));
+        Ok(Caller { who, require_leader })
+    }
+
+    /// The last step: records and counts the answer. Returns its encoded length.
+    pub fn end(&self, call: &Call, begun: Begun, answer: Result<&impl Message, &Status>) -> usize {
+        if let Some(record) = begun.record {
+            record.end(answer.err());
+        }
+        let (shared, bytes) = (self.handle.shared(), answer.map_or(0, Message::encoded_len));
+        let now = shared.env.clock.now();
+        if now - begun.at > shared.limits.slow_request
+            && let Some(others) = self.slow.allows(now)
+        {
+            // The text is etcd's.
+            tracing::warn!(
+                call = call.path(),
+                took = format!("{:?}", now - begun.at),
+                asked_bytes = begun.asked_bytes,
+                answered_bytes = bytes,
+                others,
+                "request stats"
+            );
+        }
+        if answer.is_ok() {
+            call.sent(bytes);
+        }
+        call.end(answer.map_or_else(|status| status.code() as i32, |_| 0));
+        bytes
+    }
 }
 
 /// What a request shows to prove who its caller is.
 pub fn proof<T>(request: &Request<T>) -> Proof {
-    let certificate = request.extensions().get::<CertificateName>().cloned();
-    Proof { token: token(request.metadata()), certificate }
-}
-
-/// The authentication token, from a gRPC client or from the header of a JSON call.
-fn token(metadata: &MetadataMap) -> Option<String> {
-    let value = metadata.get("token").or_else(|| metadata.get("authorization"))?;
-    let value = value.to_str().ok()?;
-    Some(value.strip_prefix("Bearer ").unwrap_or(value).to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn labels_are_versions_or_one_word() {
-        assert_eq!(known_version("3.6"), "3.6");
-        for strange in ["", "3", "3.", "3.6.5", "x.y", "333.1", "3.6\n"] {
-            assert_eq!(known_version(strange), "unknown", "{strange:?}");
-        }
-    }
-
-    #[test]
-    fn tokens_come_from_either_header() {
-        let mut metadata = MetadataMap::new();
-        assert_eq!(token(&metadata), None);
-        metadata.insert("authorization", "Bearer abc.7".parse().expect("ASCII"));
-        assert_eq!(token(&metadata).as_deref(), Some("abc.7"));
-        metadata.insert("token", "def.8".parse().expect("ASCII"));
-        assert_eq!(token(&metadata).as_deref(), Some("def.8"));
-    }
+    Metadata::of(request.metadata()).proof(request.extensions())
 }

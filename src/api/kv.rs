@@ -1,6 +1,7 @@
 //! The KV service: reads, writes, transactions and compaction.
 
 use crate::api::audit::Origin;
+use crate::api::audit::subject::Audited;
 use crate::api::front::{Front, proof};
 use crate::api::status::to_status;
 use crate::apply::admission::{self, StreamLimit};
@@ -25,7 +26,7 @@ const FIRST_CHUNK_KEYS: usize = 10;
 const CHUNK_KEYS_MAX: usize = 10_000;
 
 pub struct KvService {
-    front: Front,
+    pub front: Front,
     range: Call,
     range_stream: Call,
     put: Call,
@@ -46,6 +47,15 @@ impl KvService {
             compact: call("Compact"),
             front,
         }
+    }
+
+    async fn frequent<T: Frequent>(
+        &self,
+        request: Request<T>,
+    ) -> Result<Response<T::Answer>, Status> {
+        let handle = &self.front.handle;
+        let work = |caller, request: T| async move { request.serve(handle, &caller).await };
+        self.front.unary(T::counters(self), request, work).await
     }
 
     async fn open_stream(
@@ -79,6 +89,63 @@ impl KvService {
             ended: false,
         }
         .into_stream())
+    }
+}
+
+/// The request of a frequent call, which can be served without the gRPC library (`http/unary.rs`).
+pub trait Frequent: Message + Default + Audited {
+    type Answer: Message + 'static;
+
+    fn counters(kv: &KvService) -> &Call;
+    fn serve(
+        self,
+        handle: &Handle,
+        caller: &Caller,
+    ) -> impl Future<Output = Result<Self::Answer, Error>> + Send;
+}
+
+impl Frequent for RangeRequest {
+    type Answer = RangeResponse;
+
+    fn counters(kv: &KvService) -> &Call {
+        &kv.range
+    }
+
+    async fn serve(self, handle: &Handle, caller: &Caller) -> Result<RangeResponse, Error> {
+        admission::check_range(&self)?;
+        handle.range(caller, self).await
+    }
+}
+
+impl Frequent for PutRequest {
+    type Answer = PutResponse;
+
+    fn counters(kv: &KvService) -> &Call {
+        &kv.put
+    }
+
+    fn serve(
+        self,
+        handle: &Handle,
+        caller: &Caller,
+    ) -> impl Future<Output = Result<PutResponse, Error>> {
+        handle.put(caller, self)
+    }
+}
+
+impl Frequent for TxnRequest {
+    type Answer = TxnResponse;
+
+    fn counters(kv: &KvService) -> &Call {
+        &kv.txn
+    }
+
+    fn serve(
+        self,
+        handle: &Handle,
+        caller: &Caller,
+    ) -> impl Future<Output = Result<TxnResponse, Error>> {
+        handle.txn(caller, self)
     }
 }
 
@@ -177,12 +244,7 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        let handle = &self.front.handle;
-        let work = |caller: Caller, request: RangeRequest| async move {
-            admission::check_range(&request)?;
-            handle.range(&caller, request).await
-        };
-        self.front.unary(&self.range, request, work).await
+        self.frequent(request).await
     }
 
     async fn range_stream(
@@ -204,9 +266,7 @@ impl Kv for KvService {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let handle = &self.front.handle;
-        let work = async move |caller, request| handle.put(&caller, request).await;
-        self.front.unary(&self.put, request, work).await
+        self.frequent(request).await
     }
 
     async fn delete_range(
@@ -219,9 +279,7 @@ impl Kv for KvService {
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let handle = &self.front.handle;
-        let work = async move |caller, request| handle.txn(&caller, request).await;
-        self.front.unary(&self.txn, request, work).await
+        self.frequent(request).await
     }
 
     async fn compact(
