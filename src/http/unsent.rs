@@ -17,8 +17,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// Shorter parts of an answer are not counted, because the call itself takes as much memory.
-const COUNTED_BYTES_MIN: usize = 4 << 10;
-/// Bytes passed to the library at once. It keeps them until they are sent.
+pub const COUNTED_BYTES_MIN: usize = 4 << 10;
+/// Bytes passed to the connection at once. It keeps them until they are sent.
 const PIECE_BYTES: usize = 64 << 10;
 /// When memory is scarce, a client must read something within this time.
 const STALLED: Duration = Duration::from_secs(10);
@@ -38,6 +38,15 @@ struct Part {
     share: Option<Share>,
     /// Some of it was sent since the last check.
     moved: bool,
+    may_be_dropped: bool,
+}
+
+impl Part {
+    fn piece(&mut self) -> Bytes {
+        let piece = self.rest.split_to(PIECE_BYTES.min(self.rest.len()));
+        // A slice would keep the whole part in memory after it was dropped.
+        if self.may_be_dropped { Bytes::copy_from_slice(&piece) } else { piece }
+    }
 }
 
 fn lock(part: &Mutex<Part>) -> MutexGuard<'_, Part> {
@@ -50,14 +59,16 @@ impl Unsent {
     }
 
     /// Counts a new part from the service, and returns its first piece.
-    fn begin(&mut self, mut data: Bytes) -> Bytes {
+    fn begin(&mut self, data: Bytes) -> Bytes {
         if data.len() < COUNTED_BYTES_MIN {
             return data;
         }
         let share = Some(self.budget.take(data.len()));
-        let first = data.split_to(PIECE_BYTES.min(data.len()));
-        let part = Arc::new(Mutex::new(Part { rest: data, share, moved: true }));
-        if self.budget.is_scarce() {
+        let may_be_dropped = self.budget.is_scarce();
+        let mut part = Part { rest: data, share, moved: true, may_be_dropped };
+        let first = part.piece();
+        let part = Arc::new(Mutex::new(part));
+        if may_be_dropped {
             let given_up =
                 give_up_if_stalled(Arc::downgrade(&part), self.budget.clone(), self.clock.clone());
             tokio::spawn(given_up);
@@ -74,8 +85,7 @@ impl Unsent {
             return Err(Status::resource_exhausted("the answer was not read in time"));
         }
         part.moved = true;
-        let bytes = PIECE_BYTES.min(part.rest.len());
-        Ok((bytes > 0).then(|| part.rest.split_to(bytes)))
+        Ok((!part.rest.is_empty()).then(|| part.piece()))
     }
 }
 
@@ -167,14 +177,17 @@ mod tests {
     #[tokio::test]
     async fn an_answer_that_nobody_reads_makes_room_for_others() {
         let (budget, clock) = (Budget::new(1 << 20), ManualClock::default());
-        let mut unread = answer(2 << 20, &budget, &clock);
-        assert!(next(&mut unread).expect("more").is_ok());
+        let memory = Bytes::from(vec![7; 2 << 20]);
+        let body = Body::new(Full::new(memory.clone()));
+        let mut unread = Unsent::new(body, budget.clone(), Arc::new(clock.clone()));
+        let _held_by_the_connection = unread.frame().await;
         assert!(budget.is_full());
         for _ in 0..2 {
             tokio::task::yield_now().await;
             clock.advance(STALLED);
         }
         budget.has_room().await;
+        assert!(memory.is_unique(), "the answer is still in memory");
         assert!(next(&mut unread).expect("more").is_err());
     }
 }
