@@ -339,6 +339,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
@@ -346,6 +347,7 @@ const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 /// This flag marks the last frame of the headers.
 const END_HEADERS: u8 = 4;
+const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
 
 /// The headers of a call, in HPACK without compression: POST, http, the path, the content type.
@@ -370,6 +372,94 @@ async fn until(stream: &mut TcpStream, kind: u8) -> Result<Vec<u8>, String> {
             return Err(String::from_utf8_lossy(&payload[8..]).into_owned());
         }
     }
+}
+
+/// Opens a connection of HTTP/2 and sends these frames.
+async fn send_frames(address: &str, frames: &[Vec<u8>]) -> TcpStream {
+    let mut stream = TcpStream::connect(address).await.expect("it listens");
+    let sent = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &frames.concat()].concat();
+    stream.write_all(&sent).await.expect("it reads");
+    stream
+}
+
+async fn first_data(stream: &mut TcpStream) -> Vec<u8> {
+    let data = tokio::time::timeout(LIMIT, until(stream, DATA)).await;
+    data.expect("it answers").expect("the connection stays open")
+}
+
+/// etcdctl 3.4 does this for the endpoints of a member list.
+#[tokio::test]
+async fn the_authority_of_a_call_may_be_a_whole_url() {
+    let Port { server, address, stop } = start().await;
+    for path in ["/etcdserverpb.KV/Txn", "/etcdserverpb.Maintenance/Status"] {
+        let head = [&b"\x01\x0fhttp://host:123"[..], &call(path)].concat();
+        let frames = [frame(HEADERS, END_HEADERS, 1, &head), frame(DATA, END_STREAM, 1, &[0; 5])];
+        assert!(first_data(&mut send_frames(&address, &frames).await).await.len() > 5, "{path}");
+    }
+    drop(stop);
+    server.stop().await;
+}
+
+/// Alerts count the calls that end with `Unavailable`.
+#[tokio::test]
+async fn a_watch_whose_client_goes_away_counts_as_cancelled() {
+    let Port { server, address, stop } = start().await;
+    let head = frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.Watch/Watch"));
+    let create = frame(DATA, 0, 1, b"\0\0\0\0\x05\x0a\x03\x0a\x01k");
+    first_data(&mut send_frames(&address, &[head, create]).await).await;
+    let ended = async {
+        loop {
+            let metrics = ask(&address, "GET", "/metrics").await.2;
+            let mut lines = metrics.lines().filter(|line| line.contains("handled_total{"));
+            if let Some(line) = lines.find(|line| line.ends_with(" 1")) {
+                return line.to_string();
+            }
+        }
+    };
+    let ended = tokio::time::timeout(LIMIT, ended).await.expect("the watch ends");
+    assert!(ended.contains("\"Canceled\""), "{ended}");
+    drop(stop);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_page_in_http2_is_served_only_under_an_allowed_name() {
+    let access = Access::new(&[], &["good".to_string()]);
+    let Port { server, address, stop } = start_for(options(true, access)).await;
+    for (host, begin) in [("good:1", "{\"etcdserver\""), ("evil:1", "This server does not")] {
+        let head = [b"\x82\x86\x04\x08/version\x01\x06", host.as_bytes()].concat();
+        let frames = [frame(HEADERS, END_HEADERS | END_STREAM, 1, &head)];
+        let page = first_data(&mut send_frames(&address, &frames).await).await;
+        assert!(page.starts_with(begin.as_bytes()), "{}", String::from_utf8_lossy(&page));
+    }
+    drop(stop);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_connection_lives_as_long_as_it_answers_pings() {
+    let (keepalive_interval, keepalive_timeout) = (LIMIT / 40, LIMIT / 10);
+    let options =
+        Options { keepalive_interval, keepalive_timeout, ..options(true, Access::default()) };
+    let Port { server, address, stop } = start_for(options).await;
+    let mut stream = send_frames(&address, &[]).await;
+    let answer_three = async {
+        // The server sends its own settings, and then confirms the client's.
+        for _ in 0..2 {
+            until(&mut stream, SETTINGS).await.expect("it is open");
+        }
+        for _ in 0..3 {
+            let mut ping = [0; 17];
+            stream.read_exact(&mut ping).await.expect("it is open");
+            assert_eq!(ping[..9], frame(PING, 0, 0, &ping[9..])[..9]);
+            stream.write_all(&frame(PING, ACK, 0, &ping[9..])).await.expect("it reads");
+        }
+        stream.read_to_end(&mut Vec::new()).await.expect("it closes the connection")
+    };
+    let rest = tokio::time::timeout(LIMIT, answer_three).await.expect("it ends");
+    assert_eq!(rest, 17, "one ping was not answered");
+    drop(stop);
+    server.stop().await;
 }
 
 #[tokio::test]

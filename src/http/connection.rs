@@ -1,29 +1,31 @@
 //! Serves one connection from its first byte to its end.
 
 use crate::api::audit::Address;
-use crate::env::clock::Clock;
-use crate::http::authority::Lenient;
-use crate::http::gathered::Gathered;
-use crate::http::library;
+use crate::env::clock::{Clock, Mono};
+use crate::env::signal::Signal;
+use crate::http::calls::Client;
+use crate::http::http2::driver::Driver;
+use crate::http::http2::frame::PREFACE;
+use crate::http::http2::session::{Session, lock};
 use crate::http::places::Place;
+use crate::http::settings;
 use crate::http::site::Site;
-use crate::http::turn::Turn;
 use crate::tls::listener::Accepted;
 use crate::tls::stream::Stream;
-use futures::FutureExt;
 use hyper::Request;
 use hyper::body::Incoming;
+use hyper::http::Extensions;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
-use std::future::{Future, pending, poll_fn};
-use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::future::pending;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Poll;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::watch;
-use tonic::codegen::StdError;
+use tonic::body::Body;
 
 /// How long open requests may take to finish after the server stops. Watches never finish.
 pub const DRAIN: Duration = Duration::from_secs(1);
@@ -32,8 +34,7 @@ const FIRST_REQUEST: Duration = Duration::from_secs(60);
 /// The time for the one request on a connection beyond the limit.
 const LATE: Duration = Duration::from_secs(5);
 
-/// Serves one connection to its end. Errors concern only its client: hyper answers malformed
-/// requests and closes the connection.
+/// Serves one connection to its end. Errors concern only its client.
 pub async fn serve(
     accepted: Accepted,
     site: Arc<Site>,
@@ -43,41 +44,66 @@ pub async fn serve(
     let address = accepted.from.map(Address).filter(|_| site.options.audit.is_some());
     let opened = tokio::select! {
         biased;
-        opened = site.door.open(accepted) => opened,
+        opened = Box::pin(site.door.open(accepted)) => opened,
         () = until_told(&mut stopped) => None,
     };
-    let Some((stream, name)) = opened else { return };
-    let is_secure = matches!(stream, Stream::Secure(_));
+    let Some((mut stream, name)) = opened else { return };
     let clock = site.handle.shared().env.clock.clone();
-    let builder = library::builder(&site);
-    let turn = Turn::default();
-    let socket = Gathered::new(Lenient::new(stream, turn.clone()));
+    let first_by = clock.now() + FIRST_REQUEST;
+    let first = tokio::select! {
+        biased;
+        first = first_bytes(&mut stream) => first,
+        () = until_told(&mut stopped) => return,
+        () = clock.sleep_until(first_by) => return,
+    };
+    let mut extensions = Extensions::new();
+    name.map(|name| extensions.insert(name));
+    address.map(|address| extensions.insert(address));
+    let is_secure = matches!(stream, Stream::Secure(_));
+    let heard = Signal::new(clock.now());
+    let client = Arc::new(Client { site, extensions, is_secure, heard });
+    let mut ending = Ending { clock: &*clock, stopped, first_by };
+    if first == PREFACE {
+        return serve_http2(stream, client, &mut ending).await;
+    }
+    let (reading, writing) = tokio::io::split(stream);
+    let socket = tokio::io::join(first.as_slice().chain(reading), writing);
+    Box::pin(serve_http1(socket, &client, &mut ending)).await;
+}
+
+/// Reads as many bytes as show whether the client speaks HTTP/2.
+async fn first_bytes(stream: &mut Stream) -> Vec<u8> {
+    let (mut first, mut filled) = (*PREFACE, 0);
+    while filled < PREFACE.len()
+        && first == *PREFACE
+        && let Ok(read @ 1..) = stream.read(&mut first[filled..]).await
+    {
+        filled += read;
+    }
+    first[..filled].to_vec()
+}
+
+async fn serve_http1(
+    socket: impl AsyncRead + AsyncWrite + Unpin,
+    client: &Client,
+    ending: &mut Ending<'_>,
+) {
     let asked = AtomicBool::new(false);
-    let service = service_fn(|mut request: Request<Incoming>| {
+    let service = service_fn(|request: Request<Incoming>| {
         asked.store(true, Ordering::Relaxed);
-        if let Some(name) = &name {
-            request.extensions_mut().insert(name.clone());
-        }
-        if let Some(address) = address {
-            request.extensions_mut().insert(address);
-        }
-        site.clone().answer(request, is_secure).map(Ok::<_, Infallible>)
+        Box::pin(async { Ok::<_, Infallible>(client.answer(request.map(Body::new)).await) })
     });
-    let mut serving = pin!(builder.serve_connection(TokioIo::new(socket.clone()), service));
+    let was_asked = || asked.load(Ordering::Relaxed);
+    let mut serving = pin!(settings::http1().serve_connection(TokioIo::new(socket), service));
     let ended = tokio::select! {
         biased;
-        ended = in_turns(&turn, &socket, serving.as_mut()) => ended,
-        () = until_told(&mut stopped) => {
-            serving.as_mut().graceful_shutdown();
-            in_turns(&turn, &socket, serving).await
-        }
-        () = silence(&*clock, FIRST_REQUEST, &asked) => {
-            // A request that is already on its way is still answered.
+        ended = &mut serving => ended,
+        () = ending.is_due(was_asked) => {
             serving.as_mut().graceful_shutdown();
             tokio::select! {
                 biased;
-                ended = in_turns(&turn, &socket, serving) => ended,
-                () = silence(&*clock, DRAIN, &asked) => return,
+                ended = serving => ended,
+                () = ending.stays_silent(was_asked) => return,
             }
         }
     };
@@ -86,16 +112,80 @@ pub async fn serve(
     }
 }
 
+/// The driver is a task of its own, so that its turns do not poll the timers of this one.
+async fn serve_http2(stream: Stream, client: Arc<Client>, ending: &mut Ending<'_>) {
+    let session = Arc::new(Mutex::new(Session::new(settings::http2(&client.site))));
+    let mut driver = tokio::spawn(Driver::new(stream, session.clone(), client.clone()).run());
+    let (clock, was_asked) = (ending.clock, || lock(&session).was_asked());
+    let close = async {
+        ending.is_due(was_asked).await;
+        lock(&session).begin_close();
+        ending.stays_silent(was_asked).await;
+    };
+    tokio::select! {
+        biased;
+        ended = &mut driver => {
+            if let Ok(Err(error)) = ended {
+                tracing::debug!(%error, "a connection ended badly");
+            }
+        }
+        () = close => {}
+        () = ignores_ping(&client, &session, clock) => tracing::debug!("a ping was not answered"),
+    }
+    driver.abort();
+}
+
+/// Pings a silent client, and completes if it still sends nothing.
+async fn ignores_ping(client: &Client, session: &Mutex<Session>, clock: &dyn Clock) {
+    loop {
+        let heard = client.heard.get();
+        clock.sleep_until(heard + settings::ping_interval(&client.site)).await;
+        if client.heard.get() == heard {
+            lock(session).ping();
+            tokio::select! {
+                biased;
+                _ = client.heard.wait_for(|last| *last != heard) => {}
+                () = clock.sleep(client.site.options.keepalive_timeout) => return,
+            }
+        }
+    }
+}
+
+/// The reasons for which the server closes a connection.
+struct Ending<'a> {
+    clock: &'a dyn Clock,
+    stopped: watch::Receiver<bool>,
+    /// The deadline for the first request.
+    first_by: Mono,
+}
+
+impl Ending<'_> {
+    /// Completes when the server stops, or the first request is late.
+    async fn is_due(&mut self, was_asked: impl Fn() -> bool) {
+        tokio::select! {
+            biased;
+            () = until_told(&mut self.stopped) => {}
+            () = silence(self.clock, self.first_by, was_asked) => {}
+        }
+    }
+
+    /// Completes if no request was on its way either. Such a request is still answered.
+    async fn stays_silent(&self, was_asked: impl Fn() -> bool) {
+        silence(self.clock, self.clock.now() + DRAIN, was_asked).await;
+    }
+}
+
 /// Answers one plain HTTP request on a connection beyond the limit, such as `/metrics`, and closes
 /// it.
 pub async fn serve_late(accepted: Accepted, site: Arc<Site>, _place: Place) {
     let Some((stream, _)) = site.door.open(accepted).await else { return };
     let is_secure = matches!(stream, Stream::Secure(_));
-    let service = service_fn(|request| {
-        let site = site.clone();
+    let service = service_fn(|request: Request<Incoming>| {
+        let (site, request) = (site.clone(), request.map(Body::new));
         async move { Ok::<_, Infallible>(site.answer_page(None, request, is_secure).await) }
     });
-    let answered = library::late_builder().serve_connection(TokioIo::new(stream), service);
+    let mut builder = settings::http1();
+    let answered = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service);
     tokio::select! {
         biased;
         ended = answered => {
@@ -107,31 +197,15 @@ pub async fn serve_late(accepted: Accepted, site: Arc<Site>, _place: Place) {
     }
 }
 
-/// Polls a connection. Each poll is a turn for its socket, and at its end the answers are sent.
-async fn in_turns(
-    turn: &Turn,
-    socket: &Gathered<Lenient>,
-    mut serving: Pin<&mut impl Future<Output = Result<(), StdError>>>,
-) -> Result<(), StdError> {
-    poll_fn(|cx| {
-        turn.begin();
-        match (serving.as_mut().poll(cx), socket.poll_send(cx)) {
-            (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
-            (served, _) => served,
-        }
-    })
-    .await
-}
-
 async fn until_told(stopped: &mut watch::Receiver<bool>) {
     // If the sender is gone, the server is stopping too.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 
-/// Completes after `time` if there was no request by then. Otherwise it never completes.
-async fn silence(clock: &dyn Clock, time: Duration, asked: &AtomicBool) {
-    clock.sleep(time).await;
-    if asked.load(Ordering::Relaxed) {
+/// Completes at `until` if there was no request by then. Otherwise it never completes.
+async fn silence(clock: &dyn Clock, until: Mono, was_asked: impl Fn() -> bool) {
+    clock.sleep_until(until).await;
+    if was_asked() {
         pending().await
     }
 }

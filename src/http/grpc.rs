@@ -14,10 +14,10 @@ use crate::api::max_message_bytes;
 use crate::api::status::to_status;
 use crate::api::watch::WatchService;
 use crate::error::Error;
-use crate::http::{aside, unary};
+use crate::http::aside;
 use crate::pb::etcdserverpb::auth_server::AuthServer;
 use crate::pb::etcdserverpb::cluster_server::ClusterServer;
-use crate::pb::etcdserverpb::kv_server::{Kv, KvServer};
+use crate::pb::etcdserverpb::kv_server::KvServer;
 use crate::pb::etcdserverpb::lease_server::LeaseServer;
 use crate::pb::etcdserverpb::maintenance_server::MaintenanceServer;
 use crate::pb::etcdserverpb::watch_server::WatchServer;
@@ -79,28 +79,20 @@ impl Services {
             handle,
         }
     }
+
+    /// The KV service without the gRPC library around it (`unary`).
+    pub fn kv_methods(&self) -> &KvService {
+        &self.kv_methods
+    }
 }
 
 /// Answers one gRPC request, from the network or from the JSON gateway.
-pub async fn answer(services: &Services, request: &mut Request<Body>) -> Response<Body> {
+pub async fn answer(services: &Services, request: Request<Body>) -> Response<Body> {
     if services.handle.shared().answers.is_full()
         && let Err(refusal) = room_for_answer(&services.handle, request.uri().path()).await
     {
         return refusal.into_http();
     }
-    let kv = &*services.kv_methods;
-    if let Some(response) = match request.uri().path() {
-        "/etcdserverpb.KV/Range" => unary::answer(request, |range| kv.range(range)).await,
-        "/etcdserverpb.KV/Put" => unary::answer(request, |put| kv.put(put)).await,
-        "/etcdserverpb.KV/Txn" => unary::answer(request, |txn| kv.txn(txn)).await,
-        _ => None,
-    } {
-        return response;
-    }
-    Box::pin(answer_by_library(services, std::mem::take(request))).await
-}
-
-async fn answer_by_library(services: &Services, request: Request<Body>) -> Response<Body> {
     // Cloning is cheap, because the parts of a URI share one buffer.
     let uri = request.uri().clone();
     let response = match service_of(uri.path()) {

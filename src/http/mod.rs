@@ -1,29 +1,28 @@
 //! The ports of the server: gRPC and plain HTTP, in versions 1 and 2, on the same socket.
 //!
-//! After a TLS handshake, if the port has TLS, the first bytes show the HTTP version. A request of
-//! type `application/grpc` goes to the gRPC services (`grpc`), which the simulator uses too. A
-//! request below `/v3/` is a JSON call (`gateway`). Any other request is plain HTTP (`plain`):
-//! health, metrics or version.
+//! After a TLS handshake, if the port has TLS, the first bytes show the HTTP version. HTTP/1 is
+//! served by a library, HTTP/2 by `http2`. A request of type `application/grpc` goes to the gRPC
+//! services (`grpc`), which the simulator uses too. A request below `/v3/` is a JSON call
+//! (`gateway`). Any other request is plain HTTP (`plain`): health, metrics or version.
 //! There is no router and no middleware, because every request would pay for them.
 
 pub mod access;
 pub mod aside;
-pub mod authority;
+pub mod calls;
 pub mod connection;
 pub mod gateway;
-pub mod gathered;
 pub mod grpc;
 pub mod handshake;
 pub mod health;
-pub mod library;
+pub mod http2;
 pub mod opening;
 pub mod places;
 pub mod plain;
 pub mod process;
 pub mod resumed;
+pub mod settings;
 pub mod site;
 pub mod threads;
-pub mod turn;
 pub mod unary;
 pub mod unsent;
 

@@ -9,11 +9,12 @@ use crate::env::clock::Clock;
 use crate::http::places::Place;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tonic::Status;
+use tonic::body::Body;
 use tonic::codegen::StdError;
 
 /// The longest first message: a header and a few thousand numbers, such as lease ids.
@@ -25,7 +26,7 @@ const FRAME_HEADER_BYTES: usize = 5;
 
 /// The body of a call from another member.
 pub struct Opening {
-    body: Incoming,
+    body: Body,
     /// `None` once the first message is complete.
     first: Option<First>,
 }
@@ -38,7 +39,7 @@ struct First {
 }
 
 impl Opening {
-    pub fn new(body: Incoming, clock: &dyn Clock, place: Place) -> Opening {
+    pub fn new(body: Body, clock: &dyn Clock, place: Place) -> Opening {
         let timeout = clock.sleep(FIRST_TIME);
         let first = First { head: Vec::new(), bytes: 0, timeout, _place: place };
         Opening { body, first: Some(first) }
@@ -62,7 +63,7 @@ impl First {
     }
 }
 
-impl Body for Opening {
+impl HttpBody for Opening {
     type Data = Bytes;
     type Error = StdError;
 

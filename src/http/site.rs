@@ -15,9 +15,7 @@ use crate::pb::raftpb::peer_server::PeerServer;
 use crate::server::calls::handle::Handle;
 use crate::server::peer_service::PeerService;
 use crate::server::peers::dialer::MESSAGE_BYTES_MAX;
-use futures::future::BoxFuture;
-use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, ORIGIN};
 use hyper::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,35 +114,29 @@ impl Site {
         }
     }
 
-    /// Answers a request of a connection with TLS or without. The future is boxed, because the
-    /// library moves it several times. So are the rare cases within it, to keep it small.
-    pub fn answer(
-        self: Arc<Site>,
-        request: Request<Incoming>,
-        is_secure: bool,
-    ) -> BoxFuture<'static, Response<Body>> {
-        Box::pin(async move {
-            match &self.role {
-                Role::Clients(services, _) if is_grpc(&request) => {
-                    self.counted(grpc::answer(services, &mut request.map(Body::new)).await)
-                }
-                Role::Peers(service) if is_grpc(&request) => {
-                    Box::pin(self.answer_member(service, request)).await
-                }
-                Role::Peers(_) => plain::answer_peer(&self.handle, &request),
-                Role::Clients(services, gateway) => {
-                    let calls = gateway.as_ref().map(|gateway| (&**services, gateway));
-                    Box::pin(self.answer_page(calls, request, is_secure)).await
-                }
-                Role::Probes => Box::pin(plain::answer(&self.handle, &request)).await,
+    /// Answers a request of a connection with TLS or without. The boxes keep the future of a gRPC
+    /// call small.
+    pub async fn answer(&self, request: Request<Body>, is_secure: bool) -> Response<Body> {
+        match &self.role {
+            Role::Clients(services, _) if is_grpc(request.headers()) => {
+                self.counted(grpc::answer(services, request).await)
             }
-        })
+            Role::Peers(service) if is_grpc(request.headers()) => {
+                Box::pin(self.answer_member(service, request)).await
+            }
+            Role::Peers(_) => plain::answer_peer(&self.handle, &request),
+            Role::Clients(services, gateway) => {
+                let calls = gateway.as_ref().map(|gateway| (&**services, gateway));
+                Box::pin(self.answer_page(calls, request, is_secure)).await
+            }
+            Role::Probes => Box::pin(plain::answer(&self.handle, &request.map(drop))).await,
+        }
     }
 
     async fn answer_member(
         &self,
         service: &PeerServer<PeerService>,
-        request: Request<Incoming>,
+        request: Request<Body>,
     ) -> Response<Body> {
         let Some(place) = places::opening(self.handle.metrics()) else {
             return Status::resource_exhausted("too many calls of strangers").into_http();
@@ -160,7 +152,7 @@ impl Site {
     pub async fn answer_page(
         &self,
         calls: Option<(&Services, &Gateway)>,
-        request: Request<Incoming>,
+        request: Request<Body>,
         is_secure: bool,
     ) -> Response<Body> {
         let access = &self.options.access;
@@ -178,7 +170,7 @@ impl Site {
         };
         let mut response = match called {
             Ok(response) => self.counted(response),
-            Err(request) => plain::answer(&self.handle, &request).await,
+            Err(request) => plain::answer(&self.handle, &request.map(drop)).await,
         };
         access.allow(origin.as_ref(), response.headers_mut());
         response
@@ -187,7 +179,7 @@ impl Site {
     /// Whether a JSON call proves who it comes from by its certificate alone. That does not count,
     /// because the certificate may belong to a proxy. etcd refuses every such call, also to sign in
     /// and with a token.
-    fn expects_name_to_count(&self, request: &Request<Incoming>) -> bool {
+    fn expects_name_to_count(&self, request: &Request<Body>) -> bool {
         let (name, path) = (request.extensions().get::<CertificateName>(), request.uri().path());
         name.is_some_and(|name| !name.common_name.is_empty())
             && path.starts_with("/v3/")
@@ -197,14 +189,17 @@ impl Site {
     }
 
     /// Counts the bytes of an answer until its client has read it.
-    fn counted(&self, response: Response<Body>) -> Response<Body> {
+    pub fn counted(&self, response: Response<Body>) -> Response<Body> {
         let shared = self.handle.shared();
         let (answers, clock) = (shared.answers.clone(), shared.env.clock.clone());
         response.map(|body| Body::new(Unsent::new(body, answers, clock)))
     }
 }
 
-fn is_grpc<B>(request: &Request<B>) -> bool {
-    let kind = request.headers().get(CONTENT_TYPE);
-    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+pub fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|kind| is_grpc_type(kind.as_bytes()))
+}
+
+pub fn is_grpc_type(content_type: &[u8]) -> bool {
+    content_type.starts_with(b"application/grpc")
 }

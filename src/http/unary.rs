@@ -1,96 +1,124 @@
-//! A short way for the most frequent calls: a valid message that arrives in one frame.
+//! A short way for the most frequent calls: a valid message that arrives in one piece.
 //!
 //! The gRPC library treats every call as two streams, with a buffer of 8 KiB for each. That costs
 //! more than the read or write itself. Every request that is unusual in any way still goes to the
 //! library, so the library alone decides what is an error.
 
-use crate::api::front::LongAnswer;
+use crate::api::front::LONG_ANSWER_BYTES;
+use crate::api::kv::{Frequent, KvService};
+use crate::api::metadata::Metadata;
+use crate::api::status::to_status;
 use crate::env::aside;
+use crate::http::http2::call::Call;
+use crate::http::http2::head::Head;
 use crate::http::resumed::{Next, resumed};
+use crate::http::unsent::COUNTED_BYTES_MIN;
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use http_body_util::BodyExt;
-use hyper::body::Frame;
+use hyper::Response;
+use hyper::body::{Body as HttpBody, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
-use hyper::{Request, Response};
+use hyper::http::Extensions;
 use prost::Message;
-use std::mem::take;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
+use tonic::metadata::GRPC_CONTENT_TYPE;
 
 /// The bytes before a message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
-/// The longest frame of HTTP/2. No limit on the size of requests is as low.
+/// No limit on the size of requests is as low as this.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// `:status: 200` and `content-type: application/grpc`, in HPACK.
+const HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
+/// `grpc-status: 0`, in HPACK.
+const TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
 
-/// Answers a request with `method`. Returns `None` and leaves the request whole if it is unusual.
-pub async fn answer<'a, T: Message + Default, R: Message + 'static>(
-    request: &mut Request<Body>,
-    method: impl FnOnce(tonic::Request<T>) -> BoxFuture<'a, Result<tonic::Response<R>, Status>>,
-) -> Option<Response<Body>> {
-    if request.headers().get("grpc-encoding").is_some_and(|name| name != "identity") {
-        return None;
-    }
-    let called = {
-        let message = only_message(request.body_mut()).await?;
-        let metadata = MetadataMap::from_headers(take(request.headers_mut()));
-        method(tonic::Request::from_parts(metadata, take(request.extensions_mut()), message))
-    };
-    let long = match called.await {
-        Ok(long) if long.extensions().get::<LongAnswer>().is_some() => long.into_inner(),
-        Ok(short) => return Some(response(short.get_ref())),
-        Err(status) => return Some(status.into_http()),
-    };
-    Some(Box::pin(aside(move || response(&long))).await)
+/// The work that the short way leaves to its caller.
+pub enum Rest {
+    Nothing,
+    /// The request is unusual. This is its whole body, and its head is unchanged.
+    Request(Body),
+    /// An error or a long answer must still be sent.
+    Response(Box<Response<Body>>),
 }
 
-/// Takes the message out of a body that has nothing else. Any other body stays as it is.
-async fn only_message<T: Message + Default>(body: &mut Body) -> Option<T> {
-    let mut frames = [next(body).await, None];
-    if let Some(message) = decode(&frames[0]) {
-        frames[1] = next(body).await;
-        if frames[1].is_none() {
-            return Some(message);
+/// Answers a call whose request is a `T`. `from` says who the client is.
+pub async fn answer<T: Frequent>(
+    kv: &KvService,
+    from: &Extensions,
+    head: &mut Head,
+    call: &Call,
+) -> Rest {
+    if head.header("grpc-encoding").is_some_and(|name| name != b"identity") {
+        return Rest::Request(Body::new(call.body()));
+    }
+    let message: T = match only_message(call.body()).await {
+        Ok(message) => message,
+        Err(body) => return Rest::Request(body),
+    };
+    let (front, counters) = (&kv.front, T::counters(kv));
+    let mut begun = front.begin(counters, &Metadata::new(head.headers()), from, &message);
+    // A call that waits holds as little memory as possible.
+    *head = Head::default();
+    let answer = match front.caller(&mut begun).await {
+        Ok(caller) => message.serve(&front.handle, &caller).await.map_err(to_status),
+        Err(refusal) => Err(refusal),
+    };
+    let bytes = front.end(counters, begun, answer.as_ref());
+    let encoded = match answer {
+        Ok(long) if bytes > LONG_ANSWER_BYTES => {
+            Box::pin(aside(move || encode(&long, bytes))).await
+        }
+        Ok(short) => encode(&short, bytes),
+        Err(status) => Err(status),
+    };
+    let data = match encoded {
+        Ok(data) if data.len() < COUNTED_BYTES_MIN => data,
+        Ok(data) => return Rest::Response(Box::new(response(data))),
+        Err(status) => return Rest::Response(Box::new(status.into_http())),
+    };
+    call.answer(HEADERS, data, TRAILERS).await;
+    Rest::Nothing
+}
+
+/// Takes the message out of a body that has nothing else. Returns any other body whole.
+async fn only_message<T: Message + Default>(
+    mut body: impl HttpBody<Data = Bytes, Error = Status> + Unpin + Send + 'static,
+) -> Result<T, Body> {
+    // An error is never followed by more data, and the body repeats it.
+    let first = body.frame().await.and_then(|frame| frame.ok()?.into_data().ok());
+    let mut second: Next = None;
+    if let Some(message) = first.as_ref().and_then(decode) {
+        second = body.frame().await;
+        if second.is_none() {
+            return Ok(message);
         }
     }
-    *body = resumed(frames, take(body));
-    None
+    Err(resumed([first.map(|data| Ok(Frame::data(data))), second], Body::new(body)))
 }
 
-/// The next frame that is not empty. Some clients end each request with an empty one.
-async fn next(body: &mut Body) -> Next {
-    loop {
-        let frame = body.frame().await;
-        if !data(&frame).is_some_and(Bytes::is_empty) {
-            return frame;
-        }
-    }
-}
-
-fn data(frame: &Next) -> Option<&Bytes> {
-    frame.as_ref()?.as_ref().ok()?.data_ref()
-}
-
-fn decode<T: Message + Default>(frame: &Next) -> Option<T> {
-    let (&[0, length @ ..], message) = data(frame)?.split_first_chunk::<PREFIX_BYTES>()? else {
+fn decode<T: Message + Default>(data: &Bytes) -> Option<T> {
+    let (&[0, length @ ..], message) = data.split_first_chunk::<PREFIX_BYTES>()? else {
         return None;
     };
     if u32::from_be_bytes(length) as usize != message.len() || message.len() > REQUEST_BYTES_MAX {
         return None;
     }
-    // Without the copy, a call that waits would keep the connection's read buffer in memory.
-    T::decode(Bytes::copy_from_slice(message)).ok()
+    T::decode(data.slice(PREFIX_BYTES..)).ok()
 }
 
-fn response(message: &impl Message) -> Response<Body> {
-    let Ok(length) = u32::try_from(message.encoded_len()) else {
-        return Status::resource_exhausted("the answer is longer than 4 GiB").into_http();
-    };
-    let mut data = Vec::with_capacity(PREFIX_BYTES + length as usize);
+/// Encodes a message of this length, with its prefix.
+fn encode(message: &impl Message, bytes: usize) -> Result<Vec<u8>, Status> {
+    let length = u32::try_from(bytes)
+        .map_err(|_| Status::resource_exhausted("the answer is longer than 4 GiB"))?;
+    let mut data = Vec::with_capacity(PREFIX_BYTES + bytes);
     data.push(0);
     data.extend(length.to_be_bytes());
     message.encode_raw(&mut data);
+    Ok(data)
+}
+
+fn response(data: Vec<u8>) -> Response<Body> {
     let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let frames = [Some(Ok(Frame::data(data.into()))), Some(Ok(Frame::trailers(trailers)))];
     let mut response = Response::new(resumed(frames, Body::empty()));
@@ -102,31 +130,21 @@ fn response(message: &impl Message) -> Response<Body> {
 mod tests {
     use super::*;
     use crate::pb::etcdserverpb::PutRequest;
-    use futures::{FutureExt, stream};
+    use futures::stream;
     use http_body_util::StreamBody;
 
     /// A put of the key `k`.
     const PUT: &[u8] = b"\0\0\0\0\x03\x0a\x01k";
 
-    fn request(frames: &'static [&'static [u8]]) -> Request<Body> {
-        let frames = frames.iter().map(|data| Ok::<_, Status>(Frame::data(Bytes::from(*data))));
-        Request::new(Body::new(StreamBody::new(stream::iter(frames))))
-    }
-
-    async fn echo(request: &mut Request<Body>) -> Option<Response<Body>> {
-        let echo = async |put: tonic::Request<PutRequest>| Ok(put.into_inner().into());
-        answer::<_, PutRequest>(request, |put| echo(put).boxed()).await
+    async fn put(frames: &'static [&'static [u8]]) -> Result<PutRequest, Body> {
+        let frames = frames.iter().map(|data| Ok(Frame::data(Bytes::from(*data))));
+        only_message(StreamBody::new(stream::iter(frames))).await
     }
 
     #[tokio::test]
-    async fn one_whole_message_is_answered() {
-        for frames in [&[PUT][..], &[PUT, b""]] {
-            let response = echo(&mut request(frames)).await.expect("the short way");
-            assert_eq!(response.headers()[CONTENT_TYPE], "application/grpc");
-            let body = response.into_body().collect().await.expect("a sound body");
-            assert_eq!(body.trailers().expect("a status")["grpc-status"], "0");
-            assert_eq!(body.to_bytes(), PUT);
-        }
+    async fn one_whole_message_takes_the_short_way() {
+        let put = put(&[PUT]).await.expect("the short way");
+        assert_eq!(encode(&put, 3).expect("it is short"), PUT);
     }
 
     #[tokio::test]
@@ -141,13 +159,8 @@ mod tests {
             &[b"\0\0\0\0\x01\xff"],
         ];
         for frames in UNUSUAL {
-            let mut request = request(frames);
-            assert!(echo(&mut request).await.is_none(), "{frames:?}");
-            let body = request.into_body().collect().await.expect("a sound body");
-            assert_eq!(body.to_bytes(), frames.concat());
+            let body = put(frames).await.expect_err("it is unusual");
+            assert_eq!(body.collect().await.expect("a sound body").to_bytes(), frames.concat());
         }
-        let mut zipped = request(&[PUT]);
-        zipped.headers_mut().insert("grpc-encoding", HeaderValue::from_static("gzip"));
-        assert!(echo(&mut zipped).await.is_none());
     }
 }

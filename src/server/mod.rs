@@ -105,10 +105,10 @@
 //!   (`detcd_refused_connections_total`).
 //! - Connections of members 128, of probes 16 (`places`). Further ones are closed.
 //! - A connection without a request is closed after a minute (`connection`).
-//! - Request headers: 16 KiB; in HTTP/1 64 KiB and 30 seconds (`library`).
-//! - Bytes that a connection reads before other connections run: 32 KiB (`turn`).
-//! - Bytes that a connection gathers for one system call: 64 KiB (`gathered`).
-//! - Unread data: 64 KiB per call, 4 MiB per connection. Then the client must wait (`library`).
+//! - Request headers: 16 KiB (`http2`); in HTTP/1 64 KiB and 30 seconds (`settings`).
+//! - Bytes that a connection reads before other connections run: 32 KiB (`http2`).
+//! - Bytes that wait for the socket: about 640 KiB a connection (`http2`). Then it is not read.
+//! - Unread data: 64 KiB per call, 4 MiB per connection. Then the client must wait (`settings`).
 //! - Calls per connection: `--max-concurrent-streams`. Then the client must wait.
 //! - One message: `--max-request-bytes` plus 512 KiB; `received message larger than max`.
 //! - Peer calls that have not identified their caller (`detcd_opening_peer_calls`, `opening`):

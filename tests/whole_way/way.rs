@@ -146,9 +146,9 @@ impl Machine {
         let body = Body::new(Full::new(frame.freeze()));
         let request = http::Request::builder().method("POST").uri(path);
         let request = request.header("content-type", "application/grpc").body(body);
-        let mut request = request.expect("a path and a body make a request");
+        let request = request.expect("a path and a body make a request");
         let answer = async {
-            let response = grpc::answer(&services, &mut request).await;
+            let response = grpc::answer(&services, request).await;
             let (head, body) = response.into_parts();
             let body = body.collect().await?;
             let status = Status::from_header_map(&head.headers);

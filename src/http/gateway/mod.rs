@@ -22,7 +22,7 @@ use crate::server::member::budget::Budget;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http_body_util::{Full, StreamBody};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode};
@@ -80,8 +80,8 @@ impl Gateway {
     pub async fn answer(
         &self,
         services: &Services,
-        request: Request<Incoming>,
-    ) -> Result<Response<Body>, Request<Incoming>> {
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Request<Body>> {
         let Some(path) = paths::behind_prefix(request.uri().path()) else { return Err(request) };
         let Some(method) = self.methods.get(path) else {
             return Ok(refusal(StatusCode::NOT_FOUND, &Status::not_found("Not Found")));
@@ -104,7 +104,7 @@ impl Gateway {
         services: &Services,
         method: &MethodDescriptor,
         head: &Parts,
-        mut values: Values<Incoming>,
+        mut values: Values<Body>,
     ) -> Result<Response<Body>, Status> {
         let (input, output) = (method.input(), method.output());
         let into = Kind { message: input, translator: self.translator.clone() };
@@ -128,7 +128,7 @@ impl Gateway {
         if let Some(address) = head.extensions.get::<Address>() {
             request.extensions_mut().insert(*address);
         }
-        let mut answers = Answers::new(grpc::answer(services, &mut request.map(Body::new)).await);
+        let mut answers = Answers::new(grpc::answer(services, request).await);
         if method.is_server_streaming() {
             return Ok(lines(answers, from).await);
         }
@@ -154,8 +154,8 @@ impl Gateway {
 
 /// The messages of a client that streams: the first one, and those after it.
 enum Requests {
-    First(Bytes, Values<Incoming>, Kind),
-    Further(Values<Incoming>, Kind),
+    First(Bytes, Values<Body>, Kind),
+    Further(Values<Body>, Kind),
 }
 
 /// The next message of a client that streams. A malformed message ends the stream.

@@ -1,0 +1,133 @@
+//! One call on a connection: the body of its request, and the way for its answer.
+
+use super::frame::Code;
+use super::hpack;
+use super::session::{Session, lock};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::Response;
+use hyper::body::{Body, Frame};
+use hyper::header::HeaderMap;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+use tonic::Status;
+
+/// One open stream. All methods must be called by the same task. If it is dropped before its answer
+/// is complete, the stream is reset.
+pub struct Call {
+    session: Arc<Mutex<Session>>,
+    id: u32,
+}
+
+impl Call {
+    pub(super) fn new(session: Arc<Mutex<Session>>, id: u32) -> Call {
+        Call { session, id }
+    }
+
+    /// The body of the request. Any task may read it, but only one at a time.
+    pub fn body(&self) -> RequestBody {
+        RequestBody { session: self.session.clone(), id: self.id }
+    }
+
+    pub fn is_open(&self) -> bool {
+        lock(&self.session).is_open(self.id)
+    }
+
+    /// Completes when the client has cancelled the call, or the connection has ended.
+    pub fn ended(&self) -> impl Future<Output = ()> {
+        poll_fn(|cx| lock(&self.session).poll_ended(self.id, cx))
+    }
+
+    /// Sends a whole answer whose headers and trailers are already encoded.
+    pub async fn answer(&self, headers: &[u8], data: Vec<u8>, trailers: &[u8]) {
+        {
+            let mut session = lock(&self.session);
+            session.send_headers(self.id, headers, false);
+            if session.send_at_once(self.id, &data) {
+                return session.send_headers(self.id, trailers, true);
+            }
+        }
+        self.send(data.into()).await;
+        lock(&self.session).send_headers(self.id, trailers, true);
+    }
+
+    /// Sends any answer. Each part of its body is taken when the one before is written.
+    pub async fn respond(&self, response: Response<impl Body<Data = Bytes> + Unpin>) {
+        let (head, mut body) = response.into_parts();
+        let mut status = Vec::new();
+        hpack::encode(&mut status, ":status", head.status.as_str().as_bytes());
+        let is_last = body.is_end_stream();
+        lock(&self.session).send_headers(self.id, &encode(status, &head.headers), is_last);
+        drop(head);
+        if is_last {
+            return;
+        }
+        loop {
+            let frame = tokio::select! {
+                biased;
+                // Otherwise the body would take a client that has left for a failure of its own.
+                () = self.ended() => return,
+                frame = body.frame() => frame.map(Result::ok),
+            };
+            let Some(frame) = frame else { return lock(&self.session).send_end(self.id) };
+            // After an error, the stream is reset when this call is dropped.
+            let Some(frame) = frame else { return };
+            match frame.into_data().map_err(Frame::into_trailers) {
+                Ok(data) => self.send(data).await,
+                Err(trailers) => {
+                    let block = encode(Vec::new(), &trailers.unwrap_or_default());
+                    return lock(&self.session).send_headers(self.id, &block, true);
+                }
+            }
+        }
+    }
+
+    /// Completes when the data is written, or the stream has ended.
+    fn send(&self, data: Bytes) -> impl Future<Output = ()> {
+        lock(&self.session).send_data(self.id, data);
+        poll_fn(|cx| lock(&self.session).poll_sent(self.id, cx))
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        let mut session = lock(&self.session);
+        if session.is_open(self.id) {
+            session.reset(self.id, Code::Internal);
+        }
+    }
+}
+
+fn encode(mut block: Vec<u8>, headers: &HeaderMap) -> Vec<u8> {
+    for (name, value) in headers {
+        hpack::encode(&mut block, name.as_str(), value.as_bytes());
+    }
+    block
+}
+
+/// The body of a request. Each frame has all data that has arrived since the one before, in memory
+/// of its own. The trailers of a request are left out.
+pub struct RequestBody {
+    session: Arc<Mutex<Session>>,
+    id: u32,
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut session = lock(&self.session);
+        Poll::Ready(match ready!(session.poll_body(self.id, cx)) {
+            Some(data) if data.is_empty() => None,
+            Some(data) => Some(Ok(Frame::data(data.into()))),
+            None if session.is_lost() => Some(Err(Status::unavailable("the connection has ended"))),
+            None => Some(Err(Status::cancelled("the call has ended"))),
+        })
+    }
+}

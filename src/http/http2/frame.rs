@@ -1,0 +1,121 @@
+//! The frames of HTTP/2, and its error codes (RFC 9113, sections 4, 6 and 7).
+
+use bytes::BytesMut;
+
+/// The first bytes that a client sends.
+pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const HEADER_BYTES: usize = 9;
+/// The longest payload in both directions. Longer frames would delay those of other streams.
+pub const PAYLOAD_BYTES_MAX: usize = 16 << 10;
+/// The highest stream id, and the largest window.
+pub const NUMBER_MAX: u32 = (1 << 31) - 1;
+
+// The kinds of frames.
+pub const DATA: u8 = 0;
+pub const HEADERS: u8 = 1;
+pub const PRIORITY: u8 = 2;
+pub const RST_STREAM: u8 = 3;
+pub const SETTINGS: u8 = 4;
+pub const PUSH_PROMISE: u8 = 5;
+pub const PING: u8 = 6;
+pub const GOAWAY: u8 = 7;
+pub const WINDOW_UPDATE: u8 = 8;
+pub const CONTINUATION: u8 = 9;
+
+// The flags.
+pub const ACK: u8 = 0x01;
+pub const END_STREAM: u8 = 0x01;
+pub const END_HEADERS: u8 = 0x04;
+pub const PADDED: u8 = 0x08;
+pub const HAS_PRIORITY: u8 = 0x20;
+
+// The settings.
+pub const ENABLE_PUSH: u16 = 2;
+pub const MAX_CONCURRENT_STREAMS: u16 = 3;
+pub const INITIAL_WINDOW_SIZE: u16 = 4;
+pub const MAX_FRAME_SIZE: u16 = 5;
+pub const MAX_HEADER_LIST_SIZE: u16 = 6;
+
+/// Why a stream or a connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Code {
+    NoError = 0,
+    Protocol = 1,
+    Internal = 2,
+    FlowControl = 3,
+    StreamClosed = 5,
+    FrameSize = 6,
+    RefusedStream = 7,
+    Compression = 9,
+    EnhanceYourCalm = 11,
+}
+
+/// A mistake of the client that ends the whole connection. The client gets the code and the text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Violation(pub Code, pub &'static str);
+
+/// One frame.
+#[derive(Clone, Copy, Debug)]
+pub struct Frame<'a> {
+    pub kind: u8,
+    pub flags: u8,
+    /// 0 for frames that concern the whole connection.
+    pub stream: u32,
+    pub payload: &'a [u8],
+}
+
+impl<'a> Frame<'a> {
+    /// Takes the first frame from `bytes`, if it is complete.
+    ///
+    /// # Errors
+    /// When the frame is too long.
+    pub fn take(bytes: &mut &'a [u8]) -> Result<Option<Frame<'a>>, Violation> {
+        let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
+            return Ok(None);
+        };
+        let [high, middle, low, kind, flags, stream @ ..] = *header;
+        let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+        if length > PAYLOAD_BYTES_MAX {
+            return Err(Violation(Code::FrameSize, "a frame is longer than 16 KiB"));
+        }
+        let Some((payload, rest)) = rest.split_at_checked(length) else { return Ok(None) };
+        *bytes = rest;
+        Ok(Some(Frame { kind, flags, stream: u32::from_be_bytes(stream) & NUMBER_MAX, payload }))
+    }
+
+    pub fn write(&self, output: &mut BytesMut) {
+        assert!(self.payload.len() <= PAYLOAD_BYTES_MAX, "{} bytes", self.payload.len());
+        let mut header = [0; HEADER_BYTES];
+        header[1..3].copy_from_slice(&(self.payload.len() as u16).to_be_bytes());
+        (header[3], header[4]) = (self.kind, self.flags);
+        header[5..].copy_from_slice(&self.stream.to_be_bytes());
+        output.extend_from_slice(&header);
+        output.extend_from_slice(self.payload);
+    }
+
+    pub fn has(&self, flag: u8) -> bool {
+        self.flags & flag != 0
+    }
+
+    /// The payload of a frame whose kind has a fixed length.
+    ///
+    /// # Errors
+    /// When it has another length.
+    pub fn fixed<const BYTES: usize>(&self) -> Result<[u8; BYTES], Violation> {
+        let wrong = Violation(Code::FrameSize, "a frame has the wrong length for its type");
+        self.payload.try_into().map_err(|_| wrong)
+    }
+
+    /// The payload of DATA or HEADERS without padding and priority.
+    ///
+    /// # Errors
+    /// When the frame is too short for them.
+    pub fn content(&self) -> Result<&'a [u8], Violation> {
+        let short = Violation(Code::Protocol, "a frame is shorter than its padding or priority");
+        let mut rest = self.payload;
+        let padding = if self.has(PADDED) { *rest.split_off_first().ok_or(short)? } else { 0 };
+        let start = if self.kind == HEADERS && self.has(HAS_PRIORITY) { 5 } else { 0 };
+        let end = rest.len().checked_sub(padding.into()).ok_or(short)?;
+        rest.get(start..end).ok_or(short)
+    }
+}

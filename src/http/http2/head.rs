@@ -1,0 +1,107 @@
+//! The head of a request: its method, its path and its headers (RFC 9113, section 8).
+
+use super::hpack::{Field, Name};
+use hyper::header::{HOST, HeaderName, HeaderValue};
+use hyper::{Method, Request};
+use std::borrow::Cow;
+
+/// The most bytes of the decoded fields of a request. It is plenty for the name of a call and a
+/// token.
+pub const HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// The head of a request. Most calls need no `Request`, so making one is left to those that do.
+#[derive(Debug, Default)]
+pub struct Head {
+    headers: Vec<(HeaderName, HeaderValue)>,
+    method: Option<HeaderValue>,
+    path: Option<HeaderValue>,
+    /// It is not checked, because etcdctl 3.4 sends a whole URL here.
+    authority: Option<HeaderValue>,
+    has_scheme: bool,
+    has_headers: bool,
+    is_malformed: bool,
+    /// The declared length of the body.
+    pub(super) length: Option<u64>,
+    bytes: usize,
+}
+
+impl Head {
+    /// The path with the query.
+    pub fn path(&self) -> &[u8] {
+        self.path.as_ref().map_or(b"", HeaderValue::as_bytes)
+    }
+
+    /// The names and values of the headers, in their order.
+    pub fn headers(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()))
+    }
+
+    /// The first value of a header.
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        self.headers().find_map(|(other, value)| (other == name).then_some(value))
+    }
+
+    /// Takes everything out to make a request; `None` if the method or the path is not valid.
+    pub fn take_request<B>(&mut self, body: B) -> Option<Request<B>> {
+        let mut request = Request::new(body);
+        *request.method_mut() = Method::from_bytes(self.method.as_ref()?.as_bytes()).ok()?;
+        *request.uri_mut() = self.path().try_into().ok()?;
+        *request.headers_mut() = self.headers.drain(..).collect();
+        if let Some(authority) = self.authority.take() {
+            request.headers_mut().entry(HOST).or_insert(authority);
+        }
+        Some(request)
+    }
+
+    /// Adds the next field, unless the head is too long already.
+    pub(super) fn add(&mut self, field: Cow<'_, Field>) {
+        self.bytes += field.bytes;
+        if self.is_too_long() {
+            return;
+        }
+        let Field { name, value, .. } = field.into_owned();
+        // Each pseudo-header may occur once, before all headers.
+        let is_in_place = match (name, value) {
+            (Name::Invalid, _) | (_, None) => false,
+            (Name::Header(name), Some(value)) => self.add_header(name, value),
+            _ if self.has_headers => false,
+            (Name::Method, Some(value)) => self.method.replace(value).is_none(),
+            (Name::Path, Some(value)) => self.path.replace(value).is_none(),
+            (Name::Authority, Some(value)) => self.authority.replace(value).is_none(),
+            (Name::Scheme, Some(_)) => !std::mem::replace(&mut self.has_scheme, true),
+        };
+        self.is_malformed |= !is_in_place;
+    }
+
+    /// Returns whether HTTP/2 allows the header.
+    fn add_header(&mut self, name: HeaderName, value: HeaderValue) -> bool {
+        self.has_headers = true;
+        let is_allowed = match name.as_str() {
+            "te" => return value == "trailers",
+            "connection" | "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade" => {
+                false
+            }
+            "content-length" => {
+                let length = value.to_str().ok().and_then(|text| text.parse().ok());
+                length.is_some_and(|length| *self.length.get_or_insert(length) == length)
+            }
+            _ => true,
+        };
+        self.headers.push((name, value));
+        is_allowed
+    }
+
+    pub(super) fn is_too_long(&self) -> bool {
+        self.bytes > HEAD_BYTES_MAX
+    }
+
+    pub(super) fn is_request(&self) -> bool {
+        let has_path = self.path().starts_with(b"/") || self.path() == b"*";
+        !self.is_malformed && self.method.is_some() && self.has_scheme && has_path
+    }
+
+    pub(super) fn is_trailers(&self) -> bool {
+        let has_pseudo = self.method.is_some() || self.path.is_some() || self.authority.is_some();
+        !(self.is_malformed || self.has_scheme || has_pseudo)
+    }
+}

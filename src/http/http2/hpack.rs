@@ -1,0 +1,234 @@
+//! HPACK, the compression of headers (RFC 7541).
+
+use super::huffman;
+use hyper::header::{HeaderName, HeaderValue};
+use std::borrow::Cow;
+use std::collections::VecDeque;
+
+/// The size of the dynamic table that every client may use.
+const TABLE_BYTES_MAX: usize = 4096;
+/// A field counts this much more than its name and its value (section 4.1).
+const FIELD_BYTES: usize = 32;
+
+/// The names in the static table, from index 1 on (appendix A).
+#[rustfmt::skip]
+const STATIC_NAMES: [&str; 61] = [
+    ":authority", ":method", ":method", ":path", ":path", ":scheme", ":scheme", ":status",
+    ":status", ":status", ":status", ":status", ":status", ":status", "accept-charset",
+    "accept-encoding", "accept-language", "accept-ranges", "accept", "access-control-allow-origin",
+    "age", "allow", "authorization", "cache-control", "content-disposition", "content-encoding",
+    "content-language", "content-length", "content-location", "content-range", "content-type",
+    "cookie", "date", "etag", "expect", "expires", "from", "host", "if-match", "if-modified-since",
+    "if-none-match", "if-range", "if-unmodified-since", "last-modified", "link", "location",
+    "max-forwards", "proxy-authenticate", "proxy-authorization", "range", "referer", "refresh",
+    "retry-after", "server", "set-cookie", "strict-transport-security", "transfer-encoding",
+    "user-agent", "vary", "via", "www-authenticate",
+];
+/// Their values. All further ones are empty.
+#[rustfmt::skip]
+const STATIC_VALUES: [&str; 16] = [
+    "", "GET", "POST", "/", "/index.html", "http", "https", "200", "204", "206", "304", "400",
+    "404", "500", "", "gzip, deflate",
+];
+
+/// Sets the size of the receiver's dynamic table to 0. After that, no setting of the receiver
+/// concerns a sender that never uses the table.
+pub const NO_TABLE: u8 = 0x20;
+
+/// The name of a field.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Name {
+    Method,
+    Scheme,
+    Authority,
+    Path,
+    Header(HeaderName),
+    /// No request may have this name.
+    Invalid,
+}
+
+/// A name with its value. Invalid ones enter the table too, because the client counts them.
+#[derive(Clone, Debug)]
+pub struct Field {
+    pub name: Name,
+    /// `None` if it has bytes that are not allowed.
+    pub value: Option<HeaderValue>,
+    name_bytes: usize,
+    /// The size of the whole field, as limits count it.
+    pub bytes: usize,
+}
+
+impl Field {
+    fn new((name, name_bytes): (Name, usize), value: &[u8]) -> Field {
+        let bytes = name_bytes + value.len() + FIELD_BYTES;
+        Field { name, value: HeaderValue::from_bytes(value).ok(), name_bytes, bytes }
+    }
+}
+
+/// A name, and its length.
+fn name(text: &[u8]) -> (Name, usize) {
+    let name = match text {
+        b":method" => Name::Method,
+        b":scheme" => Name::Scheme,
+        b":authority" => Name::Authority,
+        b":path" => Name::Path,
+        _ => HeaderName::from_lowercase(text).map_or(Name::Invalid, Name::Header),
+    };
+    (name, text.len())
+}
+
+/// Decodes the header blocks of one connection, in their order.
+///
+/// Invariant: `bytes` is the size of all fields in `table`, and not above `bytes_max`.
+pub struct Decoder {
+    /// The dynamic table, with the newest field first.
+    table: VecDeque<Field>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Default for Decoder {
+    fn default() -> Decoder {
+        Decoder { table: VecDeque::new(), bytes: 0, bytes_max: TABLE_BYTES_MAX }
+    }
+}
+
+impl Decoder {
+    /// Passes each field of a block to `take`. Returns `None` if the block is not valid. The
+    /// decoder is then useless.
+    pub fn decode(&mut self, mut block: &[u8], mut take: impl FnMut(Cow<'_, Field>)) -> Option<()> {
+        let rest = &mut block;
+        while let Some(0x20..0x40) = rest.first() {
+            self.bytes_max = integer(rest, 5).filter(|bytes| *bytes <= TABLE_BYTES_MAX)?;
+            self.evict();
+        }
+        // The first bits say how a field is sent (section 6).
+        while let Some(first) = rest.first() {
+            match first {
+                0x80.. => take(self.indexed(integer(rest, 7)?)?),
+                0x40.. => {
+                    let field = self.literal(rest, 6)?;
+                    take(Cow::Borrowed(&field));
+                    self.bytes += field.bytes;
+                    self.table.push_front(field);
+                    self.evict();
+                }
+                0x20.. => return None,
+                _ => take(Cow::Owned(self.literal(rest, 4)?)),
+            }
+        }
+        Some(())
+    }
+
+    fn evict(&mut self) {
+        while self.bytes > self.bytes_max {
+            self.bytes -= self.table.pop_back().expect("the bytes are those of fields").bytes;
+        }
+    }
+
+    fn indexed(&self, index: usize) -> Option<Cow<'_, Field>> {
+        let at = index.checked_sub(1)?;
+        let Some(text) = STATIC_NAMES.get(at) else {
+            return self.table.get(at - STATIC_NAMES.len()).map(Cow::Borrowed);
+        };
+        let ((name, name_bytes), value) = (name(text.as_bytes()), STATIC_VALUES.get(at));
+        let value = value.copied().unwrap_or("");
+        let bytes = name_bytes + value.len() + FIELD_BYTES;
+        let value = Some(HeaderValue::from_static(value));
+        Some(Cow::Owned(Field { name, value, name_bytes, bytes }))
+    }
+
+    fn literal(&self, rest: &mut &[u8], prefix_bits: u32) -> Option<Field> {
+        let name = match integer(rest, prefix_bits)? {
+            0 => name(&string(rest)?),
+            index => self.indexed(index).map(|field| (field.name.clone(), field.name_bytes))?,
+        };
+        Some(Field::new(name, &string(rest)?))
+    }
+}
+
+/// Reads an integer that begins in the lowest bits of a byte (section 5.1).
+fn integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
+    let full = (1 << prefix_bits) - 1;
+    let mut value = usize::from(*rest.split_off_first()?) & full;
+    if value < full {
+        return Some(value);
+    }
+    for shift in [0, 7, 14, 21] {
+        let byte = usize::from(*rest.split_off_first()?);
+        value += (byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(value);
+        }
+    }
+    None
+}
+
+fn string<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
+    let is_coded = *rest.first()? >= 0x80;
+    let length = integer(rest, 7)?;
+    let text = rest.split_off(..length)?;
+    if is_coded { huffman::decode(text).map(Cow::Owned) } else { Some(Cow::Borrowed(text)) }
+}
+
+/// Appends a field without any compression.
+pub fn encode(block: &mut Vec<u8>, name: &str, value: &[u8]) {
+    block.push(0);
+    for text in [name.as_bytes(), value] {
+        block.push(text.len().min(0x7f) as u8);
+        if let Some(mut more) = text.len().checked_sub(0x7f) {
+            while more >= 0x80 {
+                block.push(more as u8 | 0x80);
+                more >>= 7;
+            }
+            block.push(more as u8);
+        }
+        block.extend_from_slice(text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn values(decoder: &mut Decoder, block: &[u8]) -> Option<Vec<Vec<u8>>> {
+        let mut values = Vec::new();
+        let bytes = |value: &HeaderValue| value.as_bytes().to_vec();
+        decoder.decode(block, |field| values.extend(field.value.as_ref().map(bytes)))?;
+        Some(values)
+    }
+
+    #[test]
+    fn texts_of_any_length_are_read_as_they_were_written() {
+        for length in [0, 1, 126, 127, 128, 254, 255, 256, 16_510, 16_511, 70_000] {
+            let (mut block, value) = (Vec::new(), vec![b'x'; length]);
+            encode(&mut block, "name", &value);
+            assert_eq!(values(&mut Decoder::default(), &block), Some(vec![value]));
+        }
+    }
+
+    #[test]
+    fn an_invalid_field_takes_its_place_in_the_table() {
+        let mut decoder = Decoder::default();
+        assert_eq!(values(&mut decoder, b"\x40\x01a\x01x\x40\x01B\x01\n"), Some(vec!["x".into()]));
+        assert_eq!(values(&mut decoder, b"\xbf"), Some(vec!["x".into()]), "the older one");
+        // 34 bytes have room for the newer one only.
+        assert_eq!(values(&mut decoder, b"\x3f\x03\xbe"), Some(vec![]));
+        assert_eq!(values(&mut decoder, b"\xbf"), None);
+    }
+
+    #[test]
+    fn invalid_blocks_are_refused() {
+        let cases: [(&[u8], &str); 6] = [
+            (b"\x80", "index 0"),
+            (b"\xbe", "an index behind the table"),
+            (b"\x3f\xe2\x1f", "a table of 4,097 bytes"),
+            (b"\x82\x20", "a table size behind a field"),
+            (b"\x00\x01a\x02x", "a text that is cut off"),
+            (b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", "an endless integer"),
+        ];
+        for (block, what) in cases {
+            assert_eq!(values(&mut Decoder::default(), block), None, "{what}");
+        }
+    }
+}

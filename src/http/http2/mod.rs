@@ -1,0 +1,36 @@
+//! The server side of HTTP/2 (RFC 9113), made for many short calls.
+//!
+//! A general library took about half of the processor time of a read, so this is our own code
+//! (`docs/performance.md` has the measurement). It has no server push, ignores priorities, and does
+//! not compress the headers that it sends. It knows nothing about gRPC or the server.
+//!
+//! ```text
+//! socket --> reader --> session <--> call   (one task for each call)
+//!    ^                     |
+//!    +------ driver <------+
+//! ```
+//!
+//! - `driver` is the task of a connection. It alone touches the socket.
+//! - `reader` takes the client's frames apart (`frame`, `hpack`, `huffman`, `head`).
+//! - `session` has the open streams, flow control, and the bytes for the socket.
+//! - `call` reads one request from the session, and writes its answer there.
+//!
+//! | a client that | meets this limit |
+//! |---|---|
+//! | sends long headers | 16 KiB when decoded, then status 431 |
+//! | splits headers into many frames | 6 frames, then the connection ends |
+//! | sends more than its calls read | the two windows in `Settings` |
+//! | opens many calls | `Settings::streams_max`, then `REFUSED_STREAM` |
+//! | sends pings or requests, and reads nothing | 640 KiB of output, then it is not read |
+//! | sends any frames without a pause | 32 KiB in a turn, then all other tasks run |
+
+pub mod call;
+pub mod driver;
+pub mod frame;
+pub mod head;
+mod hpack;
+mod huffman;
+pub mod reader;
+pub mod session;
+#[cfg(test)]
+mod tests;

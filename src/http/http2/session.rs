@@ -1,0 +1,508 @@
+//! The state of one connection: its open streams, flow control, and the bytes for the socket.
+
+use super::frame::{self, Code, Frame, NUMBER_MAX, PAYLOAD_BYTES_MAX, Violation};
+use super::head::HEAD_BYTES_MAX;
+use super::hpack;
+use bytes::{Bytes, BytesMut};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard};
+use std::task::{Context, Poll, Waker};
+
+/// The size of all windows before any setting or update.
+const FIRST_WINDOW: u32 = 65_535;
+/// The data of answers waits in its stream while the output is longer than this. So it is also
+/// about the most that one turn sends. With a quarter of it, a burst of writes leaves a thousand
+/// watchers behind.
+const OUTPUT_DATA_BYTES: usize = 512 << 10;
+/// The client is not read while the output is longer than this. Data alone never gets there, so a
+/// client that reads slowly can still cancel calls.
+const OUTPUT_BYTES_MAX: usize = 640 << 10;
+/// The least room for output at the start of a turn. An idle connection has none.
+const OUTPUT_FIRST_BYTES: usize = 2 << 10;
+/// The payload of the ping between the two GOAWAY frames of a graceful shutdown.
+const CLOSING_PING: [u8; 8] = *b"closing?";
+
+/// The limits that a client is told.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    pub streams_max: u32,
+    /// Bytes that a client may send on one stream before the call reads any.
+    pub stream_window: u32,
+    /// The same for all streams together.
+    pub connection_window: u32,
+}
+
+/// The state that the driver and the calls of a connection share.
+///
+/// Invariants:
+/// - A stream is in `streams` from its request until its answer is written or it is reset.
+/// - A stream has `is_queued` set exactly if its id is in `queue`. It is queued if it has unsent
+///   data and its own window is open.
+/// - Each received byte is in a stream's `received`, or was freed in `window`.
+pub struct Session {
+    settings: Settings,
+    streams: BTreeMap<u32, Stream>,
+    /// The highest id that was accepted.
+    accepted: u32,
+    /// No further streams are accepted.
+    is_closed: bool,
+    /// The connection has ended, and all streams with it.
+    is_lost: bool,
+    window: Window,
+    /// Bytes of data that the client accepts on the connection, and at first on each stream.
+    send_window: i64,
+    stream_send_window: i64,
+    /// The streams that take turns to send a frame. It may still name some that have ended.
+    queue: VecDeque<u32>,
+    pub(super) output: BytesMut,
+    /// The length of the output in the last turn that had any. The next one is often as long.
+    pub(super) last_output_bytes: usize,
+    has_sent_headers: bool,
+    /// Woken when there is output.
+    pub(super) driver: Option<Waker>,
+}
+
+struct Stream {
+    /// The part of the request's body that the call has not read.
+    received: Vec<u8>,
+    /// The client has sent the whole request.
+    is_whole: bool,
+    /// Bytes of the body that are still to come, if the client has declared its length.
+    expected: Option<u64>,
+    window: Window,
+    /// Window updates less the bytes that were sent. The first window comes on top.
+    send_credit: i64,
+    unsent: Bytes,
+    is_queued: bool,
+    /// Woken when the body has more data, or the stream ends.
+    reader: Option<Waker>,
+    /// Woken when `unsent` is written, or the stream ends.
+    writer: Option<Waker>,
+}
+
+/// Bytes that the client may still send, and bytes that it will be allowed with the next update.
+struct Window {
+    open: u32,
+    freed: u32,
+}
+
+impl Window {
+    /// Returns whether the bytes were allowed.
+    fn take(&mut self, bytes: usize) -> bool {
+        self.open.checked_sub(bytes as u32).map(|open| self.open = open).is_some()
+    }
+
+    /// Frees bytes, and tells the client once they are worth a frame.
+    fn free(&mut self, bytes: usize, stream: u32, output: &mut BytesMut) {
+        self.freed += bytes as u32;
+        if self.freed > self.open / 2 {
+            let payload = &self.freed.to_be_bytes();
+            Frame { kind: frame::WINDOW_UPDATE, flags: 0, stream, payload }.write(output);
+            self.open += std::mem::take(&mut self.freed);
+        }
+    }
+}
+
+pub fn lock(session: &Mutex<Session>) -> MutexGuard<'_, Session> {
+    session.lock().expect("no holder of a session panics and goes on")
+}
+
+fn wake(waker: &mut Option<Waker>) {
+    waker.take().into_iter().for_each(Waker::wake);
+}
+
+/// Notes the task that waits.
+pub(super) fn wait<T>(waker: &mut Option<Waker>, cx: &Context<'_>) -> Poll<T> {
+    match waker {
+        Some(waker) => waker.clone_from(cx.waker()),
+        None => *waker = Some(cx.waker().clone()),
+    }
+    Poll::Pending
+}
+
+// --- the connection as a whole ---
+
+impl Session {
+    /// Begins with the settings in the output.
+    pub fn new(settings: Settings) -> Session {
+        // A client uses the first windows until it has read the settings.
+        assert!(settings.stream_window >= FIRST_WINDOW, "{settings:?}");
+        assert!(settings.connection_window > FIRST_WINDOW, "{settings:?}");
+        let mut session = Session {
+            settings,
+            streams: BTreeMap::new(),
+            accepted: 0,
+            is_closed: false,
+            is_lost: false,
+            window: Window { open: settings.connection_window, freed: 0 },
+            send_window: FIRST_WINDOW.into(),
+            stream_send_window: FIRST_WINDOW.into(),
+            queue: VecDeque::new(),
+            output: BytesMut::new(),
+            last_output_bytes: 0,
+            has_sent_headers: false,
+            driver: None,
+        };
+        let told = [
+            (frame::MAX_CONCURRENT_STREAMS, settings.streams_max),
+            (frame::INITIAL_WINDOW_SIZE, settings.stream_window),
+            (frame::MAX_HEADER_LIST_SIZE, HEAD_BYTES_MAX as u32),
+        ];
+        let told = told.map(|(id, value)| [&id.to_be_bytes()[..], &value.to_be_bytes()].concat());
+        session.write(frame::SETTINGS, 0, 0, &told.concat());
+        let more = settings.connection_window - FIRST_WINDOW;
+        session.write(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
+        session
+    }
+
+    pub(super) fn write(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+        // Nothing may follow the frame that tells of a violation.
+        if self.is_lost {
+            return;
+        }
+        if self.output.capacity() == 0 {
+            self.output.reserve(self.last_output_bytes.max(OUTPUT_FIRST_BYTES));
+        }
+        Frame { kind, flags, stream, payload }.write(&mut self.output);
+        wake(&mut self.driver);
+    }
+
+    pub fn ping(&mut self) {
+        self.write(frame::PING, 0, 0, &[0; 8]);
+    }
+
+    /// Begins a graceful shutdown. Requests that are on their way are still accepted: they arrive
+    /// before the answer to a ping (RFC 9113, section 6.8).
+    pub fn begin_close(&mut self) {
+        if !self.is_closed {
+            self.go_away(NUMBER_MAX, Violation(Code::NoError, ""));
+            self.write(frame::PING, 0, 0, &CLOSING_PING);
+        }
+    }
+
+    pub(super) fn ping_answered(&mut self, payload: [u8; 8]) {
+        if payload == CLOSING_PING && !std::mem::replace(&mut self.is_closed, true) {
+            self.go_away(self.accepted, Violation(Code::NoError, ""));
+        }
+    }
+
+    fn go_away(&mut self, last: u32, Violation(code, text): Violation) {
+        let payload = [&last.to_be_bytes(), &(code as u32).to_be_bytes(), text.as_bytes()].concat();
+        self.write(frame::GOAWAY, 0, 0, &payload);
+    }
+
+    /// Tells the client of its mistake, and ends all streams.
+    pub fn fail(&mut self, violation: Violation) {
+        self.go_away(self.accepted, violation);
+        self.lose();
+    }
+
+    /// Ends all streams.
+    pub(super) fn lose(&mut self) {
+        (self.is_closed, self.is_lost) = (true, true);
+        for mut stream in std::mem::take(&mut self.streams).into_values() {
+            wake(&mut stream.reader);
+            wake(&mut stream.writer);
+        }
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    /// Whether the client has made a request that was accepted.
+    pub fn was_asked(&self) -> bool {
+        self.accepted > 0
+    }
+
+    pub(super) fn takes_input(&self) -> bool {
+        !self.is_lost && self.output.len() <= OUTPUT_BYTES_MAX
+    }
+
+    /// Whether nothing will be added to the output any more.
+    pub(super) fn is_done(&self) -> bool {
+        self.is_closed && self.streams.is_empty()
+    }
+}
+
+// --- requests ---
+
+impl Session {
+    pub(super) fn is_open(&self, id: u32) -> bool {
+        self.streams.contains_key(&id)
+    }
+
+    /// Whether the client has ended its request on an open stream.
+    pub(super) fn is_whole(&self, id: u32) -> bool {
+        self.streams.get(&id).is_some_and(|stream| stream.is_whole)
+    }
+
+    /// Opens a stream whose body has `expected` bytes. Returns false if it is refused.
+    pub(super) fn open(&mut self, id: u32, expected: Option<u64>) -> bool {
+        if self.is_closed || self.streams.len() >= self.settings.streams_max as usize {
+            self.reset(id, Code::RefusedStream);
+            return false;
+        }
+        let stream = Stream {
+            received: Vec::new(),
+            is_whole: false,
+            expected,
+            window: Window { open: self.settings.stream_window, freed: 0 },
+            send_credit: 0,
+            unsent: Bytes::new(),
+            is_queued: false,
+            reader: None,
+            writer: None,
+        };
+        self.streams.insert(id, stream);
+        self.accepted = id;
+        true
+    }
+
+    /// Adds data to the body of a request. The frame had `counted` bytes, with its padding. Data
+    /// for a stream that has ended is dropped, because the client may not know of the end yet.
+    pub(super) fn receive(
+        &mut self,
+        id: u32,
+        (data, counted): (&[u8], usize),
+        is_last: bool,
+    ) -> Result<(), Violation> {
+        if !self.window.take(counted) {
+            return Err(Violation(Code::FlowControl, "more data than the window allows"));
+        }
+        let stream = self.streams.get_mut(&id);
+        let added = stream.map(|stream| stream.add((data, counted), is_last, id, &mut self.output));
+        let kept = if added == Some(Ok(())) { data.len() } else { 0 };
+        self.window.free(counted - kept, 0, &mut self.output);
+        if let Some(Err(code)) = added {
+            self.reset(id, code);
+        }
+        Ok(())
+    }
+
+    /// Takes all data of a request that has arrived. It is empty at the end of the body, and `None`
+    /// if the stream has ended.
+    pub(super) fn poll_body(&mut self, id: u32, cx: &Context<'_>) -> Poll<Option<Vec<u8>>> {
+        let Some(stream) = self.streams.get_mut(&id) else { return Poll::Ready(None) };
+        if stream.received.is_empty() && !stream.is_whole {
+            return wait(&mut stream.reader, cx);
+        }
+        let (data, before) = (std::mem::take(&mut stream.received), self.output.len());
+        if !stream.is_whole {
+            stream.window.free(data.len(), id, &mut self.output);
+        }
+        self.window.free(data.len(), 0, &mut self.output);
+        if self.output.len() > before {
+            wake(&mut self.driver);
+        }
+        Poll::Ready(Some(data))
+    }
+
+    /// Completes when the stream has ended.
+    pub(super) fn poll_ended(&mut self, id: u32, cx: &Context<'_>) -> Poll<()> {
+        self.streams.get_mut(&id).map_or(Poll::Ready(()), |stream| wait(&mut stream.writer, cx))
+    }
+
+    /// Ends a stream, and tells the client why.
+    pub(super) fn reset(&mut self, id: u32, code: Code) {
+        self.write(frame::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
+        self.cancel(id);
+    }
+
+    /// Ends a stream, and wakes its call.
+    pub(super) fn cancel(&mut self, id: u32) {
+        if let Some(mut stream) = self.remove(id) {
+            wake(&mut stream.writer);
+        }
+    }
+
+    fn remove(&mut self, id: u32) -> Option<Stream> {
+        let mut stream = self.streams.remove(&id)?;
+        wake(&mut stream.reader);
+        self.window.free(stream.received.len(), 0, &mut self.output);
+        // A client whose window stays closed could make the queue grow for ever.
+        if self.queue.len() > 2 * self.streams.len() {
+            self.queue.retain(|id| self.streams.contains_key(id));
+        }
+        Some(stream)
+    }
+}
+
+impl Stream {
+    fn add(
+        &mut self,
+        (data, counted): (&[u8], usize),
+        is_last: bool,
+        id: u32,
+        output: &mut BytesMut,
+    ) -> Result<(), Code> {
+        if self.is_whole {
+            return Err(Code::StreamClosed);
+        }
+        if !self.window.take(counted) {
+            return Err(Code::FlowControl);
+        }
+        if let Some(expected) = &mut self.expected {
+            let left = expected.checked_sub(data.len() as u64);
+            *expected = left.filter(|left| !is_last || *left == 0).ok_or(Code::Protocol)?;
+        }
+        self.received.extend_from_slice(data);
+        self.is_whole = is_last;
+        if !is_last {
+            self.window.free(counted - data.len(), id, output);
+        }
+        wake(&mut self.reader);
+        Ok(())
+    }
+}
+
+// --- answers ---
+
+impl Session {
+    /// Writes headers or trailers. The data before them must be written.
+    pub(super) fn send_headers(&mut self, id: u32, block: &[u8], is_last: bool) {
+        if self.is_open(id) {
+            self.write_headers(id, block, is_last);
+            if is_last {
+                self.answered(id);
+            }
+        }
+    }
+
+    pub(super) fn write_headers(&mut self, id: u32, block: &[u8], is_last: bool) {
+        if !std::mem::replace(&mut self.has_sent_headers, true) {
+            return self.write_headers(id, &[&[hpack::NO_TABLE], block].concat(), is_last);
+        }
+        let (mut kind, mut flags) = (frame::HEADERS, if is_last { frame::END_STREAM } else { 0 });
+        let mut rest = block;
+        while rest.len() > PAYLOAD_BYTES_MAX {
+            self.write(kind, flags, id, &rest[..PAYLOAD_BYTES_MAX]);
+            (kind, flags, rest) = (frame::CONTINUATION, 0, &rest[PAYLOAD_BYTES_MAX..]);
+        }
+        self.write(kind, flags | frame::END_HEADERS, id, rest);
+    }
+
+    /// Ends an answer that has no trailers. Its data must be written.
+    pub(super) fn send_end(&mut self, id: u32) {
+        if self.is_open(id) {
+            self.write(frame::DATA, frame::END_STREAM, id, &[]);
+            self.answered(id);
+        }
+    }
+
+    fn answered(&mut self, id: u32) {
+        if self.remove(id).is_some_and(|stream| !stream.is_whole) {
+            // The rest of the request is not needed (RFC 9113, section 8.1).
+            self.reset(id, Code::NoError);
+        }
+    }
+
+    /// Writes the data if it fits into one frame and need not wait. Returns whether it did.
+    pub(super) fn send_at_once(&mut self, id: u32, data: &[u8]) -> bool {
+        let Some(stream) = self.streams.get_mut(&id) else { return false };
+        let window = self.send_window.min(self.stream_send_window + stream.send_credit);
+        let bytes = data.len() as i64;
+        let has_turn = self.queue.is_empty() && self.output.len() < OUTPUT_DATA_BYTES;
+        if !has_turn || bytes > window.min(PAYLOAD_BYTES_MAX as i64) {
+            return false;
+        }
+        stream.send_credit -= bytes;
+        self.send_window -= bytes;
+        self.write(frame::DATA, 0, id, data);
+        true
+    }
+
+    /// Sends data of any length. The data before it must be written (`poll_sent`).
+    pub(super) fn send_data(&mut self, id: u32, data: Bytes) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            assert!(stream.unsent.is_empty(), "stream {id} has unsent data");
+            stream.unsent = data;
+            stream.enqueue(id, self.stream_send_window, &mut self.queue);
+            // The call can then go on without waiting for a turn of the driver.
+            self.fill_output();
+        }
+    }
+
+    /// Completes when the data of a stream is written, or the stream has ended.
+    pub(super) fn poll_sent(&mut self, id: u32, cx: &Context<'_>) -> Poll<()> {
+        match self.streams.get_mut(&id) {
+            Some(stream) if !stream.unsent.is_empty() => wait(&mut stream.writer, cx),
+            _ => Poll::Ready(()),
+        }
+    }
+
+    /// Whether `fill_output` has something to do.
+    pub(super) fn can_fill(&self) -> bool {
+        !self.queue.is_empty() && self.send_window > 0 && self.output.len() < OUTPUT_DATA_BYTES
+    }
+
+    /// Moves unsent data to the output, one frame of each stream in turn.
+    pub(super) fn fill_output(&mut self) {
+        while self.can_fill() {
+            let id = self.queue.pop_front().expect("it is not empty");
+            let Some(stream) = self.streams.get_mut(&id) else { continue };
+            let window = self.send_window.min(self.stream_send_window + stream.send_credit);
+            let bytes = stream.unsent.len().min(window.clamp(0, PAYLOAD_BYTES_MAX as i64) as usize);
+            let payload = stream.unsent.split_to(bytes);
+            stream.send_credit -= bytes as i64;
+            self.send_window -= bytes as i64;
+            if stream.unsent.is_empty() {
+                // An empty slice would still keep its memory.
+                stream.unsent = Bytes::new();
+                wake(&mut stream.writer);
+            }
+            stream.is_queued = false;
+            stream.enqueue(id, self.stream_send_window, &mut self.queue);
+            if bytes > 0 {
+                self.write(frame::DATA, 0, id, &payload);
+            }
+        }
+    }
+
+    /// The client accepts more data on a stream, or with id 0 on the connection.
+    pub(super) fn widen(&mut self, id: u32, bytes: u32) -> Result<(), Violation> {
+        let check = |window: i64| match bytes {
+            0 => Err(Violation(Code::Protocol, "a window update of 0 bytes")),
+            _ if window > NUMBER_MAX.into() => Err(TOO_WIDE),
+            _ => Ok(()),
+        };
+        if id == 0 {
+            self.send_window += i64::from(bytes);
+            return check(self.send_window);
+        }
+        let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
+        stream.send_credit += i64::from(bytes);
+        match check(self.stream_send_window + stream.send_credit) {
+            Ok(()) => stream.enqueue(id, self.stream_send_window, &mut self.queue),
+            Err(Violation(code, _)) => self.reset(id, code),
+        }
+        Ok(())
+    }
+
+    /// Sets the first window of all streams, also of the open ones. `review_windows` must follow.
+    pub(super) fn set_stream_window(&mut self, bytes: u32) {
+        self.stream_send_window = bytes.into();
+    }
+
+    /// Checks the windows of all streams, and queues the streams whose window has opened.
+    pub(super) fn review_windows(&mut self) -> Result<(), Violation> {
+        for (id, stream) in &mut self.streams {
+            if self.stream_send_window + stream.send_credit > NUMBER_MAX.into() {
+                return Err(TOO_WIDE);
+            }
+            stream.enqueue(*id, self.stream_send_window, &mut self.queue);
+        }
+        Ok(())
+    }
+}
+
+pub(super) const TOO_WIDE: Violation = Violation(Code::FlowControl, "a window of 2 GiB or more");
+
+impl Stream {
+    fn enqueue(&mut self, id: u32, first_window: i64, queue: &mut VecDeque<u32>) {
+        if !self.is_queued && !self.unsent.is_empty() && first_window + self.send_credit > 0 {
+            self.is_queued = true;
+            queue.push_back(id);
+        }
+    }
+}

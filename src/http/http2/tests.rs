@@ -1,0 +1,359 @@
+//! Tests of whole connections: with a client library that shares no code with this server, and with
+//! frames that no library would send.
+
+use super::call::Call;
+use super::driver::{Calls, Driver};
+use super::frame::*;
+use super::head::Head;
+use super::hpack;
+use super::session::{Session, Settings, lock};
+use bytes::{Bytes, BytesMut};
+use futures::FutureExt;
+use http_body_util::{BodyExt, Full};
+use hyper::header::HeaderValue;
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use proptest::prelude::*;
+use std::sync::{Arc, Mutex};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+
+const LIMITS: Settings =
+    Settings { streams_max: 8, stream_window: 64 << 10, connection_window: 160 << 10 };
+/// The head of a POST to `/`.
+const POST: &[u8] = b"\x83\x86\x84";
+/// The head of a GET, which `Echo` neither reads nor answers.
+const GET: &[u8] = b"\x82\x86\x84";
+const WHOLE: u8 = END_HEADERS | END_STREAM;
+
+/// Answers each POST with its own headers and body.
+struct Echo;
+
+impl Calls for Echo {
+    fn heard(&mut self) {}
+
+    fn start(&mut self, head: &mut Head, call: Call) {
+        let (head, body) = head.take_request(call.body()).expect("it is valid").into_parts();
+        tokio::spawn(async move {
+            if head.method == "GET" {
+                return call.ended().await;
+            }
+            let mut response = Response::new(body);
+            *response.headers_mut() = head.headers;
+            call.respond(response).await;
+        });
+    }
+}
+
+/// A server, and the client's end of its socket. The socket holds `buffer_bytes`.
+fn connect(buffer_bytes: usize) -> (DuplexStream, Arc<Mutex<Session>>) {
+    let (client, mut socket) = duplex(buffer_bytes);
+    let session = Arc::new(Mutex::new(Session::new(LIMITS)));
+    let served = session.clone();
+    tokio::spawn(async move {
+        socket.read_exact(&mut [0; PREFACE.len()]).await?;
+        Driver::new(socket, served, Echo).run().await
+    });
+    (client, session)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn a_client_library_gets_back_what_it_sends(
+        calls in prop::collection::vec(
+            (prop::collection::vec(0x21..=0xff_u8, 0..3000), 0..150_000_usize), 1..16),
+        buffer_bytes in prop_oneof![200..2000_usize, 2000..200_000_usize],
+        windows in (1000..200_000_u32, 1_000_000..2_000_000_u32),
+    ) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async {
+            let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+            builder.initial_stream_window_size(windows.0).initial_connection_window_size(windows.1);
+            builder.initial_max_send_streams(1).header_table_size(100);
+            let socket = TokioIo::new(connect(buffer_bytes).0);
+            let (client, connection) = builder.handshake(socket).await.expect("a handshake");
+            tokio::spawn(connection);
+            let call = async |(value, length): &(Vec<u8>, usize)| {
+                let value: Vec<u8> = value.iter().copied().filter(|byte| *byte != 0x7f).collect();
+                let value = HeaderValue::from_bytes(&value).expect("its bytes are allowed");
+                let body = Bytes::from_iter((0..*length).map(|at| ((at + length) % 251) as u8));
+                let request = Request::post("http://host/").header("any", &value);
+                let request = request.body(Full::new(body.clone())).expect("it is valid");
+                let response = client.clone().send_request(request).await.expect("an answer");
+                assert_eq!(response.headers()["any"], value);
+                assert!(response.collect().await.expect("a whole body").to_bytes() == body);
+            };
+            // The second time, the headers may come from the table.
+            futures::future::join_all(calls.iter().flat_map(|one| [call(one), call(one)])).await;
+        });
+    }
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let length = (payload.len() as u32).to_be_bytes();
+    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+fn setting(id: u16, value: u32) -> Vec<u8> {
+    frame(SETTINGS, 0, 0, &[&id.to_be_bytes()[..], &value.to_be_bytes()].concat())
+}
+
+fn update(stream: u32, bytes: u32) -> Vec<u8> {
+    frame(WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes())
+}
+
+fn reset(stream: u32, code: Code) -> Vec<u8> {
+    frame(RST_STREAM, 0, stream, &(code as u32).to_be_bytes())
+}
+
+/// So many DATA frames of the greatest length.
+fn data(stream: u32, frames: usize) -> Vec<u8> {
+    frame(DATA, 0, stream, &[7; PAYLOAD_BYTES_MAX]).repeat(frames)
+}
+
+/// A client that sends frames as they are.
+struct Raw {
+    socket: DuplexStream,
+    session: Arc<Mutex<Session>>,
+}
+
+impl Raw {
+    async fn new() -> Raw {
+        let (socket, session) = connect(1 << 20);
+        let mut raw = Raw { socket, session };
+        let first = raw.send(&[PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[])]).await;
+        assert_eq!(first.last(), Some(&frame(SETTINGS, ACK, 0, &[])));
+        raw
+    }
+
+    /// Returns all frames that the server sends because of these. All tasks share this thread and
+    /// use no timer, so enough turns always finish their work.
+    async fn send(&mut self, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
+        self.socket.write_all(&frames.concat()).await.expect("the socket is open");
+        let mut bytes = BytesMut::new();
+        for _ in 0..200 {
+            tokio::task::yield_now().await;
+            while let Some(Ok(1..)) = self.socket.read_buf(&mut bytes).now_or_never() {}
+        }
+        let mut rest = &bytes[..];
+        let next = || Frame::take(&mut rest).expect("no frame is too long");
+        std::iter::from_fn(next).map(|f| frame(f.kind, f.flags, f.stream, f.payload)).collect()
+    }
+
+    fn is_closed(&mut self) -> bool {
+        matches!(self.socket.read(&mut [0]).now_or_never(), Some(Ok(0)))
+    }
+}
+
+/// The stream and the length of each DATA frame.
+fn data_frames(frames: &[Vec<u8>]) -> Vec<(u8, usize)> {
+    frames
+        .iter()
+        .filter(|frame| frame[3] == DATA)
+        .map(|frame| (frame[8], frame.len() - 9))
+        .collect()
+}
+
+#[tokio::test]
+async fn a_mistake_about_the_connection_ends_it() {
+    let open = |id| frame(HEADERS, END_HEADERS, id, GET);
+    let begun = || frame(HEADERS, 0, 1, GET);
+    let cases = [
+        (Code::FrameSize, vec![frame(DATA, 0, 1, &[0; PAYLOAD_BYTES_MAX + 1])]),
+        (Code::FrameSize, vec![frame(PING, 0, 0, &[0; 7])]),
+        (Code::FrameSize, vec![frame(SETTINGS, 0, 0, &[0; 7])]),
+        (Code::FrameSize, vec![frame(SETTINGS, ACK, 0, &[0; 6])]),
+        (Code::FrameSize, vec![open(1), frame(RST_STREAM, 0, 1, &[])]),
+        (Code::Protocol, vec![open(0)]),
+        (Code::Protocol, vec![open(2)]),
+        (Code::Protocol, vec![open(3), open(1)]),
+        (Code::Protocol, vec![data(1, 1)]),
+        (Code::Protocol, vec![update(1, 1)]),
+        (Code::Protocol, vec![update(0, 0)]),
+        (Code::Protocol, vec![frame(PING, 0, 1, &[0; 8])]),
+        (Code::Protocol, vec![frame(PUSH_PROMISE, 0, 1, &[])]),
+        (Code::Protocol, vec![frame(CONTINUATION, 0, 1, &[])]),
+        (Code::Protocol, vec![begun(), frame(CONTINUATION, 0, 3, &[])]),
+        (Code::Protocol, vec![begun(), frame(0xff, 0, 1, &[])]),
+        (Code::Protocol, vec![open(1), frame(DATA, PADDED, 1, &[2, 0])]),
+        (Code::Protocol, vec![frame(HEADERS, WHOLE | HAS_PRIORITY, 1, GET)]),
+        (Code::Protocol, vec![setting(MAX_FRAME_SIZE, 100)]),
+        (Code::EnhanceYourCalm, vec![begun(), frame(CONTINUATION, 0, 1, &[]).repeat(6)]),
+        (Code::Compression, vec![frame(HEADERS, WHOLE, 1, b"\xff")]),
+        (Code::FlowControl, vec![update(0, NUMBER_MAX)]),
+        (Code::FlowControl, vec![setting(INITIAL_WINDOW_SIZE, u32::MAX)]),
+        (Code::FlowControl, vec![open(1), update(1, 1), setting(INITIAL_WINDOW_SIZE, NUMBER_MAX)]),
+        (Code::FlowControl, vec![open(1), open(3), open(5), data(1, 4), data(3, 4), data(5, 3)]),
+    ];
+    for (number, (code, frames)) in cases.into_iter().enumerate() {
+        let mut raw = Raw::new().await;
+        let last = raw.send(&frames).await.pop().unwrap_or_else(|| panic!("case {number}"));
+        assert_eq!((last[3], last[16]), (GOAWAY, code as u8), "case {number}");
+        assert!(raw.is_closed(), "case {number}");
+    }
+}
+
+#[tokio::test]
+async fn a_mistake_about_a_stream_ends_only_that_stream() {
+    let with = |name, value: &[u8]| {
+        let mut block = GET.to_vec();
+        hpack::encode(&mut block, name, value);
+        frame(HEADERS, END_HEADERS, 1, &block)
+    };
+    let open = || frame(HEADERS, END_HEADERS, 1, GET);
+    let cases = [
+        (Code::Protocol, vec![frame(HEADERS, WHOLE, 1, b"\x83\x86")]),
+        (Code::Protocol, vec![with(":path", b"/twice")]),
+        (Code::Protocol, vec![with(":status", b"200")]),
+        (Code::Protocol, vec![with("Upper", b"case")]),
+        (Code::Protocol, vec![with("name", b"two\nlines")]),
+        (Code::Protocol, vec![with("connection", b"close")]),
+        (Code::Protocol, vec![with("content-length", b"-1")]),
+        (Code::Protocol, vec![with("content-length", b"1"), frame(DATA, 0, 1, b"xx")]),
+        (Code::Protocol, vec![with("content-length", b"3"), frame(DATA, END_STREAM, 1, b"xx")]),
+        (Code::Protocol, vec![open(), open()]),
+        (Code::Protocol, vec![open(), update(1, 0)]),
+        (Code::StreamClosed, vec![frame(HEADERS, WHOLE, 1, GET), open()]),
+        (Code::StreamClosed, vec![frame(HEADERS, WHOLE, 1, GET), data(1, 1)]),
+        (Code::FlowControl, vec![open(), update(1, NUMBER_MAX)]),
+        (Code::FlowControl, vec![open(), data(1, 5)]),
+    ];
+    for (number, (code, frames)) in cases.into_iter().enumerate() {
+        let mut raw = Raw::new().await;
+        assert!(raw.send(&frames).await.contains(&reset(1, code)), "case {number}");
+        let next = [frame(HEADERS, END_HEADERS, 3, POST), frame(DATA, 0, 3, b"next")];
+        assert_eq!(data_frames(&raw.send(&next).await), [(3, 4)], "case {number}");
+    }
+}
+
+#[tokio::test]
+async fn a_request_may_come_byte_by_byte_with_padding_and_trailers() {
+    let (mut raw, mut got) = (Raw::new().await, Vec::new());
+    let frames = [
+        frame(HEADERS, PADDED | HAS_PRIORITY, 1, b"\x01\0\0\0\0\x10\x83\0"),
+        frame(CONTINUATION, END_HEADERS, 1, b"\x86\x84"),
+        frame(0xff, 0xff, 9, b"unknown"),
+        frame(DATA, PADDED, 1, b"\x02x\0\0"),
+        frame(HEADERS, WHOLE, 1, b"\0\x01a\x01b"),
+    ];
+    for byte in frames.concat() {
+        got.extend(raw.send(&[vec![byte]]).await);
+    }
+    assert_eq!(got[1..], [frame(DATA, 0, 1, b"x"), frame(DATA, END_STREAM, 1, b"")]);
+}
+
+#[tokio::test]
+async fn a_few_bytes_that_decode_to_long_headers_get_status_431() {
+    let mut raw = Raw::new().await;
+    let bomb = [POST, b"\x40\x01a\x7e", &[b'x'; 0x7e], &[0xbe; 16_000]].concat();
+    let answer = raw.send(&[frame(HEADERS, WHOLE, 1, &bomb)]).await;
+    assert_eq!(answer, [frame(HEADERS, WHOLE, 1, b"\x20\0\x07:status\x03431")]);
+    let next = raw.send(&[frame(HEADERS, WHOLE, 3, &[POST, b"\xbe"].concat())]).await;
+    assert!(next[0].ends_with(&[b'x'; 0x7e]), "the table has the field of the refused request");
+}
+
+#[tokio::test]
+async fn a_stream_beyond_the_limit_is_refused_until_another_one_ends() {
+    let mut raw = Raw::new().await;
+    let open = |number: u32| frame(HEADERS, END_HEADERS, 2 * number + 1, GET);
+    let nine: Vec<_> = (0..9).map(open).collect();
+    assert_eq!(raw.send(&nine).await, [reset(17, Code::RefusedStream)]);
+    assert!(raw.send(&[reset(1, Code::NoError), open(9)]).await.is_empty());
+    assert_eq!(Arc::strong_count(&raw.session), 2 + 2 * 8, "the cancelled call has ended");
+}
+
+#[tokio::test]
+async fn data_that_no_call_reads_does_not_use_up_the_window() {
+    let mut raw = Raw::new().await;
+    let mut window = LIMITS.connection_window as usize;
+    for id in (1..40).step_by(2) {
+        window = window.checked_sub(4 * PAYLOAD_BYTES_MAX).expect("the window was opened again");
+        let open = frame(HEADERS, END_HEADERS, id, GET);
+        for update in raw.send(&[open, data(id, 2), reset(id, Code::NoError), data(id, 2)]).await {
+            assert_eq!(update[3..9], [WINDOW_UPDATE, 0, 0, 0, 0, 0]);
+            window += u32::from_be_bytes(update[9..].try_into().expect("four bytes")) as usize;
+        }
+        assert!(window <= LIMITS.connection_window as usize, "{window}");
+    }
+}
+
+#[tokio::test]
+async fn answers_keep_within_both_windows_and_take_turns() {
+    let mut raw = Raw::new().await;
+    let open = |id| frame(HEADERS, END_HEADERS, id, POST);
+    let calls = [setting(INITIAL_WINDOW_SIZE, 0), open(1), open(3)];
+    assert_eq!(data_frames(&raw.send(&calls).await), []);
+    assert_eq!(data_frames(&raw.send(&[data(1, 4), data(3, 4)]).await), []);
+    assert_eq!(data_frames(&raw.send(&[update(3, 10)]).await), [(3, 10)]);
+    let larger = [setting(INITIAL_WINDOW_SIZE, 20)];
+    assert_eq!(data_frames(&raw.send(&larger).await), [(1, 20), (3, 20)]);
+    assert_eq!(data_frames(&raw.send(&[setting(INITIAL_WINDOW_SIZE, 0), update(3, 20)]).await), []);
+    let sent = data_frames(&raw.send(&[setting(INITIAL_WINDOW_SIZE, 1 << 20)]).await);
+    assert_eq!(sent.iter().map(|(_, bytes)| bytes).sum::<usize>(), 65_535 - 50);
+    assert_ne!(sent[0].0, sent[1].0);
+    let sent = data_frames(&raw.send(&[update(0, 1 << 20)]).await);
+    assert_eq!(sent.iter().map(|(_, bytes)| bytes).sum::<usize>(), 8 * PAYLOAD_BYTES_MAX - 65_535);
+}
+
+/// Otherwise the watchers on a connection fall behind during a burst of writes.
+#[test]
+fn a_call_writes_long_data_without_a_turn_of_the_driver() {
+    let mut session = Session::new(LIMITS);
+    session.set_stream_window(NUMBER_MAX);
+    session.widen(0, 1 << 30).expect("it is allowed");
+    assert!(session.open(1, None));
+    let cx = std::task::Context::from_waker(std::task::Waker::noop());
+    let is_written = |_: &usize| {
+        session.send_data(1, vec![7; 33_000].into());
+        session.poll_sent(1, &cx).is_ready()
+    };
+    assert_eq!((0..100).take_while(is_written).count(), 15, "until the output has 512 KiB");
+}
+
+#[tokio::test]
+async fn a_setting_holds_for_the_very_next_frame() {
+    let (closed, open) = (setting(INITIAL_WINDOW_SIZE, 0), frame(HEADERS, END_HEADERS, 1, POST));
+    let frames = [closed, open, update(1, NUMBER_MAX), frame(DATA, 0, 1, b"x")];
+    assert_eq!(data_frames(&Raw::new().await.send(&frames).await), [(1, 1)]);
+}
+
+#[tokio::test]
+async fn a_client_that_reads_nothing_is_not_read_either() {
+    let mut raw = Raw::new().await;
+    let (pings, mut sent) = (frame(PING, 0, 0, &[0; 8]).repeat(1000), 0);
+    for _ in 0..1000 {
+        tokio::task::yield_now().await;
+        let rest = &pings[sent % pings.len()..];
+        sent += raw.socket.write(rest).now_or_never().map_or(0, |sent| sent.expect("it is open"));
+    }
+    let held = lock(&raw.session).output.len();
+    assert!((640 << 10..680 << 10).contains(&held), "{held} bytes");
+    assert_eq!(raw.send(&[]).await.len(), sent / 17, "every ping is answered in the end");
+}
+
+#[tokio::test]
+async fn a_graceful_shutdown_answers_the_requests_that_were_on_their_way() {
+    let mut raw = Raw::new().await;
+    lock(&raw.session).begin_close();
+    let go_away = |last: u32| frame(GOAWAY, 0, 0, &[last.to_be_bytes(), [0; 4]].concat());
+    let told = raw.send(&[]).await;
+    assert_eq!(told[0], go_away(NUMBER_MAX));
+    let open = |id| frame(HEADERS, END_HEADERS, id, POST);
+    let told = raw.send(&[open(1), frame(PING, ACK, 0, &told[1][9..]), open(3)]).await;
+    assert_eq!(told[..2], [go_away(1), reset(3, Code::RefusedStream)]);
+    assert!(!raw.is_closed());
+    let answer = raw.send(&[frame(DATA, END_STREAM, 1, b"x")]).await;
+    assert_eq!(data_frames(&answer), [(1, 1), (1, 0)]);
+    assert!(raw.is_closed());
+}
+
+#[tokio::test]
+async fn all_calls_end_with_their_connection() {
+    let mut raw = Raw::new().await;
+    raw.send(&[frame(HEADERS, END_HEADERS, 1, GET), frame(HEADERS, END_HEADERS, 3, POST)]).await;
+    raw.socket.shutdown().await.expect("it is open");
+    raw.socket = duplex(1).0;
+    raw.send(&[]).await;
+    assert_eq!(Arc::strong_count(&raw.session), 1);
+}
