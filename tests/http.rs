@@ -15,6 +15,7 @@ use detcd::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutReque
 use detcd::pb::raftpb::peer_client::PeerClient;
 use detcd::pb::raftpb::{PeerBatch, PeerHeader};
 use detcd::server::Server;
+use detcd::server::member::shared::Limits;
 use detcd::server::startup::server_config::ServerConfig;
 use futures::StreamExt;
 use serde_json::{Value, json};
@@ -50,13 +51,17 @@ async fn start_on(threads: usize) -> Port {
 }
 
 async fn start_for(options: Options) -> Port {
+    start_within(Limits::default(), options).await
+}
+
+async fn start_within(limits: Limits, options: Options) -> Port {
     let env = Env {
         clock: Arc::new(RealClock::new()),
         disk: Arc::new(MemDisk::new()),
         seed: 1,
         recorder: Arc::new(NoRecorder),
     };
-    let config = ServerConfig { segment_bytes: 1 << 20, ..ServerConfig::default() };
+    let config = ServerConfig { segment_bytes: 1 << 20, limits, ..ServerConfig::default() };
     let server = Server::start(config, env).await.expect("an empty disk is fine to start from");
     tokio::time::timeout(LIMIT, server.ready()).await.expect("one member elects itself");
     let site = Site::clients(server.handle(), options);
@@ -480,6 +485,71 @@ async fn cancel_thousands(Port { server, address, stop }: Port) {
     stream.write_all(&sent).await.expect("it reads");
     let pong = tokio::time::timeout(LIMIT, until(&mut stream, PING)).await.expect("it answers");
     assert_eq!(pong.as_deref(), Ok(&b"are you?"[..]), "the connection was closed");
+    drop(stop);
+    server.stop().await;
+}
+
+/// Puts a value of this length over a new connection.
+async fn put(address: &str, bytes: usize) -> Result<(), String> {
+    let mut client = KvClient::connect(format!("http://{address}")).await.expect("it listens");
+    let put = PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() };
+    client.put(put).await.map(drop).map_err(|status| status.message().to_string())
+}
+
+async fn wait_until(is_done: impl Fn() -> bool) {
+    let wait = async {
+        while !is_done() {
+            tokio::time::sleep(LIMIT / 1000).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, wait).await.expect("it happens");
+}
+
+#[tokio::test]
+async fn a_client_that_opens_calls_without_end_is_refused_and_others_are_not() {
+    let limits = Limits { max_open_call_bytes: 256 << 10, ..Limits::default() };
+    let Port { server, address, stop } =
+        start_within(limits, options(true, Access::default())).await;
+    let budget = server.handle().shared().open_calls.clone();
+    // Each of these bytes stands for a whole header. Then fewer calls use up the limit.
+    for (headers, calls) in [(0, 60), (250, 40)] {
+        for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"] {
+            let head = [call(path), vec![0x90; headers]].concat();
+            let opens: Vec<_> =
+                (0..calls).map(|n| frame(HEADERS, END_HEADERS, 2 * n + 1, &head)).collect();
+            let mut stream = send_frames(&address, &opens).await;
+            let reset = tokio::time::timeout(LIMIT, until(&mut stream, RST_STREAM)).await;
+            assert_eq!(reset.expect("one is refused"), Ok(7_u32.to_be_bytes().to_vec()), "{path}");
+            assert_eq!(put(&address, 1).await, Ok(()));
+            assert!(budget.is_full(), "the open calls still count");
+            drop(stream);
+            wait_until(|| budget.held() == 0).await;
+        }
+    }
+    drop(stop);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn requests_that_lack_their_end_hold_up_only_other_long_ones() {
+    let limits = Limits { max_arriving_bytes: 256 << 10, ..Limits::default() };
+    let Port { server, address, stop } =
+        start_within(limits, options(true, Access::default())).await;
+    let budget = server.handle().shared().arriving_requests.clone();
+    // The first 16 KiB of a message of 1 MiB, and also any further 16 KiB of it.
+    let part = [&b"\0\0\x10\0\0"[..], &[0; (16 << 10) - 5]].concat();
+    let begin = |n: u32| {
+        let head = frame(HEADERS, END_HEADERS, 2 * n + 1, &call("/etcdserverpb.KV/Put"));
+        [head, frame(DATA, 0, 2 * n + 1, &part).repeat(3)].concat()
+    };
+    let stream = send_frames(&address, &(0..8).map(begin).collect::<Vec<_>>()).await;
+    wait_until(|| budget.is_full()).await;
+    assert_eq!(put(&address, 100_000).await, Err("etcdserver: too many requests".to_string()));
+    assert_eq!(put(&address, 10_000).await, Ok(()));
+    drop(stream);
+    wait_until(|| budget.held() == 0).await;
+    assert_eq!(put(&address, 100_000).await, Ok(()));
+    assert_eq!(budget.held(), 0);
     drop(stop);
     server.stop().await;
 }

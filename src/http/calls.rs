@@ -10,6 +10,7 @@ use crate::http::http2::head::Head;
 use crate::http::site::{Role, Site, is_grpc, is_grpc_type};
 use crate::http::unary::{self, Rest};
 use crate::pb::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
+use crate::server::member::budget::Share;
 use hyper::body::Body as _;
 use hyper::header::{CONTENT_LENGTH, DATE, HeaderValue};
 use hyper::http::Extensions;
@@ -19,6 +20,14 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 use tonic::body::Body;
+
+/// So many calls of a connection do not count against `Limits::max_open_call_bytes`. So a client
+/// that uses up that limit does not lock out the others.
+const FREE_CALLS: usize = 32;
+/// The memory of an open call without its headers. It was measured for a watch stream.
+const CALL_BYTES: usize = 14 << 10;
+/// Short headers take this many times their length in memory.
+const HEAD_FACTOR: usize = 4;
 
 /// The other end of one connection.
 pub struct Client {
@@ -90,6 +99,13 @@ impl Calls for Arc<Client> {
     }
 
     fn start(&mut self, head: &mut Head, call: Call) {
+        let (budget, mut share) = (&self.site.handle.shared().open_calls, None);
+        if call.open_calls() > FREE_CALLS && !matches!(self.site.role, Role::Peers(_)) {
+            if budget.is_full() {
+                return call.refuse();
+            }
+            share = Some(budget.take(CALL_BYTES + HEAD_FACTOR * head.bytes()));
+        }
         let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
         let start = match head.path() {
             b"/etcdserverpb.KV/Range" if is_grpc => start_frequent::<RangeRequest>,
@@ -97,20 +113,27 @@ impl Calls for Arc<Client> {
             b"/etcdserverpb.KV/Txn" if is_grpc => start_frequent::<TxnRequest>,
             _ => start_other,
         };
-        start(self.clone(), take(head), call);
+        start(self.clone(), take(head), call, share);
     }
 }
 
-fn start_frequent<T: Frequent + 'static>(client: Arc<Client>, mut head: Head, call: Call) {
+fn start_frequent<T: Frequent + 'static>(
+    client: Arc<Client>,
+    mut head: Head,
+    call: Call,
+    share: Option<Share>,
+) {
     tokio::spawn(wakes::batched(Box::pin(async move {
         until_ended(&call, pin!(client.serve_frequent::<T>(&mut head, &call))).await;
+        drop(share);
     })));
 }
 
-fn start_other(client: Arc<Client>, mut head: Head, call: Call) {
+fn start_other(client: Arc<Client>, mut head: Head, call: Call, share: Option<Share>) {
     tokio::spawn(wakes::batched(Box::pin(async move {
         let rest = Rest::Request(Body::new(call.body()));
         until_ended(&call, pin!(client.serve_rest(&mut head, &call, rest))).await;
+        drop(share);
     })));
 }
 

@@ -7,6 +7,7 @@
 //! There is no router and no middleware, because every request would pay for them.
 
 pub mod access;
+pub mod arriving;
 pub mod aside;
 pub mod calls;
 pub mod connection;

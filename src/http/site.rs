@@ -3,6 +3,7 @@
 use crate::access::certificate::CertificateName;
 use crate::api::audit::Audit;
 use crate::http::access::Access;
+use crate::http::arriving::Arriving;
 use crate::http::gateway::Gateway;
 use crate::http::grpc::{self, Services};
 use crate::http::handshake::Door;
@@ -119,6 +120,8 @@ impl Site {
     pub async fn answer(&self, request: Request<Body>, is_secure: bool) -> Response<Body> {
         match &self.role {
             Role::Clients(services, _) if is_grpc(request.headers()) => {
+                let budget = self.handle.shared().arriving_requests.clone();
+                let request = request.map(|body| Body::new(Arriving::new(body, budget)));
                 self.counted(grpc::answer(services, request).await)
             }
             Role::Peers(service) if is_grpc(request.headers()) => {

@@ -31,6 +31,11 @@ impl Head {
         self.path.as_ref().map_or(b"", HeaderValue::as_bytes)
     }
 
+    /// The length of all fields when decoded, with 32 bytes more for each.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// The names and values of the headers, in their order.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &[u8])> {
         self.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()))

@@ -232,6 +232,10 @@ impl Session {
         self.streams.contains_key(&id)
     }
 
+    pub(super) fn open_streams(&self) -> usize {
+        self.streams.len()
+    }
+
     /// Whether the client has ended its request on an open stream.
     pub(super) fn is_whole(&self, id: u32) -> bool {
         self.streams.get(&id).is_some_and(|stream| stream.is_whole)

@@ -59,6 +59,10 @@ pub struct Limits {
     pub max_unsent_bytes: usize,
     /// The most bytes of JSON requests that are being read or answered, over all clients.
     pub max_json_bytes: usize,
+    /// The most bytes of long gRPC requests that are still arriving, over all calls.
+    pub max_arriving_bytes: usize,
+    /// The most bytes for open calls. The first few of each connection do not count.
+    pub max_open_call_bytes: usize,
     /// The most revisions queued in a watch stream, beside a few for each of its watchers.
     pub watch_queue_items: usize,
     /// Changes read from history in one step, for watchers that lag behind.
@@ -88,6 +92,8 @@ impl Default for Limits {
             max_apply_lag: 50_000,
             max_unsent_bytes: 512 << 20,
             max_json_bytes: 64 << 20,
+            max_arriving_bytes: 512 << 20,
+            max_open_call_bytes: 1 << 30,
             watch_queue_items: 1_024,
             catch_up_changes: 250,
             backup_chunk_records: 128,
@@ -199,6 +205,10 @@ pub struct Shared {
     pub answers: Arc<Budget>,
     /// The budget for JSON requests that are being read or answered.
     pub json_requests: Arc<Budget>,
+    /// The memory for gRPC requests that are still arriving (`http/arriving`).
+    pub arriving_requests: Arc<Budget>,
+    /// The memory for open calls (`http/calls`).
+    pub open_calls: Arc<Budget>,
 
     // The state, and what is known about it.
     state: RwLock<StateMachine>,
@@ -260,12 +270,9 @@ impl Shared {
         if !parts.state.is_lost() {
             hashes.note(applied, parts.state.state_hash());
         }
-        let answers = Budget::new(parts.limits.max_unsent_bytes);
-        let json_requests = Budget::new(parts.limits.max_json_bytes);
         Shared {
             cluster_id: parts.cluster_id,
             member_id: parts.member_id,
-            limits: parts.limits,
             election_timeout: parts.election_timeout,
             peer_urls: parts.peer_urls,
             level: parts.level,
@@ -280,8 +287,11 @@ impl Shared {
             removal: Removal::new(compacted),
             checkpoints: Checkpointing::new(parts.checkpoints, parts.run_dir, applied),
             runs: parts.runs,
-            answers,
-            json_requests,
+            answers: Budget::new(parts.limits.max_unsent_bytes),
+            json_requests: Budget::new(parts.limits.max_json_bytes),
+            arriving_requests: Budget::new(parts.limits.max_arriving_bytes),
+            open_calls: Budget::new(parts.limits.max_open_call_bytes),
+            limits: parts.limits,
             state: RwLock::new(parts.state),
             hashes: Mutex::new(hashes),
             swaps: Signal::new(0),
