@@ -218,6 +218,15 @@ mod tests {
     }
 
     #[test]
+    fn a_new_field_displaces_the_oldest_one_from_a_full_table() {
+        let mut decoder = Decoder::default();
+        // 68 bytes have room for two of these.
+        values(&mut decoder, b"\x3f\x25\x40\x01a\x01x\x40\x01a\x01y\x40\x01a\x01z");
+        assert_eq!(values(&mut decoder, b"\xbe\xbf"), Some(vec!["z".into(), "y".into()]));
+        assert_eq!(values(&mut decoder, b"\xc0"), None);
+    }
+
+    #[test]
     fn invalid_blocks_are_refused() {
         let cases: [(&[u8], &str); 6] = [
             (b"\x80", "index 0"),

@@ -20,7 +20,7 @@
 //! | sends long headers | 16 KiB when decoded, then status 431 |
 //! | splits headers into many frames | 6 frames, then the connection ends |
 //! | sends more than its calls read | the two windows in `Settings` |
-//! | opens many calls | `Settings::streams_max`, then `REFUSED_STREAM` |
+//! | opens many calls | `Settings::streams_max` or the limit in `calls`, then `REFUSED_STREAM` |
 //! | sends pings or requests, and reads nothing | 640 KiB of output, then it is not read |
 //! | sends any frames without a pause | 32 KiB in a turn, then all other tasks run |
 

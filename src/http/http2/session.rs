@@ -451,8 +451,6 @@ impl Session {
             stream.send_credit -= bytes as i64;
             self.send_window -= bytes as i64;
             if stream.unsent.is_empty() {
-                // An empty slice would still keep its memory.
-                stream.unsent = Bytes::new();
                 wake(&mut stream.writer);
             }
             stream.is_queued = false;
@@ -508,5 +506,94 @@ impl Stream {
             self.is_queued = true;
             queue.push_back(id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: Settings =
+        Settings { streams_max: 8, stream_window: 64 << 10, connection_window: 160 << 10 };
+
+    /// A session with the open stream 1 and no output. The client has these two windows.
+    fn session(stream_window: u32, connection_window: i64) -> Session {
+        let mut session = Session { send_window: connection_window, ..Session::new(LIMITS) };
+        session.set_stream_window(stream_window);
+        assert!(session.open(1, None));
+        session.output.clear();
+        session
+    }
+
+    /// The kind, the flags and the length of each frame in the output.
+    fn frames(session: &Session) -> Vec<(u8, u8, usize)> {
+        let mut rest = &session.output[..];
+        let frames = std::iter::from_fn(|| Frame::take(&mut rest).expect("none is too long"));
+        frames.map(|frame| (frame.kind, frame.flags, frame.payload.len())).collect()
+    }
+
+    #[test]
+    fn short_answers_keep_within_both_windows_and_the_limit_of_the_output() {
+        let sent = |mut session: Session| {
+            (0..1000).take_while(|_| session.send_at_once(1, &[7; 1000])).count()
+        };
+        assert_eq!(sent(session(2999, 1 << 30)), 2);
+        assert_eq!(sent(session(1 << 30, 3000)), 3);
+        assert_eq!(sent(session(1 << 30, 1 << 30)), OUTPUT_DATA_BYTES.div_ceil(1009));
+    }
+
+    /// Otherwise the watchers on a connection fall behind during a burst of writes.
+    #[test]
+    fn a_call_writes_long_data_without_a_turn_of_the_driver() {
+        let mut session = session(1 << 30, 1 << 30);
+        let is_written = |_: &usize| {
+            session.send_data(1, vec![7; 33_000].into());
+            session.poll_sent(1, &Context::from_waker(Waker::noop())).is_ready()
+        };
+        assert_eq!((0..100).take_while(is_written).count(), 15, "until the output has 512 KiB");
+    }
+
+    #[test]
+    fn an_open_stream_does_not_keep_data_that_it_has_written() {
+        let (mut session, data) = (session(1 << 30, 1 << 30), Bytes::from(vec![7; 33_000]));
+        session.send_data(1, data.clone());
+        assert!(data.is_unique());
+    }
+
+    #[test]
+    fn cancelled_streams_leave_the_queue_although_nothing_can_be_sent() {
+        let mut session = session(1000, 0);
+        for id in (3..100).step_by(2) {
+            assert!(session.open(id, None));
+            session.send_data(id, "data".into());
+            session.cancel(id);
+        }
+        assert!(session.queue.len() <= 2, "{:?}", session.queue);
+    }
+
+    #[test]
+    fn long_headers_are_sent_in_several_frames() {
+        let mut session = session(0, 0);
+        session.send_headers(1, &[0x88; PAYLOAD_BYTES_MAX + 9], false);
+        let first = (frame::HEADERS, 0, PAYLOAD_BYTES_MAX);
+        assert_eq!(frames(&session), [first, (frame::CONTINUATION, frame::END_HEADERS, 10)]);
+    }
+
+    #[test]
+    fn nothing_follows_the_frame_that_tells_of_a_violation() {
+        let mut session = session(0, 0);
+        session.fail(Violation(Code::Protocol, ""));
+        session.ping();
+        assert_eq!(frames(&session), [(frame::GOAWAY, 0, 8)]);
+    }
+
+    /// Otherwise the client of a long request waits for ever.
+    #[test]
+    fn a_call_that_reads_wakes_the_driver_to_open_the_window() {
+        let mut session = session(0, 0);
+        session.receive(1, (&[7; 60_000], 60_000), false).expect("the window is open");
+        session.driver = Some(Waker::noop().clone());
+        assert!(session.poll_body(1, &Context::from_waker(Waker::noop())).is_ready());
+        assert!(session.driver.is_none());
     }
 }

@@ -23,6 +23,8 @@ const LIMITS: Settings =
 const POST: &[u8] = b"\x83\x86\x84";
 /// The head of a GET, which `Echo` neither reads nor answers.
 const GET: &[u8] = b"\x82\x86\x84";
+/// The head of a PUT, which `Echo` answers without reading it.
+const PUT: &[u8] = b"\x02\x03PUT\x86\x84";
 const WHOLE: u8 = END_HEADERS | END_STREAM;
 
 /// Answers each POST with its own headers and body.
@@ -36,6 +38,9 @@ impl Calls for Echo {
         tokio::spawn(async move {
             if head.method == "GET" {
                 return call.ended().await;
+            }
+            if head.method == "PUT" {
+                return call.answer(b"\x88", "answer".into(), b"").await;
             }
             let mut response = Response::new(body);
             *response.headers_mut() = head.headers;
@@ -209,6 +214,10 @@ async fn a_mistake_about_a_stream_ends_only_that_stream() {
         (Code::Protocol, vec![with("Upper", b"case")]),
         (Code::Protocol, vec![with("name", b"two\nlines")]),
         (Code::Protocol, vec![with("connection", b"close")]),
+        (Code::Protocol, vec![with("te", b"gzip")]),
+        // A header before the path, and then two different lengths.
+        (Code::Protocol, vec![frame(HEADERS, WHOLE, 1, b"\x82\x86\x90\x84")]),
+        (Code::Protocol, vec![frame(HEADERS, WHOLE, 1, &[GET, b"\x5c\x011\x5c\x010"].concat())]),
         (Code::Protocol, vec![with("content-length", b"-1")]),
         (Code::Protocol, vec![with("content-length", b"1"), frame(DATA, 0, 1, b"xx")]),
         (Code::Protocol, vec![with("content-length", b"3"), frame(DATA, END_STREAM, 1, b"xx")]),
@@ -251,6 +260,13 @@ async fn a_few_bytes_that_decode_to_long_headers_get_status_431() {
     assert_eq!(answer, [frame(HEADERS, WHOLE, 1, b"\x20\0\x07:status\x03431")]);
     let next = raw.send(&[frame(HEADERS, WHOLE, 3, &[POST, b"\xbe"].concat())]).await;
     assert!(next[0].ends_with(&[b'x'; 0x7e]), "the table has the field of the refused request");
+}
+
+#[test]
+fn fields_beyond_the_limit_take_no_memory() {
+    let mut head = Head::default();
+    hpack::Decoder::default().decode(&[0x90; 16_000], |field| head.add(field)).expect("valid");
+    assert_eq!(head.headers().count(), 273, "16 KiB of fields with 60 bytes each");
 }
 
 #[tokio::test]
@@ -296,19 +312,52 @@ async fn answers_keep_within_both_windows_and_take_turns() {
     assert_eq!(sent.iter().map(|(_, bytes)| bytes).sum::<usize>(), 8 * PAYLOAD_BYTES_MAX - 65_535);
 }
 
-/// Otherwise the watchers on a connection fall behind during a burst of writes.
-#[test]
-fn a_call_writes_long_data_without_a_turn_of_the_driver() {
-    let mut session = Session::new(LIMITS);
-    session.set_stream_window(NUMBER_MAX);
-    session.widen(0, 1 << 30).expect("it is allowed");
-    assert!(session.open(1, None));
-    let cx = std::task::Context::from_waker(std::task::Waker::noop());
-    let is_written = |_: &usize| {
-        session.send_data(1, vec![7; 33_000].into());
-        session.poll_sent(1, &cx).is_ready()
+#[tokio::test]
+async fn trailers_wait_for_the_data_and_an_early_answer_ends_the_request() {
+    let mut raw = Raw::new().await;
+    let asked = [setting(INITIAL_WINDOW_SIZE, 2), frame(HEADERS, END_HEADERS, 1, PUT)];
+    assert_eq!(raw.send(&asked).await.last(), Some(&frame(DATA, 0, 1, b"an")));
+    let rest = [frame(DATA, 0, 1, b"swer"), frame(HEADERS, WHOLE, 1, b""), reset(1, Code::NoError)];
+    assert_eq!(raw.send(&[update(1, 4)]).await, rest);
+}
+
+#[tokio::test]
+async fn padding_does_not_use_up_the_windows() {
+    let padding = frame(DATA, PADDED, 1, &[255; 256]).repeat(1000);
+    let told = Raw::new().await.send(&[frame(HEADERS, END_HEADERS, 1, GET), padding]).await;
+    assert!(!told.is_empty() && told.iter().all(|frame| frame[3] == WINDOW_UPDATE), "{told:?}");
+}
+
+#[tokio::test]
+async fn the_reserved_bit_of_a_stream_id_is_ignored() {
+    let frames = [frame(HEADERS, END_HEADERS, 1, POST), frame(DATA, 0, 1 << 31 | 1, b"x")];
+    assert_eq!(data_frames(&Raw::new().await.send(&frames).await), [(1, 1)]);
+}
+
+#[tokio::test]
+async fn the_first_frame_must_be_settings() {
+    let (socket, session) = connect(1 << 20);
+    let told = Raw { socket, session }.send(&[PREFACE.to_vec(), update(0, 1)]).await;
+    assert_eq!(told.last().map(|last| (last[3], last[16])), Some((GOAWAY, Code::Protocol as u8)));
+}
+
+/// Otherwise a call could take a part of a request for the whole.
+#[tokio::test]
+async fn a_request_that_is_cut_off_ends_with_an_error() {
+    let mut raw = Raw::new().await;
+    let call = |id| {
+        assert!(lock(&raw.session).open(id, None));
+        Call::new(raw.session.clone(), id)
     };
-    assert_eq!((0..100).take_while(is_written).count(), 15, "until the output has 512 KiB");
+    let (dropped, kept) = (call(1), call(3));
+    let (first, second) = (tokio::spawn(dropped.body().collect()), kept.body());
+    raw.send(&[]).await;
+    drop(dropped);
+    assert_eq!(raw.send(&[]).await, [reset(1, Code::Internal)]);
+    let first = first.now_or_never().expect("it was woken").expect("it does not panic");
+    assert_eq!(first.expect_err("it is cut off").code(), tonic::Code::Cancelled);
+    lock(&raw.session).lose();
+    assert_eq!(second.collect().await.expect_err("the same").code(), tonic::Code::Unavailable);
 }
 
 #[tokio::test]
@@ -330,6 +379,7 @@ async fn a_client_that_reads_nothing_is_not_read_either() {
     let held = lock(&raw.session).output.len();
     assert!((640 << 10..680 << 10).contains(&held), "{held} bytes");
     assert_eq!(raw.send(&[]).await.len(), sent / 17, "every ping is answered in the end");
+    assert_eq!(lock(&raw.session).output.capacity(), 0, "an idle connection has no buffer");
 }
 
 #[tokio::test]
