@@ -5,6 +5,7 @@
 
 use crate::api::status::to_status;
 use crate::error::Error;
+use crate::http::framing::Unfinished;
 use crate::server::member::budget::{Budget, Share};
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
@@ -16,8 +17,6 @@ use tonic::body::Body;
 
 /// A buffer up to this length is not counted, so short requests are never refused.
 const FREE_BYTES: usize = 16 << 10;
-/// The bytes before a message: whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
 
 /// The body of a client's gRPC request.
 pub struct Arriving {
@@ -30,40 +29,16 @@ pub struct Arriving {
     share: Option<Share>,
 }
 
-/// The part of the last message that has arrived.
-#[derive(Default)]
-struct Unfinished {
-    /// Its bytes so far, with those of the prefix.
-    bytes: usize,
-    /// The length in its prefix, as far as that has arrived.
-    length: usize,
-}
-
-impl Unfinished {
-    fn add(&mut self, mut data: &[u8]) {
-        while let [first, rest @ ..] = data {
-            if self.bytes < PREFIX_BYTES {
-                self.length = if self.bytes == 0 { 0 } else { self.length << 8 | *first as usize };
-                (self.bytes, data) = (self.bytes + 1, rest);
-            } else {
-                let taken = data.len().min(self.length - (self.bytes - PREFIX_BYTES));
-                (self.bytes, data) = (self.bytes + taken, &data[taken..]);
-            }
-            if self.bytes.checked_sub(PREFIX_BYTES) == Some(self.length) {
-                self.bytes = 0;
-            }
-        }
-    }
-}
-
 impl Arriving {
     pub fn new(body: Body, budget: Arc<Budget>) -> Arriving {
         Arriving { body, budget, message: Unfinished::default(), longest: FREE_BYTES, share: None }
     }
 
-    fn count(&mut self, data: &[u8]) -> Result<(), Status> {
-        let more = (self.message.bytes + data.len()).saturating_sub(self.longest);
-        self.message.add(data);
+    fn count(&mut self, mut data: &[u8]) -> Result<(), Status> {
+        let more = (self.message.bytes() + data.len()).saturating_sub(self.longest);
+        while !data.is_empty() {
+            self.message.take(&mut data);
+        }
         if more > 0 {
             if self.budget.is_full() {
                 return Err(to_status(Error::TooManyRequests));
@@ -94,6 +69,7 @@ impl HttpBody for Arriving {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::framing::PREFIX_BYTES;
     use proptest::prelude::*;
 
     fn message(length: usize) -> Vec<u8> {

@@ -11,6 +11,7 @@ pub mod arriving;
 pub mod aside;
 pub mod calls;
 pub mod connection;
+pub mod framing;
 pub mod gateway;
 pub mod grpc;
 pub mod handshake;

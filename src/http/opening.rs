@@ -6,6 +6,7 @@
 //! the caller is a member.
 
 use crate::env::clock::Clock;
+use crate::http::framing::Unfinished;
 use crate::http::places::Place;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
@@ -21,8 +22,6 @@ use tonic::codegen::StdError;
 const FIRST_BYTES_MAX: usize = 64 << 10;
 /// The time for the first message.
 const FIRST_TIME: Duration = Duration::from_secs(10);
-/// The header of each gRPC message: a compression flag and the length.
-const FRAME_HEADER_BYTES: usize = 5;
 
 /// The body of a call from another member.
 pub struct Opening {
@@ -32,8 +31,7 @@ pub struct Opening {
 }
 
 struct First {
-    head: Vec<u8>,
-    bytes: usize,
+    message: Unfinished,
     timeout: BoxFuture<'static, ()>,
     _place: Place,
 }
@@ -41,25 +39,21 @@ struct First {
 impl Opening {
     pub fn new(body: Body, clock: &dyn Clock, place: Place) -> Opening {
         let timeout = clock.sleep(FIRST_TIME);
-        let first = First { head: Vec::new(), bytes: 0, timeout, _place: place };
+        let first = First { message: Unfinished::default(), timeout, _place: place };
         Opening { body, first: Some(first) }
     }
 }
 
 impl First {
     /// Adds a part of the first message. Returns whether it is complete.
-    fn push(&mut self, data: &[u8]) -> Result<bool, Status> {
-        let wanted = FRAME_HEADER_BYTES - self.head.len();
-        self.head.extend_from_slice(&data[..wanted.min(data.len())]);
-        self.bytes += data.len();
-        let Some(length) = self.head.get(1..FRAME_HEADER_BYTES) else { return Ok(false) };
-        let length = u32::from_be_bytes(length.try_into().expect("four bytes")) as usize;
+    fn push(&mut self, mut data: &[u8]) -> Result<bool, Status> {
+        let Some(length) = self.message.take(&mut data) else { return Ok(false) };
         if length > FIRST_BYTES_MAX {
             return Err(Status::resource_exhausted(format!(
                 "the first message of a member has {length} bytes, and may have {FIRST_BYTES_MAX}"
             )));
         }
-        Ok(self.bytes >= FRAME_HEADER_BYTES + length)
+        Ok(self.message.bytes() == 0)
     }
 }
 

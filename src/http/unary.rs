@@ -9,6 +9,7 @@ use crate::api::kv::{Frequent, KvService};
 use crate::api::metadata::Metadata;
 use crate::api::status::to_status;
 use crate::env::aside;
+use crate::http::framing::{self, PREFIX_BYTES};
 use crate::http::http2::call::Call;
 use crate::http::http2::head::Head;
 use crate::http::resumed::{Next, resumed};
@@ -24,8 +25,6 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
-/// The bytes before a message: whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
 /// No limit on the size of requests is as low as this.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// `:status: 200` and `content-type: application/grpc`, in HPACK.
@@ -98,10 +97,8 @@ async fn only_message<T: Message + Default>(
 }
 
 fn decode<T: Message + Default>(data: &Bytes) -> Option<T> {
-    let (&[0, length @ ..], message) = data.split_first_chunk::<PREFIX_BYTES>()? else {
-        return None;
-    };
-    if u32::from_be_bytes(length) as usize != message.len() || message.len() > REQUEST_BYTES_MAX {
+    let length = data.len().checked_sub(PREFIX_BYTES)?;
+    if length > REQUEST_BYTES_MAX || !data.starts_with(&framing::prefix(length)?) {
         return None;
     }
     T::decode(data.slice(PREFIX_BYTES..)).ok()
@@ -109,11 +106,10 @@ fn decode<T: Message + Default>(data: &Bytes) -> Option<T> {
 
 /// Encodes a message of this length, with its prefix.
 fn encode(message: &impl Message, bytes: usize) -> Result<Vec<u8>, Status> {
-    let length = u32::try_from(bytes)
-        .map_err(|_| Status::resource_exhausted("the answer is longer than 4 GiB"))?;
+    let prefix = framing::prefix(bytes)
+        .ok_or_else(|| Status::resource_exhausted("the answer is longer than 4 GiB"))?;
     let mut data = Vec::with_capacity(PREFIX_BYTES + bytes);
-    data.push(0);
-    data.extend(length.to_be_bytes());
+    data.extend(prefix);
     message.encode_raw(&mut data);
     Ok(data)
 }

@@ -2,6 +2,7 @@
 
 use crate::api::status::to_status;
 use crate::error::Error;
+use crate::http::framing::{self, PREFIX_BYTES};
 use crate::server::member::budget::{Budget, Share};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body_util::BodyExt;
@@ -13,9 +14,6 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::{Code, Status};
-
-/// The header of each gRPC message: a compression flag and the length.
-const FRAME_HEADER_BYTES: usize = 5;
 
 /// Longer messages are converted on a separate thread. A million keys take seconds, and the current
 /// thread must send heartbeats meanwhile.
@@ -84,10 +82,9 @@ fn frame(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
         text.end().map_err(refused)?;
     }
     let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(FRAME_HEADER_BYTES + length);
-    frame.put_u8(0);
-    let length = u32::try_from(length).map_err(|_| Status::resource_exhausted("too long"))?;
-    frame.put_u32(length);
+    let prefix = framing::prefix(length).ok_or_else(|| Status::resource_exhausted("too long"))?;
+    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
+    frame.put_slice(&prefix);
     message.encode(&mut frame).expect("there is room");
     Ok(frame.freeze())
 }
@@ -256,12 +253,11 @@ impl Answers {
     }
 
     fn split_message(&mut self) -> Option<Bytes> {
-        let length = self.bytes.get(1..FRAME_HEADER_BYTES)?.try_into().expect("four bytes");
-        let length = u32::from_be_bytes(length) as usize;
-        if self.bytes.len() < FRAME_HEADER_BYTES + length {
+        let length = framing::length(&self.bytes)?;
+        if self.bytes.len() < PREFIX_BYTES + length {
             return None;
         }
-        self.bytes.advance(FRAME_HEADER_BYTES);
+        self.bytes.advance(PREFIX_BYTES);
         Some(self.bytes.split_to(length).freeze())
     }
 }
