@@ -505,6 +505,13 @@ async fn wait_until(is_done: impl Fn() -> bool) {
     tokio::time::timeout(LIMIT, wait).await.expect("it happens");
 }
 
+/// The value of a metric without labels.
+async fn metric(address: &str, name: &str) -> u64 {
+    let page = ask(address, "GET", "/metrics").await.2;
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    value.expect("the metric is there")
+}
+
 #[tokio::test]
 async fn a_client_that_opens_calls_without_end_is_refused_and_others_are_not() {
     let limits = Limits { max_open_call_bytes: 256 << 10, ..Limits::default() };
@@ -521,7 +528,8 @@ async fn a_client_that_opens_calls_without_end_is_refused_and_others_are_not() {
             let reset = tokio::time::timeout(LIMIT, until(&mut stream, RST_STREAM)).await;
             assert_eq!(reset.expect("one is refused"), Ok(7_u32.to_be_bytes().to_vec()), "{path}");
             assert_eq!(put(&address, 1).await, Ok(()));
-            assert!(budget.is_full(), "the open calls still count");
+            assert!(metric(&address, "detcd_open_call_bytes").await >= 256 << 10);
+            assert!(metric(&address, "detcd_refused_calls_total").await > 0);
             drop(stream);
             wait_until(|| budget.held() == 0).await;
         }
@@ -544,6 +552,7 @@ async fn requests_that_lack_their_end_hold_up_only_other_long_ones() {
     };
     let stream = send_frames(&address, &(0..8).map(begin).collect::<Vec<_>>()).await;
     wait_until(|| budget.is_full()).await;
+    assert!(metric(&address, "detcd_arriving_request_bytes").await >= 256 << 10);
     assert_eq!(put(&address, 100_000).await, Err("etcdserver: too many requests".to_string()));
     assert_eq!(put(&address, 10_000).await, Ok(()));
     drop(stream);

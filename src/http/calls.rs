@@ -4,6 +4,7 @@ use crate::api::kv::Frequent;
 use crate::env::clock::Mono;
 use crate::env::signal::Signal;
 use crate::env::wakes;
+use crate::http::handshake::shown;
 use crate::http::http2::call::Call;
 use crate::http::http2::driver::Calls;
 use crate::http::http2::head::Head;
@@ -16,6 +17,7 @@ use hyper::header::{CONTENT_LENGTH, DATE, HeaderValue};
 use hyper::http::Extensions;
 use hyper::{Method, Request, Response, StatusCode};
 use std::mem::take;
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -32,6 +34,8 @@ const HEAD_FACTOR: usize = 4;
 /// The other end of one connection.
 pub struct Client {
     pub site: Arc<Site>,
+    /// `None` for a unix socket.
+    pub from: Option<IpAddr>,
     /// The client's certificate and address. Each request gets a copy.
     pub extensions: Extensions,
     pub is_secure: bool,
@@ -44,6 +48,21 @@ impl Client {
     pub async fn answer(&self, mut request: Request<Body>) -> Response<Body> {
         *request.extensions_mut() = self.extensions.clone();
         self.site.answer(request, self.is_secure).await
+    }
+
+    /// Refuses a call because too many are open.
+    fn refuse(&self, call: Call) {
+        let shared = self.site.handle.shared();
+        shared.metrics.refused_calls_total.inc();
+        if let Some(others) = self.site.refusals.allows(shared.env.clock.now()) {
+            tracing::warn!(
+                remote_addr = shown(self.from),
+                its_open_calls = call.open_calls(),
+                others,
+                "refused a call because clients have too many calls and streams open"
+            );
+        }
+        call.refuse();
     }
 
     /// Serves a frequent call the short way, as far as that is possible.
@@ -102,7 +121,7 @@ impl Calls for Arc<Client> {
         let (budget, mut share) = (&self.site.handle.shared().open_calls, None);
         if call.open_calls() > FREE_CALLS && !matches!(self.site.role, Role::Peers(_)) {
             if budget.is_full() {
-                return call.refuse();
+                return self.refuse(call);
             }
             share = Some(budget.take(CALL_BYTES + HEAD_FACTOR * head.bytes()));
         }

@@ -41,7 +41,8 @@ pub async fn serve(
     mut stopped: watch::Receiver<bool>,
     _place: Place,
 ) {
-    let address = accepted.from.map(Address).filter(|_| site.options.audit.is_some());
+    let from = accepted.from;
+    let address = from.map(Address).filter(|_| site.options.audit.is_some());
     let opened = tokio::select! {
         biased;
         opened = Box::pin(site.door.open(accepted)) => opened,
@@ -61,7 +62,7 @@ pub async fn serve(
     address.map(|address| extensions.insert(address));
     let is_secure = matches!(stream, Stream::Secure(_));
     let heard = Signal::new(clock.now());
-    let client = Arc::new(Client { site, extensions, is_secure, heard });
+    let client = Arc::new(Client { site, from, extensions, is_secure, heard });
     let mut ending = Ending { clock: &*clock, stopped, first_by };
     if first == PREFACE {
         return serve_http2(stream, client, &mut ending).await;

@@ -89,9 +89,13 @@ impl Door {
         self.handle.metrics().failed_handshakes_total.with_label_values(&[self.port]).inc();
         let now = self.handle.shared().env.clock.now();
         let Some(others) = self.logged.allows(now) else { return };
-        let from = from.map_or("a unix socket".to_string(), |from| from.to_string());
-        tracing::warn!(remote_addr = from, error = reason, others, "{}", self.refusal);
+        tracing::warn!(remote_addr = shown(from), error = reason, others, "{}", self.refusal);
     }
+}
+
+/// The address of a client, for the log.
+pub fn shown(from: Option<IpAddr>) -> String {
+    from.map_or("a unix socket".to_string(), |from| from.to_string())
 }
 
 /// Reads on until the other side closes the connection.

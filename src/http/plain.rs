@@ -174,10 +174,14 @@ fn metrics(handle: &Handle) -> String {
     metrics.version.with_label_values(&[ETCD_VERSION]).set(1);
     let pins = i64::try_from(shared.removal.pins()).unwrap_or(i64::MAX);
     metrics.mvcc_db_open_read_transactions.set(pins);
-    let unsent = i64::try_from(shared.answers.held()).unwrap_or(i64::MAX);
-    metrics.unsent_answer_bytes.set(unsent);
-    let requests = i64::try_from(shared.json_requests.held()).unwrap_or(i64::MAX);
-    metrics.gateway_request_bytes.set(requests);
+    for (gauge, budget) in [
+        (&metrics.unsent_answer_bytes, &shared.answers),
+        (&metrics.gateway_request_bytes, &shared.json_requests),
+        (&metrics.arriving_request_bytes, &shared.arriving_requests),
+        (&metrics.open_call_bytes, &shared.open_calls),
+    ] {
+        gauge.set(i64::try_from(budget.held()).unwrap_or(i64::MAX));
+    }
     metrics.is_learner.set(i64::from(handle.view().is_learner));
     process::observe(metrics);
     metrics.render()

@@ -2,6 +2,7 @@
 
 use crate::access::certificate::CertificateName;
 use crate::api::audit::Audit;
+use crate::env::rarely::Rarely;
 use crate::http::access::Access;
 use crate::http::arriving::Arriving;
 use crate::http::gateway::Gateway;
@@ -56,6 +57,8 @@ pub struct Site {
     pub options: Options,
     /// Opens the connections of this port.
     pub door: Door,
+    /// Keeps the log short while many calls are refused.
+    pub refusals: Rarely,
 }
 
 pub enum Role {
@@ -66,17 +69,17 @@ pub enum Role {
 }
 
 impl Site {
+    fn new(handle: Handle, role: Role, options: Options, door: Door) -> Arc<Site> {
+        Arc::new(Site { handle, role, options, door, refusals: Rarely::default() })
+    }
+
     /// A port of `--listen-client-urls`.
     pub fn clients(handle: Handle, options: Options) -> Arc<Site> {
         let gateway = options.gateway.then(|| Gateway::new(&handle));
         let services = Services::new(handle.clone(), options.audit.clone());
         let role = Role::Clients(Box::new(services), gateway);
-        Arc::new(Site {
-            door: Door::new(&handle, CLIENTS, CLIENT_HANDSHAKES_MAX),
-            handle,
-            role,
-            options,
-        })
+        let door = Door::new(&handle, CLIENTS, CLIENT_HANDSHAKES_MAX);
+        Site::new(handle, role, options, door)
     }
 
     /// A port of `--listen-peer-urls`.
@@ -85,13 +88,13 @@ impl Site {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let door = Door::new(&handle, MEMBERS, places::MEMBERS_MAX / 2);
-        Arc::new(Site { door, handle, role: Role::Peers(service), options })
+        Site::new(handle, Role::Peers(service), options, door)
     }
 
     /// A port of `--listen-metrics-urls`.
     pub fn probes(handle: Handle, options: Options) -> Arc<Site> {
         let door = Door::new(&handle, PROBES, places::PROBES_MAX / 2);
-        Arc::new(Site { door, handle, role: Role::Probes, options })
+        Site::new(handle, Role::Probes, options, door)
     }
 
     /// Counts a new connection; `None` if there are too many.

@@ -110,10 +110,11 @@
 //! - Bytes that wait for the socket: about 640 KiB a connection (`http2`). Then it is not read.
 //! - Unread data: 64 KiB per call, 4 MiB per connection. Then the client must wait (`settings`).
 //! - Calls per connection: `--max-concurrent-streams`. Then the client must wait.
-//! - Open calls beyond the first 32 of each connection (`calls`): 1 GiB together, which is about
-//!   65,000 calls. Further ones are refused with `REFUSED_STREAM`.
-//! - Requests of more than 16 KiB that are still arriving (`arriving`): 512 MiB together. Beyond
-//!   that `too many requests`.
+//! - Open calls beyond the first 32 of each connection (`detcd_open_call_bytes`, `calls`): 1 GiB
+//!   together, which is about 65,000 calls. Further ones are refused with `REFUSED_STREAM`
+//!   (`detcd_refused_calls_total`).
+//! - Requests of more than 16 KiB that are still arriving (`detcd_arriving_request_bytes`,
+//!   `arriving`): 512 MiB together. Beyond that `too many requests`.
 //! - One message: `--max-request-bytes` plus 512 KiB; `received message larger than max`.
 //! - Peer calls that have not identified their caller (`detcd_opening_peer_calls`, `opening`):
 //!   1,000, with 64 KiB and 10 seconds each. Further ones are refused.

@@ -26,7 +26,8 @@ const ALWAYS_ZERO: [&str; 3] = [
 ];
 
 /// These metrics need faults or features that this test does not use.
-const NOT_HERE: [&str; 48] = [
+const NOT_HERE: [&str; 51] = [
+    "detcd_arriving_request_bytes",
     "detcd_audit_lost_lines_total",
     "detcd_certificate_end_timestamp_seconds",
     "detcd_damaged_runs",
@@ -34,9 +35,11 @@ const NOT_HERE: [&str; 48] = [
     "detcd_failed_handshakes_total",
     "detcd_gateway_request_bytes",
     "detcd_handshakes",
+    "detcd_open_call_bytes",
     "detcd_opening_peer_calls",
     "detcd_quarantined",
     "detcd_quarantines_total",
+    "detcd_refused_calls_total",
     "detcd_refused_connections_total",
     "detcd_repaired_values_total",
     "detcd_scrub_bytes_total",
