@@ -223,7 +223,7 @@ async fn serve(config: Config) -> Result<(), String> {
         None => Arc::new(NoRecorder),
     };
     tokio::spawn(memory::give_back_freed(clock.clone()));
-    let env = Env { clock, disk: Arc::new(RealDisk), seed, recorder };
+    let env = Env { clock, disk: Arc::new(RealDisk::default()), seed, recorder };
     let server_config = ServerConfig { dialer: tls.dialer.clone(), ..server_config(&config)? };
     let started = Server::start(server_config, env).await.map_err(|e| e.to_string());
     let ended = match started {
@@ -293,7 +293,7 @@ fn record_flight(config: &Config, clock: &Arc<RealClock>) -> Option<Recording> {
         ..Writer::default()
     };
     let dir = Path::new(&config.data_dir).join("flight");
-    Some(Recording::start(Arc::new(RealDisk), clock.clone(), writer, dir, bytes))
+    Some(Recording::start(Arc::new(RealDisk::default()), clock.clone(), writer, dir, bytes))
 }
 
 fn on(kind: SignalKind) -> Result<Signal, String> {

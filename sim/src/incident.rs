@@ -90,7 +90,7 @@ pub fn hold(dir: &Path) -> Result<(), String> {
 
 /// Makes a plan with the faults of recordings, and puts its story at the top.
 pub fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
-    let recordings = recording::read(&RealDisk, paths)?;
+    let recordings = recording::read(&RealDisk::default(), paths)?;
     let cast = Cast::of(&recordings);
     let troubles = troubles(&recordings, &cast);
     let timeline = fold(&merge(&recordings, &cast, &troubles));

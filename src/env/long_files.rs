@@ -1,8 +1,9 @@
 //! Removes long files without stopping the disk.
 //!
 //! A file system with the option `discard` tells the device about all blocks of a removed file at
-//! once. For a segment of the log, that was measured to delay every sync by 34 ms. So the file
-//! loses its name first, and then its blocks in small steps.
+//! once. That was measured to delay every sync by 34 ms for a segment of the log, and by 1.3 s for
+//! the runs of one large compaction. So a file loses its name first. Then one thread frees the
+//! blocks of all such files, in small steps.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,48 +11,78 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Mutex;
-use std::thread::{self, JoinHandle};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread;
 use std::time::{Duration, Instant};
 
 const STEP_BYTES: u64 = 1 << 20;
-/// The pause after a step is this many times as long as the step.
-const PAUSE_FACTOR: u32 = 8;
+/// The steps double each time a file has waited this long, so that slow devices keep up too.
+const PATIENCE: Duration = Duration::from_secs(10);
+const DOUBLINGS_MAX: u64 = 10;
+/// The pause after a step is as long as the step, but not longer than this.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
-/// After this time the rest of a file is freed at once, so that removals keep up with any writes.
-const TIME_MAX: Duration = Duration::from_secs(2);
+/// The most files that wait for the thread. Each of them is open.
+const WAITING_MAX: usize = 64;
 /// The command of Linux's `fcntl` that chooses a file's signal. The crate `libc` lacks it.
 const F_SETSIG: libc::c_int = 10;
 
-/// Held while a file is shortened. Steps of several files would fill each other's pauses.
-static TURN: Mutex<()> = Mutex::new(());
-
-/// Removes a file. Returns the thread that frees its space, if there is one. The caller need not
-/// wait for it: the kernel frees the rest when the file is closed.
-pub fn remove(path: &Path) -> io::Result<Option<JoinHandle<()>>> {
-    let file = File::options().write(true).open(path);
-    fs::remove_file(path)?;
-    let (Ok(file), Some(Ok(dir))) = (file, path.parent().map(File::open)) else { return Ok(None) };
-    let metadata = file.metadata()?;
-    // A backup may have linked the file, or may be reading it.
-    if metadata.len() <= STEP_BYTES || metadata.nlink() > 0 || !is_open_only_here(&file) {
-        return Ok(None);
-    }
-    // Otherwise a power failure could bring the name back, with only a part of the data.
-    dir.sync_all()?;
-    let thread = thread::Builder::new().name("remove".to_string());
-    Ok(thread.spawn(move || shorten(&file, metadata.len())).ok())
+/// A file without a name. If it is dropped, the kernel frees the rest at once.
+struct Removed {
+    file: File,
+    length: u64,
+    at: Instant,
 }
 
-fn shorten(file: &File, length: u64) {
-    let deadline = Instant::now() + TIME_MAX;
-    let _turn = TURN.lock();
-    for steps_left in (0..length / STEP_BYTES).rev() {
+/// Removes files, and owns the thread that frees their space. That is started when it is needed.
+#[derive(Default)]
+pub struct Remover {
+    queue: Mutex<Option<SyncSender<Removed>>>,
+}
+
+impl Remover {
+    /// Removes a file. Returns whether its space is freed later. Waits while the queue is full.
+    pub fn remove(&self, path: &Path) -> io::Result<bool> {
+        let file = File::options().write(true).open(path);
+        fs::remove_file(path)?;
+        let dir = path.parent().map(File::open);
+        let (Ok(file), Some(Ok(dir))) = (file, dir) else { return Ok(false) };
+        let metadata = file.metadata()?;
+        // A backup may have linked the file, or may be reading it.
+        if metadata.len() <= STEP_BYTES || metadata.nlink() > 0 || !is_open_only_here(&file) {
+            return Ok(false);
+        }
+        // Otherwise a power failure could bring the name back, with only a part of the data.
+        dir.sync_all()?;
+        let removed = Removed { file, length: metadata.len(), at: Instant::now() };
+        Ok(self.queue().is_some_and(|queue| queue.send(removed).is_ok()))
+    }
+
+    /// `None` if the system allows no more threads now.
+    fn queue(&self) -> Option<SyncSender<Removed>> {
+        let mut queue = self.queue.lock().expect("nobody panics with the lock");
+        if queue.is_none() {
+            let (sender, files) = sync_channel(WAITING_MAX);
+            let thread = thread::Builder::new().name("remove".to_string());
+            thread.spawn(move || files.into_iter().for_each(shorten)).ok()?;
+            *queue = Some(sender);
+        }
+        queue.clone()
+    }
+}
+
+fn shorten(Removed { file, mut length, at }: Removed) {
+    while length > 0 {
         let begun = Instant::now();
-        if file.set_len(steps_left * STEP_BYTES).is_err() || begun > deadline {
+        length = length.saturating_sub(step_bytes(begun - at));
+        if file.set_len(length).is_err() {
             return;
         }
-        thread::sleep((begun.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
+        thread::sleep(begun.elapsed().min(PAUSE_MAX));
     }
+}
+
+fn step_bytes(waited: Duration) -> u64 {
+    STEP_BYTES << (waited.as_secs() / PATIENCE.as_secs()).min(DOUBLINGS_MAX)
 }
 
 /// Asks the kernel for a write lease, which it grants only if nobody else has the file open.
@@ -72,16 +103,16 @@ mod tests {
     #[test]
     fn a_removed_file_is_shortened_only_if_nobody_else_can_read_it() -> io::Result<()> {
         const LENGTH: u64 = 3 * STEP_BYTES + 5;
-        let remove = |path: &Path| remove(path).map(|thread| thread.map(JoinHandle::join));
+        let remover = Remover::default();
         let dir = process::scratch_dir("long-files")?;
         let (path, link) = (dir.join("file"), dir.join("link"));
         File::create(&path)?.set_len(LENGTH)?;
         fs::hard_link(&path, &link)?;
-        remove(&path)?;
+        assert!(!remover.remove(&path)?);
         assert_eq!(fs::metadata(&link)?.len(), LENGTH);
 
         let reader = File::open(&link)?;
-        remove(&link)?;
+        assert!(!remover.remove(&link)?);
         assert_eq!(reader.metadata()?.len(), LENGTH);
 
         File::create(&path)?.set_len(LENGTH)?;
@@ -90,10 +121,28 @@ mod tests {
         let code = unsafe { libc::fcntl(probe.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) };
         let grants_leases = code == 0;
         drop(probe);
-        // Such a descriptor can't read, so it does not count as open.
-        let observer = File::options().read(true).custom_flags(libc::O_PATH).open(&path)?;
-        remove(&path)?;
-        assert!(observer.metadata()?.len() < LENGTH || !grants_leases);
+        // More files than may wait. Each one is shortened to its end all the same.
+        let mut observers = Vec::new();
+        for _ in 0..2 * WAITING_MAX {
+            File::create(&path)?.set_len(LENGTH)?;
+            // Such a descriptor can't read, so it does not count as open.
+            let observer = File::options().read(true).custom_flags(libc::O_PATH).open(&path)?;
+            observers.extend(remover.remove(&path)?.then_some(observer));
+        }
+        assert_eq!(!observers.is_empty(), grants_leases);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        for observer in observers {
+            while observer.metadata()?.len() > 0 {
+                assert!(Instant::now() < deadline, "a file is not shortened");
+                thread::sleep(PAUSE_MAX);
+            }
+        }
         fs::remove_dir(dir)
+    }
+
+    #[test]
+    fn steps_grow_while_a_file_waits() {
+        let mib = |seconds| step_bytes(Duration::from_secs(seconds)) >> 20;
+        assert_eq!([0, 9, 10, 35, 100, u64::MAX].map(mib), [1, 1, 2, 8, 1024, 1024]);
     }
 }

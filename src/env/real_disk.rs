@@ -2,7 +2,7 @@
 
 use crate::env::descriptors;
 use crate::env::disk::{Disk, File};
-use crate::env::long_files;
+use crate::env::long_files::Remover;
 use crate::env::sync_thread::{SyncThread, Synced};
 use crate::env::uncached;
 use bytes::{Bytes, BytesMut};
@@ -22,7 +22,10 @@ use std::time::Duration;
 /// Data in the page cache is read on the calling thread, because that is faster than a switch to
 /// the blocking pool. Reads from the device and fsyncs run in the blocking pool. A file that is
 /// written and synced in one step (the log) has its own thread for that.
-pub struct RealDisk;
+#[derive(Default)]
+pub struct RealDisk {
+    remover: Arc<Remover>,
+}
 
 /// Only the owner may read a data directory, because it holds the keys and the hashed passwords.
 const FILE_MODE: u32 = 0o600;
@@ -68,8 +71,8 @@ impl Disk for RealDisk {
     }
 
     fn remove_long<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        let path = path.to_path_buf();
-        Box::pin(blocking(move || long_files::remove(&path).map(drop)))
+        let (remover, path) = (self.remover.clone(), path.to_path_buf());
+        Box::pin(blocking(move || remover.remove(&path).map(drop)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {

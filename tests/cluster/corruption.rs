@@ -26,7 +26,7 @@ const HASH: &str = "state-hash";
 /// Changes the value of `key` in the newest checkpoint of a stopped member, and corrects all
 /// checksums. Unless the state hash is kept, nothing on this disk shows the change.
 async fn alter(member_dir: &Path, key: &str, value: &str, keeps_hash: bool) {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let dir = member_dir.join("member").join("runs");
     let newest = Manifest::sequences(&*disk, &dir).expect("a directory of runs")[0];
     let mut manifest = Manifest::load(&*disk, &dir, newest).await.expect("a manifest");

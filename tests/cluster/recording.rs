@@ -22,7 +22,7 @@ const OUTAGE: Duration = Duration::from_secs(6);
 /// long, both according to the recordings in these directories. On a busy machine, members may lose
 /// each other for a moment too.
 fn told(dirs: &[PathBuf]) -> (u64, usize) {
-    let recordings = recording::read(&RealDisk, dirs).expect("recordings can be read");
+    let recordings = recording::read(&RealDisk::default(), dirs).expect("recordings can be read");
     let cast = Cast::of(&recordings);
     let troubles = troubles(&recordings, &cast);
     let long = u64::try_from(OUTAGE.as_micros() / 2).expect("a short test");

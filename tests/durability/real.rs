@@ -33,10 +33,11 @@ impl Drop for Scratch {
 async fn files_and_names_behave_as_the_contract_says() {
     let scratch = Scratch::new("files");
     let dir: &Path = &scratch.0.join("a/b");
-    RealDisk.create_dir_all(dir).unwrap();
+    let disk = RealDisk::default();
+    disk.create_dir_all(dir).unwrap();
     let path = dir.join("x");
-    let file = RealDisk.create(&path).unwrap();
-    assert_eq!(RealDisk.create(&path).err().unwrap().kind(), io::ErrorKind::AlreadyExists);
+    let file = disk.create(&path).unwrap();
+    assert_eq!(disk.create(&path).err().unwrap().kind(), io::ErrorKind::AlreadyExists);
     file.allocate(8192).unwrap();
     assert_eq!(file.len().unwrap(), 8192);
     file.write_and_sync(100, Bytes::from_static(b"hello")).await.unwrap();
@@ -49,23 +50,23 @@ async fn files_and_names_behave_as_the_contract_says() {
     file.sync().await.unwrap();
     assert_eq!(file.len().unwrap(), 50);
     // The failed write shows that the file was not opened for writing, even for root.
-    let looked_at = RealDisk.open_to_read(&path).unwrap();
+    let looked_at = disk.open_to_read(&path).unwrap();
     assert_eq!(looked_at.len().unwrap(), 50);
     assert!(looked_at.write_at(0, b"x").is_err());
-    RealDisk.rename(&path, &dir.join("y")).unwrap();
-    RealDisk.sync_dir(dir).await.unwrap();
-    assert_eq!(RealDisk.list(dir).unwrap(), ["y"]);
-    assert!(RealDisk.free_bytes(dir).unwrap() > 0);
-    RealDisk.remove(&dir.join("y")).unwrap();
-    assert!(!RealDisk.exists(&dir.join("y")).unwrap());
+    disk.rename(&path, &dir.join("y")).unwrap();
+    disk.sync_dir(dir).await.unwrap();
+    assert_eq!(disk.list(dir).unwrap(), ["y"]);
+    assert!(disk.free_bytes(dir).unwrap() > 0);
+    disk.remove(&dir.join("y")).unwrap();
+    assert!(!disk.exists(&dir.join("y")).unwrap());
     assert_eq!(file.len().unwrap(), 50, "who has it open can still read it");
-    assert_eq!(RealDisk.open(&path).err().unwrap().kind(), io::ErrorKind::NotFound);
+    assert_eq!(disk.open(&path).err().unwrap().kind(), io::ErrorKind::NotFound);
 }
 
 #[tokio::test]
 async fn a_log_on_the_real_disk_is_read_back() {
     let scratch = Scratch::new("log");
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let options = WalOptions::equal(1 << 16);
     let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
     let dir = DataDir::open(disk.clone(), &scratch.0).await.unwrap();

@@ -99,7 +99,7 @@ pub fn restore_command() -> Command {
 }
 
 pub fn print_status(args: &ArgMatches, format: &str) -> Result<(), String> {
-    let backup = BackupFile::open(&RealDisk, path(args), true)?;
+    let backup = BackupFile::open(&RealDisk::default(), path(args), true)?;
     let BackupStatus { hash, revision, total_key, total_size } = backup.status()?;
     let row = [format!("{hash:x}"), revision.to_string(), total_key.to_string(), size(total_size)];
     match format {
@@ -120,7 +120,7 @@ pub fn print_status(args: &ArgMatches, format: &str) -> Result<(), String> {
 }
 
 pub fn print_hash(args: &ArgMatches, format: &str) -> Result<(), String> {
-    let backup = BackupFile::open(&RealDisk, path(args), true)?;
+    let backup = BackupFile::open(&RealDisk::default(), path(args), true)?;
     let revision = *args.get_one::<i64>("rev").expect("it has a default");
     let hashed = backup.store()?.hash_kv(revision);
     let (hash, compacted, revision) =
@@ -178,7 +178,7 @@ pub fn restore_member(args: &ArgMatches) -> Result<(), String> {
         skip_hash_check: args.get_flag("skip-hash-check"),
         bump_revision: (bump > 0).then_some(bump),
     };
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let backup = BackupFile::open(&*disk, path(args), options.skip_hash_check)?;
     let made = block_on(restore(disk, &backup, &options))??;
     println!(

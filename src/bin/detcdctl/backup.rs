@@ -72,7 +72,7 @@ async fn make(dir: &Path, options: &Arc<Options>) -> Result<()> {
 /// Restores a backup in memory, and compares its hash with that of the member. Returns its
 /// revision.
 async fn check(client: &mut Client, path: &Path) -> Result<i64> {
-    let restored = BackupFile::open(&RealDisk, path, false).and_then(|backup| {
+    let restored = BackupFile::open(&RealDisk::default(), path, false).and_then(|backup| {
         let hashed = backup.store()?.hash_kv(0);
         hashed.map_err(|error| error.to_string())
     });

@@ -110,8 +110,8 @@ fn run(matches: &ArgMatches) -> Result<(), String> {
 
 fn verify_member(args: &ArgMatches) -> Result<(), String> {
     let data_dir = args.get_one::<PathBuf>("data-dir").expect("it is required");
-    let looked =
-        backups::block_on(verify(&RealDisk, data_dir))?.map_err(|error| error.to_string())?;
+    let looked = backups::block_on(verify(&RealDisk::default(), data_dir))?
+        .map_err(|error| error.to_string())?;
     let mut damaged = 0;
     for Looked { what, damage } in looked {
         match damage {

@@ -44,7 +44,7 @@ pub fn command() -> Command {
 /// The file that can't be read or written, with the reason.
 pub fn tell(args: &ArgMatches) -> Result<(), String> {
     let paths = args.get_many::<PathBuf>("recording").expect("it is required");
-    let recordings = read(&RealDisk, &paths.cloned().collect::<Vec<_>>())?;
+    let recordings = read(&RealDisk::default(), &paths.cloned().collect::<Vec<_>>())?;
     let cast = Cast::of(&recordings);
     let timeline = fold(&merge(&recordings, &cast, &troubles(&recordings, &cast)));
     let mut text = story(&timeline);

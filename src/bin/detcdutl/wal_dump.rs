@@ -57,7 +57,7 @@ pub fn dump(args: &ArgMatches, format: &str) -> Result<(), String> {
         has_begun: false,
     };
     let mut failed = Ok(());
-    let walked = walk(&RealDisk, &dir, |step| match printer.print(step) {
+    let walked = walk(&RealDisk::default(), &dir, |step| match printer.print(step) {
         Ok(()) => ControlFlow::Continue(()),
         Err(error) => {
             failed = Err(error);
@@ -88,11 +88,11 @@ pub fn dump(args: &ArgMatches, format: &str) -> Result<(), String> {
 fn place(args: &ArgMatches) -> Result<PathBuf, String> {
     let named = args.get_one::<PathBuf>("wal-dir").cloned();
     let dir = match args.get_one::<PathBuf>("data-dir") {
-        Some(data_dir) => wal_location::find(&RealDisk, &data_dir.join("member"))
+        Some(data_dir) => wal_location::find(&RealDisk::default(), &data_dir.join("member"))
             .map_err(|error| error.to_string())?,
         None => named.expect("clap wants one of the two"),
     };
-    let etcds = etcd_wal::segments(&RealDisk, &dir);
+    let etcds = etcd_wal::segments(&RealDisk::default(), &dir);
     if etcds.is_ok_and(|segments| !segments.is_empty()) {
         return Err(format!("{} holds the log of an etcd; etcd-dump-logs shows it", dir.display()));
     }
