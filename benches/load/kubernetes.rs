@@ -126,7 +126,7 @@ async fn measure(options: &CompareOptions, program: &Path) -> Result<Measured, S
     let cpu = (usage::cpu_seconds(&pids) - cpu) * 10_000.0 / writes as f64;
     let elapsed = begin.elapsed();
     let busiest_thread = usage::busiest_thread(&pids, &threads) / elapsed.as_secs_f64();
-    let seen = watcher.await.map_err(text)??;
+    let Watched { seen, lost } = watcher.await.map_err(text)??;
     let samples = std::mem::take(&mut *run.samples.lock().expect("no task panics"));
     println!("  p99 of leases over time: {:.0?} ms", samples[LEASES].p99_over_time_ms(15));
     let mut reports = Vec::new();
@@ -139,7 +139,11 @@ async fn measure(options: &CompareOptions, program: &Path) -> Result<Measured, S
         report.server_peak_mib = usage::peak_rss_mib(&pids);
         reports.push(report);
     }
-    let (lost, peak) = (writes.saturating_sub(seen), usage::peak_rss_mib(&pids));
+    let late = run.newest.load(Ordering::Relaxed) - seen;
+    if late > 0 {
+        println!("  the watcher fell behind: it had not reached the last {late} events");
+    }
+    let peak = usage::peak_rss_mib(&pids);
     println!("  {writes} writes, {lost} events lost, {cpu:.2} s/10k, peak {peak:.0} MiB");
     Ok(Measured { reports, lost, busiest_thread })
 }
@@ -263,24 +267,37 @@ async fn compact(run: Arc<Run>) {
     }
 }
 
-/// Watches all objects until the newest write has been seen. Returns the number of events.
-async fn watch(run: Arc<Run>) -> Result<u64, String> {
-    let (mut events, mut seen) = (0, 1);
+/// What the watcher has got. Each revision of this load has exactly one event.
+struct Watched {
+    /// The revision of its last event.
+    seen: i64,
+    /// The events before that one which it has not got.
+    lost: u64,
+}
+
+/// Watches all objects until the newest write has been seen, or until it has fallen too far behind.
+async fn watch(run: Arc<Run>) -> Result<Watched, String> {
+    let (mut lost, mut seen) = (0, 1);
     let mut sample = Sample::default();
     let mut connections = run.channels.iter().cycle();
-    while !run.is_over(seen) {
+    'watches: while !run.is_over(seen) {
         let channel = connections.next().expect("there are connections");
         let (_requests, mut stream) = subscribe(channel, seen + 1).await.map_err(text)?;
         let end = Instant::now() + WATCH_TIME;
         while Instant::now() < end && !run.is_over(seen) {
             let Ok(answer) = tokio::time::timeout(LOOK, stream.message()).await else { continue };
             let answer = answer.map_err(text)?.ok_or("a watch has ended")?;
+            if answer.compact_revision > 0 {
+                println!("  the watcher's next revision, {}, was compacted", seen + 1);
+                break 'watches;
+            }
             for event in answer.events {
                 let found = event.kv.unwrap_or_default();
                 if found.mod_revision <= seen {
                     return Err(format!("revision {} comes twice", found.mod_revision));
                 }
-                (events, seen) = (events + 1, found.mod_revision);
+                lost += found.mod_revision.abs_diff(seen + 1);
+                seen = found.mod_revision;
                 if let Some(sent) = found.value.first_chunk() {
                     let sent = Duration::from_nanos(u64::from_be_bytes(*sent));
                     sample.success(run.begin.elapsed().saturating_sub(sent));
@@ -289,7 +306,7 @@ async fn watch(run: Arc<Run>) -> Result<u64, String> {
         }
     }
     run.samples.lock().expect("no task panics")[EVENTS] = sample;
-    Ok(events)
+    Ok(Watched { seen, lost })
 }
 
 type Requests = mpsc::UnboundedSender<pb::WatchRequest>;
