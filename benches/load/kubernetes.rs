@@ -68,6 +68,8 @@ type Task<F> = fn(Arc<Run>, u64, Instant) -> F;
 struct Measured {
     reports: Vec<Report>,
     lost: u64,
+    /// Events at the end of the run that the watcher has never received.
+    undelivered: i64,
     busiest_thread: f64,
 }
 
@@ -92,6 +94,7 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
     let threads = (theirs.busiest_thread, ours.busiest_thread);
     println!("busiest thread, cores: {} / {}", figure(threads.0), figure(threads.1));
     println!("events lost: {} / {}", theirs.lost, ours.lost);
+    println!("events not delivered by the end: {} / {}", theirs.undelivered, ours.undelivered);
     Ok(())
 }
 
@@ -139,13 +142,11 @@ async fn measure(options: &CompareOptions, program: &Path) -> Result<Measured, S
         report.server_peak_mib = usage::peak_rss_mib(&pids);
         reports.push(report);
     }
-    let late = run.newest.load(Ordering::Relaxed) - seen;
-    if late > 0 {
-        println!("  the watcher fell behind: it had not reached the last {late} events");
-    }
+    let undelivered = (run.newest.load(Ordering::Relaxed) - seen).max(0);
     let peak = usage::peak_rss_mib(&pids);
-    println!("  {writes} writes, {lost} events lost, {cpu:.2} s/10k, peak {peak:.0} MiB");
-    Ok(Measured { reports, lost, busiest_thread })
+    println!("  {writes} writes, {cpu:.2} s/10k, peak {peak:.0} MiB");
+    println!("  {lost} events lost, {undelivered} not delivered by the end");
+    Ok(Measured { reports, lost, undelivered, busiest_thread })
 }
 
 impl Run {
@@ -267,11 +268,11 @@ async fn compact(run: Arc<Run>) {
     }
 }
 
-/// What the watcher has got. Each revision of this load has exactly one event.
+/// The result of the watcher. Each revision of this load has exactly one event.
 struct Watched {
     /// The revision of its last event.
     seen: i64,
-    /// The events before that one which it has not got.
+    /// The number of earlier events that it has not received.
     lost: u64,
 }
 
