@@ -33,7 +33,7 @@ struct Removed {
     at: Instant,
 }
 
-/// Removes files, and owns the thread that frees their space. That is started when it is needed.
+/// Removes files. A thread frees their space; it starts with the first long file.
 #[derive(Default)]
 pub struct Remover {
     queue: Mutex<Option<SyncSender<Removed>>>,
@@ -57,7 +57,7 @@ impl Remover {
         Ok(self.queue().is_some_and(|queue| queue.send(removed).is_ok()))
     }
 
-    /// `None` if the system allows no more threads now.
+    /// The queue of the thread. `None` if the thread can't be started now.
     fn queue(&self) -> Option<SyncSender<Removed>> {
         let mut queue = self.queue.lock().expect("nobody panics with the lock");
         if queue.is_none() {
@@ -121,7 +121,7 @@ mod tests {
         let code = unsafe { libc::fcntl(probe.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) };
         let grants_leases = code == 0;
         drop(probe);
-        // More files than may wait. Each one is shortened to its end all the same.
+        // The queue can't hold all these files at once. Each must still be shortened to its end.
         let mut observers = Vec::new();
         for _ in 0..2 * WAITING_MAX {
             File::create(&path)?.set_len(LENGTH)?;

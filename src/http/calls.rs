@@ -34,7 +34,7 @@ const HEAD_FACTOR: usize = 4;
 /// The other end of one connection.
 pub struct Client {
     pub site: Arc<Site>,
-    /// `None` for a unix socket.
+    /// The client's address. A unix socket has none.
     pub from: Option<IpAddr>,
     /// The client's certificate and address. Each request gets a copy.
     pub extensions: Extensions,
@@ -57,9 +57,10 @@ impl Client {
         if let Some(others) = self.site.refusals.allows(shared.env.clock.now()) {
             tracing::warn!(
                 remote_addr = shown(self.from),
-                its_open_calls = call.open_calls(),
+                calls_on_connection = call.open_calls(),
                 others,
-                "refused a call because clients have too many calls and streams open"
+                "refused a call because too many are open; look for a client that does not close \
+                 its watches or other streams"
             );
         }
         call.refuse();

@@ -1,5 +1,5 @@
-//! How gRPC separates the messages of a body: each has a prefix, which says whether it is
-//! compressed (one byte) and how long it is (four).
+//! The prefix of gRPC messages. It has one byte that says whether the message is compressed, and
+//! four for its length.
 
 use bytes::Buf;
 
