@@ -69,7 +69,10 @@ pub enum Error {
     NotLeader,
     LeaderChanged,
     NotCapable,
+    /// The member has stopped. A request that it had sent to a leader may still be applied.
     Stopped,
+    /// The member serves no clients in its present state. The request was not proposed.
+    NotServing,
     /// The outcome is unknown: the request may or may not be applied.
     Timeout,
     TimeoutLeaderFail,
@@ -109,6 +112,7 @@ impl Error {
                 | Error::NotLeader
                 | Error::LeaderChanged
                 | Error::Stopped
+                | Error::NotServing
                 | Error::Timeout
                 | Error::TimeoutLeaderFail
                 | Error::TimeoutConnectionLost

@@ -46,6 +46,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 #[global_allocator]
 static ALLOCATOR: memory::Allocator = memory::Allocator;
@@ -223,16 +224,35 @@ async fn serve(config: Config) -> Result<(), String> {
         None => Arc::new(NoRecorder),
     };
     tokio::spawn(memory::give_back_freed(clock.clone()));
-    let env = Env { clock, disk: Arc::new(RealDisk::default()), seed, recorder };
+    let env = Env { clock: clock.clone(), disk: Arc::new(RealDisk::default()), seed, recorder };
     let server_config = ServerConfig { dialer: tls.dialer.clone(), ..server_config(&config)? };
-    let started = Server::start(server_config, env).await.map_err(|e| e.to_string());
+    let access = Access::new(&config.cors, &config.host_whitelist);
+    let early = listeners.clients.iter().chain(&listeners.probes);
+    let started = tokio::select! {
+        biased;
+        started = Server::start(server_config, env) => started.map_err(|e| e.to_string()),
+        () = http::starting::serve(early, &config.name, &access, &*clock) => {
+            unreachable!("it never completes")
+        }
+    };
     let ended = match started {
         Ok(server) => {
             watch_certificates(&server, tls.dated);
             show_gates(&config, server.handle().metrics());
             let audit = audit.map(|(rules, file)| Audit::new(rules, file, &server.handle()));
-            let signals = [interrupt, terminate];
-            let ended = run_until_told(server, listeners, audit.clone(), &config, signals).await;
+            let options = Options {
+                descriptors: listeners.descriptors,
+                max_concurrent_streams: config.max_concurrent_streams,
+                gateway: config.enable_grpc_gateway,
+                access,
+                audit: audit.clone(),
+                threads: None,
+                keepalive_interval: config.grpc_keepalive_interval,
+                keepalive_timeout: config.grpc_keepalive_timeout,
+                waits_until: clock.now() + config.wait_cluster_ready_timeout,
+            };
+            let ports = OpenPorts::open(&server, listeners, options, &config);
+            let ended = run_until_told(server, ports, &config, [interrupt, terminate]).await;
             audit.iter().for_each(|audit| audit.finish(RUNTIME_STOP));
             ended
         }
@@ -259,24 +279,41 @@ fn watch_certificates(server: &Server, files: Vec<Dated>) {
     });
 }
 
-/// Serves until a signal arrives or the server stops by itself.
+/// Serves until a signal arrives or the server stops by itself. Then it finishes the open calls,
+/// unless a second signal arrives.
 async fn run_until_told(
     server: Server,
-    listeners: Listeners,
-    audit: Option<Arc<Audit>>,
+    ports: OpenPorts,
     config: &Config,
     [mut interrupt, mut terminate]: [Signal; 2],
 ) -> Result<(), String> {
-    let ended = tokio::select! {
-        biased;
-        _ = interrupt.recv() => Ok(()),
-        _ = terminate.recv() => Ok(()),
-        reason = server.stopped() => told(reason),
-        () = listen(&server, listeners, audit, config) => Ok(()),
+    let mut signalled = async || {
+        tokio::select! {
+            biased;
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
     };
+    tokio::select! {
+        biased;
+        () = signalled() => {}
+        _ = server.stopped() => {}
+        () = announce(&server, config) => {}
+    }
     tracing::info!("stopping");
-    server.stop().await;
-    ended
+    let drained = async {
+        server.begin_stop().await;
+        ports.clients.drained().await;
+    };
+    tokio::select! {
+        biased;
+        () = signalled() => {}
+        () = drained => {}
+    }
+    let reason = server.handle().stop_reason();
+    server.stop();
+    ports.close().await;
+    reason.map_or(Ok(()), told)
 }
 
 /// Starts the flight recorder in the data directory, unless it is turned off.
@@ -308,52 +345,69 @@ fn told(reason: StopReason) -> Result<(), String> {
             tracing::warn!("the member has been permanently removed from the cluster");
             Ok(())
         }
-        StopReason::Disk(text) => Err(text),
+        StopReason::Disk(text) | StopReason::Failed(text) => Err(text),
     }
 }
 
-/// Serves all ports. This never completes; the caller drops it.
-async fn listen(server: &Server, listeners: Listeners, audit: Option<Arc<Audit>>, config: &Config) {
-    let options = Options {
-        descriptors: listeners.descriptors,
-        max_concurrent_streams: config.max_concurrent_streams,
-        gateway: config.enable_grpc_gateway,
-        access: Access::new(&config.cors, &config.host_whitelist),
-        audit,
-        threads: None,
-        keepalive_interval: config.grpc_keepalive_interval,
-        keepalive_timeout: config.grpc_keepalive_timeout,
-    };
-    // This is dropped together with the future, and then all ports shut down.
-    let (_alive, dropped) = watch::channel(());
-    let open = |listeners: Vec<Listener>, site: Arc<Site>| {
-        for listener in listeners {
-            let mut dropped = dropped.clone();
-            let shutdown = async move {
-                // The sender never sends anything, so this completes when it is dropped.
-                drop(dropped.changed().await);
-            };
-            tokio::spawn(http::serve(listener, site.clone(), shutdown));
+/// The tasks that serve all ports. What they serve depends on the state of the member.
+struct OpenPorts {
+    clients: Arc<Site>,
+    /// Nothing is ever sent. The ports shut down when this is dropped.
+    alive: watch::Sender<()>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl OpenPorts {
+    fn open(server: &Server, listeners: Listeners, options: Options, config: &Config) -> OpenPorts {
+        let handle = server.handle();
+        let probes = Site::probes(handle.clone(), options.clone());
+        let peers = Site::peers(handle.clone(), server.peer_service(), options.clone());
+        let threads = connection_threads(config, &handle.shared().env.clock);
+        let clients = Site::clients(handle.clone(), Options { threads, ..options });
+        let (alive, dropped) = watch::channel(());
+        let mut tasks = Vec::new();
+        for (listeners, site) in
+            [(listeners.probes, &probes), (listeners.peers, &peers), (listeners.clients, &clients)]
+        {
+            for listener in listeners {
+                let mut dropped = dropped.clone();
+                let shutdown = async move { drop(dropped.changed().await) };
+                let task = tokio::spawn(http::serve(listener, site.clone(), shutdown));
+                // The streams of other members never end, and nothing on them needs an answer.
+                tasks.extend(Some(task).filter(|_| !Arc::ptr_eq(site, &peers)));
+            }
         }
-    };
+        tokio::spawn(quorum::run(handle));
+        OpenPorts { clients, alive, tasks }
+    }
+
+    /// Closes the ports, and waits until the last answers to clients have left.
+    async fn close(self) {
+        drop(self.alive);
+        futures::future::join_all(self.tasks).await;
+    }
+}
+
+/// Tells the log and the supervisor when the member is ready. This never completes.
+async fn announce(server: &Server, config: &Config) {
     let handle = server.handle();
-    let clock = handle.shared().env.clock.clone();
-    open(listeners.probes, Site::probes(handle.clone(), options.clone()));
-    open(listeners.peers, Site::peers(handle.clone(), server.peer_service(), options.clone()));
-    tokio::spawn(quorum::run(handle.clone()));
+    let shared = handle.shared();
     tokio::select! {
         biased;
         () = server.ready() => {}
-        () = clock.sleep(config.wait_cluster_ready_timeout) => {
-            // Serializable reads and the status help to find the cause (etcd issue 13524).
+        () = shared.env.clock.sleep(config.wait_cluster_ready_timeout) => {
+            let state = shared.member_state();
             tracing::warn!(
-                "serving clients before the cluster is ready: until then only serializable reads \
-                 and the status are answered"
+                state = state.name(),
+                "this member {}; until it is ready, it turns clients away and answers only \
+                 /status, /metrics and the probes",
+                state.reason()
             );
         }
     }
-    let options = Options { threads: connection_threads(config, &clock), ..options };
-    open(listeners.clients, Site::clients(handle.clone(), options));
+    // Also without a quorum: systemd would kill the member, and others may be started after it.
+    notify_supervisor();
+    server.ready().await;
     for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
         // The texts are etcd's.
         match url.is_secure() {
@@ -361,9 +415,6 @@ async fn listen(server: &Server, listeners: Listeners, audit: Option<Arc<Audit>>
             false => tracing::info!(address = url.text, "serving client traffic insecurely"),
         }
     }
-    notify_supervisor();
-    server.ready().await;
-    quorum::leader_known(&handle).await;
     let endpoints = url::texts(&config.advertise_client_urls).join(",");
     tracing::info!(endpoints, "ready to serve client requests");
     tracing::info!(

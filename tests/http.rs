@@ -79,6 +79,7 @@ fn options(gateway: bool, access: Access) -> Options {
         threads: None,
         keepalive_interval: Duration::from_secs(7200),
         keepalive_timeout: Duration::from_secs(20),
+        waits_until: Default::default(),
     }
 }
 
@@ -156,7 +157,7 @@ async fn probes_metrics_and_version_stand_beside_grpc() {
         assert!(metrics.lines().any(|found| found == line), "{line} is missing");
     }
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 #[tokio::test]
@@ -176,7 +177,7 @@ async fn garbage_ends_its_own_connection_only() {
     let mut rest = Vec::new();
     let end = tokio::time::timeout(LIMIT, idle.read_to_end(&mut rest)).await;
     assert!(end.is_ok(), "an idle connection outlives its port");
-    server.stop().await;
+    server.stop();
 }
 
 /// Makes a call in JSON. Returns the HTTP status and the object in the answer.
@@ -234,13 +235,13 @@ async fn calls_in_json_are_those_of_grpc() {
         assert_eq!((code, body.contains(limit)), (429, true), "{bytes}: {body}");
     }
     drop(stop);
-    server.stop().await;
+    server.stop();
 
     let Port { server, address, stop } = start_with(false).await;
     let (code, _, body) = ask_with(&address, "POST", "/v3/kv/range", "{}").await;
     assert_eq!((code, body.as_str()), (404, "404 page not found\n"));
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 #[tokio::test]
@@ -266,7 +267,7 @@ async fn a_stranger_is_not_answered_over_http() {
         assert!(elsewhere.starts_with("http/1.1 200 ") && !elsewhere.contains("access-control"));
     }
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 /// The next line of JSON in a stream. Skips the chunk lengths between the lines.
@@ -316,7 +317,7 @@ async fn a_call_that_streams_answers_a_line_a_message() {
     let (code, _, body) = ask_with(&address, "POST", "/v3/watch", "{]").await;
     assert_eq!((code, body.contains("\"code\":3")), (400, true), "{body}");
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 #[tokio::test]
@@ -334,7 +335,7 @@ async fn a_leader_that_proclaims_without_a_lease_gets_one() {
     assert_eq!(kv["value"], "YmF6");
     assert!(kv["lease"].is_string() && kv.get("lease") != lease.as_ref(), "{kv}");
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 /// A frame of HTTP/2.
@@ -402,7 +403,7 @@ async fn the_authority_of_a_call_may_be_a_whole_url() {
         assert!(first_data(&mut send_frames(&address, &frames).await).await.len() > 5, "{path}");
     }
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 /// Alerts count the calls that end with `Unavailable`.
@@ -424,7 +425,7 @@ async fn a_watch_whose_client_goes_away_counts_as_cancelled() {
     let ended = tokio::time::timeout(LIMIT, ended).await.expect("the watch ends");
     assert!(ended.contains("\"Canceled\""), "{ended}");
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 #[tokio::test]
@@ -438,7 +439,7 @@ async fn a_page_in_http2_is_served_only_under_an_allowed_name() {
         assert!(page.starts_with(begin.as_bytes()), "{}", String::from_utf8_lossy(&page));
     }
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 #[tokio::test]
@@ -464,7 +465,7 @@ async fn a_connection_lives_as_long_as_it_answers_pings() {
     let rest = tokio::time::timeout(LIMIT, answer_three).await.expect("it ends");
     assert_eq!(rest, 17, "one ping was not answered");
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 #[tokio::test]
@@ -486,7 +487,7 @@ async fn cancel_thousands(Port { server, address, stop }: Port) {
     let pong = tokio::time::timeout(LIMIT, until(&mut stream, PING)).await.expect("it answers");
     assert_eq!(pong.as_deref(), Ok(&b"are you?"[..]), "the connection was closed");
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 /// Puts a value of this length over a new connection.
@@ -535,7 +536,7 @@ async fn a_client_that_opens_calls_without_end_is_refused_and_others_are_not() {
         }
     }
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 #[tokio::test]
@@ -560,7 +561,7 @@ async fn requests_that_lack_their_end_hold_up_only_other_long_ones() {
     assert_eq!(put(&address, 100_000).await, Ok(()));
     assert_eq!(budget.held(), 0);
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 #[tokio::test]
@@ -584,7 +585,7 @@ async fn keep_thousands_alive(Port { server, address, stop }: Port) {
         assert_eq!(answer.expect("there is more").ttl, 60);
     }
     drop(stop);
-    server.stop().await;
+    server.stop();
 }
 
 #[tokio::test]
@@ -609,5 +610,5 @@ async fn the_peer_port_has_two_pages_and_reads_little_of_a_stranger() {
     assert_eq!(ask(&address, "GET", "/downgrade/enabled").await.2, "false");
     assert_eq!(ask(&address, "GET", "/metrics").await.0, 404);
     drop((stop, stop_members));
-    server.stop().await;
+    server.stop();
 }

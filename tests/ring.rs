@@ -92,7 +92,7 @@ async fn what_one_member_acknowledges_every_member_reads() {
             == hashes[0].as_ref().expect("the revision is there").hash
     }));
     for server in servers {
-        server.stop().await;
+        server.stop();
     }
 }
 
@@ -173,6 +173,6 @@ async fn a_slow_read_of_the_disk_holds_up_nobody_else() {
     assert!(begun.elapsed() >= 2 * READ, "the disk was not slow");
     assert!(leader.view().is_leader && leader.view().term == term, "{:?}", leader.view());
     for server in servers {
-        server.stop().await;
+        server.stop();
     }
 }

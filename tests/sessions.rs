@@ -148,7 +148,7 @@ async fn a_renewed_lease_has_all_its_time_under_the_next_leader() {
     // The log has a remaining time of some ten seconds, and then the renewal of the lease.
     world.pass(Duration::from_secs(20)).await;
     assert_eq!(world.run(world.handle().lease_renew(&Caller::anonymous(), lease)).await, Ok(30));
-    world.server.stop().await;
+    world.server.stop();
 
     let world = World::start(config, disk).await;
     world.pass(Duration::from_secs(25)).await;
@@ -365,7 +365,7 @@ async fn streams_end_when_the_server_stops() {
     session.create(&Identity::Anonymous, &watch("key", 0));
     assert!(world.next(&mut session).await.created);
     let handle = world.handle();
-    world.server.stop().await;
+    world.server.stop();
     assert_eq!(session.next().await, Some(Err(Error::Stopped)));
     assert_eq!(session.next().await, None);
     assert_eq!(handle.lease_renew(&Caller::anonymous(), 1).await, Err(Error::Stopped));

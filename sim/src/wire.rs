@@ -209,6 +209,7 @@ pub fn failure(status: &Status) -> Outcome {
         "etcdserver: no leader",
         "etcdserver: too many requests",
         "etcdserver: corrupt cluster",
+        "etcdserver: this member does not serve clients now",
         "etcdserver: mvcc: database space exceeded",
     ];
     if message.contains("has been compacted") {

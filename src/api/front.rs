@@ -82,13 +82,15 @@ impl Front {
         Ok(Caller { who: self.handle.identify(proof), require_leader })
     }
 
-    /// Counts a request. Returns whether its caller requires a leader.
+    /// Counts a request, and refuses it if this member serves no clients. Returns whether its
+    /// caller requires a leader.
     fn count(&self, kind: &str, metadata: &Metadata<'_>) -> Result<bool, Status> {
         let invalid =
             || Status::new(Code::InvalidArgument, "etcdserver: invalid client api version");
         let version = metadata.version().ok_or_else(invalid)?;
         let counter = &self.handle.metrics().client_requests_total;
         counter.with_label_values(&[kind, version]).inc();
+        self.handle.shared().check_serving().map_err(to_status)?;
         let require_leader = metadata.requires_leader();
         if require_leader && !self.handle.has_leader() {
             return Err(to_status(Error::NoLeader));

@@ -6,6 +6,7 @@ use crate::pb::health::health_check_response::ServingStatus;
 use crate::pb::health::health_server::Health;
 use crate::pb::health::{HealthCheckRequest, HealthCheckResponse};
 use crate::server::calls::handle::Handle;
+use crate::server::member::state::Calls;
 use futures::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
@@ -32,9 +33,9 @@ fn answer(status: ServingStatus) -> HealthCheckResponse {
 }
 
 fn status_of(handle: &Handle) -> ServingStatus {
-    match handle.stop_reason() {
-        None => ServingStatus::Serving,
-        Some(_) => ServingStatus::NotServing,
+    match handle.shared().member_state().rules().calls {
+        Calls::Served => ServingStatus::Serving,
+        Calls::Delayed | Calls::Drained | Calls::Refused => ServingStatus::NotServing,
     }
 }
 
@@ -56,8 +57,8 @@ impl Health for HealthService {
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
-    /// Sends the current status, and another message when the server stops. A stopped server never
-    /// starts serving again.
+    /// Sends the current status, and another message when the member goes out of service. Its
+    /// connections end then.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
@@ -67,11 +68,12 @@ impl Health for HealthService {
         let handle = self.front.handle.clone();
         if !is_known(request.get_ref()) {
             let unknown = stream::iter([Ok(answer(ServingStatus::ServiceUnknown))]);
-            return Ok(Response::new(unknown.chain(stream::pending()).boxed()));
+            let closing = async move { handle.shared().closing().await };
+            return Ok(Response::new(unknown.chain(stream::pending().take_until(closing)).boxed()));
         }
         let first = answer(status_of(&handle));
         let stopped = stream::once(async move {
-            handle.stopped().await;
+            handle.shared().closing().await;
             Ok(answer(ServingStatus::NotServing))
         });
         Ok(Response::new(stream::iter([Ok(first)]).chain(stopped).boxed()))

@@ -11,7 +11,7 @@ use crate::pb::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::server::calls::handle::{Caller, Handle};
-use futures::stream::{BoxStream, StreamExt};
+use futures::stream::{self, BoxStream, Stream, StreamExt};
 use prost::Message;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
@@ -77,11 +77,10 @@ impl Lease for LeaseService {
         ended.0.begin();
         let failures = &handle.metrics().server_stream_failures_total;
         let failures = failures.with_label_values(&["receive", "lease-keepalive"]);
-        let answers = request
-            .into_inner()
+        let requests = request.into_inner();
+        let answers = until_closing(requests, stopping)
             .map(move |request| keep_alive(handle.clone(), caller.clone(), proof.clone(), request))
             .buffered(KEEP_ALIVES_UNDER_WAY)
-            .take_until(async move { stopping.stopped().await })
             .inspect(move |answer| match answer {
                 Ok(answer) => {
                     // A request contains only the id, so its size can be computed from the answer.
@@ -110,6 +109,22 @@ impl Lease for LeaseService {
         let work = async move |caller, _| handle.lease_leases(&caller).await;
         self.front.unary(&self.leases, request, work).await
     }
+}
+
+/// The requests of a stream, and an error in place of the rest once the member goes out of service.
+fn until_closing(
+    requests: Streaming<LeaseKeepAliveRequest>,
+    handle: Handle,
+) -> impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> {
+    let closing = Box::pin(async move { handle.shared().closing().await });
+    stream::unfold(Some((requests, closing)), |open| async {
+        let (mut requests, mut closing) = open?;
+        tokio::select! {
+            biased;
+            error = &mut closing => Some((Err(to_status(error)), None)),
+            request = requests.next() => Some((request?, Some((requests, closing)))),
+        }
+    })
 }
 
 /// Counts the end of a stream.

@@ -16,7 +16,7 @@ use tonic::Code::{
 use tonic::{Code, Status};
 
 /// The code and the text after `etcdserver: ` of each error without parameters.
-const TABLE: [(Error, Code, &str); 63] = [
+const TABLE: [(Error, Code, &str); 64] = [
     (Error::EmptyKey, InvalidArgument, "key is not provided"),
     (Error::KeyNotFound, InvalidArgument, "key not found"),
     (Error::ValueProvided, InvalidArgument, "value is provided"),
@@ -79,6 +79,7 @@ const TABLE: [(Error, Code, &str); 63] = [
     (Error::LeaderChanged, Unavailable, "leader changed"),
     (Error::NotCapable, FailedPrecondition, "not capable"),
     (Error::Stopped, Unavailable, "server stopped"),
+    (Error::NotServing, Unavailable, "this member does not serve clients now"),
     (Error::Timeout, Unavailable, "request timed out"),
     (
         Error::TimeoutLeaderFail,
@@ -141,9 +142,12 @@ pub fn denies_access(status: &Status) -> bool {
 }
 
 /// The status for a caller of the Lock and Election services: the same text, with the code Unknown.
-/// etcd serves both through an internal client, whose errors lose their codes.
+/// etcd serves both through an internal client, whose errors lose their codes. A member that goes
+/// out of service keeps its code, so that the client goes on at another one.
 pub fn to_codeless_status(error: Error) -> Status {
-    Status::unknown(to_status(error).message())
+    let keeps_code = matches!(error, Error::Stopped | Error::NotServing);
+    let status = to_status(error);
+    if keeps_code { status } else { Status::unknown(status.message()) }
 }
 
 #[cfg(test)]

@@ -155,7 +155,7 @@ impl StateMachine {
 
     /// Applies the next entry at once. For tests.
     pub fn apply(&mut self, entry: &Entry, now: Duration) -> Outcome {
-        let mut applying = self.begin(entry, now);
+        let mut applying = self.begin(entry, now).expect("tests apply valid entries");
         let outcome =
             self.go_on(&mut applying, &mut usize::MAX.clone()).expect("memory holds every value");
         outcome.expect("there is no bound")
@@ -164,7 +164,11 @@ impl StateMachine {
     /// Begins to apply the next entry; `go_on` does the work.
     ///
     /// `now` is this member's monotonic time. It sets lease deadlines and decides nothing else.
-    pub fn begin(&self, entry: &Entry, now: Duration) -> Applying {
+    ///
+    /// # Errors
+    /// What is wrong with an entry that this program can't have written. Skipping it could make
+    /// this member's state differ from the others'.
+    pub fn begin(&self, entry: &Entry, now: Duration) -> std::result::Result<Applying, String> {
         assert!(!self.is_lost, "entry {} is applied to a lost state", entry.index);
         assert_eq!(
             entry.index,
@@ -173,24 +177,22 @@ impl StateMachine {
             entry.index,
             self.applied.index
         );
-        assert!(
-            entry.term >= self.applied.term,
-            "entry {} of term {} follows one of term {}",
-            entry.index,
-            entry.term,
-            self.applied.term
-        );
+        if entry.term < self.applied.term {
+            return Err(format!("its term {} follows term {}", entry.term, self.applied.term));
+        }
         let (id, who, work) = match entry.kind {
             // The empty entry with which a leader begins its term.
             EntryKind::Normal if entry.data.is_empty() => (0, Identity::Server, Work::Nothing),
             EntryKind::Normal => {
-                let request = request::decode(&entry.data);
+                let request =
+                    request::try_decode(&entry.data).map_err(|error| error.to_string())?;
                 let who = request::who(&request);
-                (request.id, who, request.op.map_or(Work::Nothing, Work::Op))
+                (request.id, who, Work::Op(request.op.ok_or("its operation is unknown")?))
             }
             EntryKind::ConfChange => {
                 // The member that proposed it has checked the permission of its caller.
-                let change = request::decode_conf_change(&entry.data);
+                let change = request::try_decode_conf_change(&entry.data);
+                let change = change.ok_or("it is no change of the members")?;
                 (change.id, Identity::Server, Work::ConfChange(change))
             }
         };
@@ -201,7 +203,7 @@ impl StateMachine {
             level = operation.level;
         }
         let position = Position { index: entry.index, term: entry.term };
-        Applying { level, position, now, outcome, who, work }
+        Ok(Applying { level, position, now, outcome, who, work })
     }
 
     /// Continues to apply an entry. Subtracts the keys that it looks at or changes from `budget`,
@@ -592,7 +594,7 @@ mod tests {
         let index = log.machine.applied().index + 1;
         let data = request::encode(index, &Identity::Anonymous, Op::Txn(txn));
         let entry = Entry { index, term: 1, kind: EntryKind::Normal, data };
-        let mut applying = log.machine.begin(&entry, Duration::ZERO);
+        let mut applying = log.machine.begin(&entry, Duration::ZERO).expect("a valid entry");
         let mut seen = Vec::new();
         while log.machine.go_on(&mut applying, &mut 1).expect("in memory").is_none() {
             seen.push((log.machine.is_within_entry(), log.machine.applied().index));

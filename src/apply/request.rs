@@ -31,10 +31,10 @@ pub fn who(request: &raftpb::Request) -> Identity {
     }
 }
 
-/// Reads a log entry of kind Normal.
+/// Reads a log entry of kind Normal that is known to be valid. For tests.
 ///
-/// The log and the transport verify checksums, so bytes that do not decode were written by another
-/// program. Every replica would stop at this entry.
+/// # Panics
+/// When the bytes are invalid.
 pub fn decode(data: &Bytes) -> raftpb::Request {
     try_decode(data).unwrap_or_else(|error| {
         panic!("a log entry of {} bytes does not decode: {error}", data.len())
@@ -77,13 +77,7 @@ pub fn encode_conf_change(change: &raftpb::ConfChange) -> Bytes {
     Bytes::from(change.encode_to_vec())
 }
 
-/// Reads a log entry of kind ConfChange. Like [`decode`], it panics if the bytes are invalid.
-pub fn decode_conf_change(data: &Bytes) -> raftpb::ConfChange {
-    raftpb::ConfChange::decode(data.clone())
-        .unwrap_or_else(|error| panic!("a membership entry does not decode: {error}"))
-}
-
-/// Reads a change of membership that another member forwards; `None` if the bytes are invalid.
+/// Reads a log entry of kind ConfChange; `None` if the bytes are invalid.
 pub fn try_decode_conf_change(data: &Bytes) -> Option<raftpb::ConfChange> {
     raftpb::ConfChange::decode(data.clone()).ok()
 }

@@ -246,7 +246,7 @@ pub const FLAGS: &[Flag] = &[
         "wait-cluster-ready-timeout",
         Duration,
         "5s",
-        "How long clients are not served while there is no quorum.",
+        "How long after the start clients wait for this member. Later they are turned away.",
     ),
     on(
         "flight-recorder-bytes",

@@ -4,12 +4,14 @@ use crate::api::audit::Address;
 use crate::env::clock::{Clock, Mono};
 use crate::env::signal::Signal;
 use crate::http::calls::Client;
+use crate::http::gateway::paths::behind_prefix;
 use crate::http::http2::driver::Driver;
 use crate::http::http2::frame::PREFACE;
 use crate::http::http2::session::{Session, lock};
 use crate::http::places::Place;
 use crate::http::settings;
-use crate::http::site::Site;
+use crate::http::site::{Site, is_grpc};
+use crate::server::member::state::Calls;
 use crate::tls::listener::Accepted;
 use crate::tls::stream::Stream;
 use hyper::Request;
@@ -27,7 +29,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::watch;
 use tonic::body::Body;
 
-/// How long open requests may take to finish after the server stops. Watches never finish.
+/// How long the last answers may take to leave after the server has stopped, and how long a client
+/// may take to notice that its connection is closing.
 pub const DRAIN: Duration = Duration::from_secs(1);
 /// The time for the first request. An idle client can connect again when it needs to.
 const FIRST_REQUEST: Duration = Duration::from_secs(60);
@@ -45,7 +48,7 @@ pub async fn serve(
     let address = from.map(Address).filter(|_| site.options.audit.is_some());
     let opened = tokio::select! {
         biased;
-        opened = Box::pin(site.door.open(accepted)) => opened,
+        opened = Box::pin(site.door.open(accepted, site.calls() == Calls::Served)) => opened,
         () = until_told(&mut stopped) => None,
     };
     let Some((mut stream, name)) = opened else { return };
@@ -65,7 +68,16 @@ pub async fn serve(
     let client = Arc::new(Client { site, from, extensions, is_secure, heard });
     let mut ending = Ending { clock: &*clock, stopped, first_by };
     if first == PREFACE {
-        return serve_http2(stream, client, &mut ending).await;
+        let admitted = tokio::select! {
+            biased;
+            admitted = client.site.admit() => admitted,
+            () = until_told(&mut ending.stopped) => None,
+        };
+        // A gRPC client uses a connection only once the server has sent its settings.
+        if admitted.is_some() {
+            serve_http2(stream, client.clone(), &mut ending).await;
+        }
+        return;
     }
     let (reading, writing) = tokio::io::split(stream);
     let socket = tokio::io::join(first.as_slice().chain(reading), writing);
@@ -92,7 +104,16 @@ async fn serve_http1(
     let asked = AtomicBool::new(false);
     let service = service_fn(|request: Request<Incoming>| {
         asked.store(true, Ordering::Relaxed);
-        Box::pin(async { Ok::<_, Infallible>(client.answer(request.map(Body::new)).await) })
+        Box::pin(async {
+            let is_call =
+                is_grpc(request.headers()) || behind_prefix(request.uri().path()).is_some();
+            let _busy = match is_call {
+                // After an error, the library closes the connection without an answer.
+                true => Some(client.site.admit().await.ok_or("this member serves no clients")?),
+                false => None,
+            };
+            Ok::<_, &str>(client.answer(request.map(Body::new)).await)
+        })
     });
     let was_asked = || asked.load(Ordering::Relaxed);
     let mut serving = pin!(settings::http1().serve_connection(TokioIo::new(socket), service));
@@ -131,9 +152,27 @@ async fn serve_http2(stream: Stream, client: Arc<Client>, ending: &mut Ending<'_
             }
         }
         () = close => {}
+        () = drain(&client.site, &session, clock) => {}
         () = ignores_ping(&client, &session, clock) => tracing::debug!("a ping was not answered"),
     }
     driver.abort();
+}
+
+/// Tells the client to go away once the member goes out of service. Completes if the client keeps
+/// the connection all the same, when its calls have ended or have had their time.
+async fn drain(site: &Site, session: &Mutex<Session>, clock: &dyn Clock) {
+    match site.closing().await {
+        Calls::Drained => lock(session).begin_close(),
+        Calls::Delayed | Calls::Served | Calls::Refused => lock(session).close(),
+    }
+    let until = clock.now() + site.handle.shared().request_timeout();
+    clock.sleep(DRAIN).await;
+    lock(session).close();
+    while clock.now() < until && lock(session).open_streams() > 0 {
+        clock.sleep(DRAIN / 10).await;
+    }
+    // The last answers leave meanwhile.
+    clock.sleep(DRAIN / 10).await;
 }
 
 /// Pings a silent client, and completes if it still sends nothing.
@@ -179,7 +218,7 @@ impl Ending<'_> {
 /// Answers one plain HTTP request on a connection beyond the limit, such as `/metrics`, and closes
 /// it.
 pub async fn serve_late(accepted: Accepted, site: Arc<Site>, _place: Place) {
-    let Some((stream, _)) = site.door.open(accepted).await else { return };
+    let Some((stream, _)) = site.door.open(accepted, false).await else { return };
     let is_secure = matches!(stream, Stream::Secure(_));
     let service = service_fn(|request: Request<Incoming>| {
         let (site, request) = (site.clone(), request.map(Body::new));

@@ -44,8 +44,13 @@ impl Door {
     }
 
     /// Makes a connection ready for requests. Also returns the names in the client's certificate,
-    /// if they tell who it is. `None` if the connection must be closed.
-    pub async fn open(&self, accepted: Accepted) -> Option<(Stream, Option<CertificateName>)> {
+    /// if they tell who it is. `None` if the connection must be closed. Without
+    /// `prefers_http2`, a client that offers both versions of HTTP gets the first.
+    pub async fn open(
+        &self,
+        accepted: Accepted,
+        prefers_http2: bool,
+    ) -> Option<(Stream, Option<CertificateName>)> {
         if let Socket::Tcp(stream) = &accepted.socket
             && let Err(error) = stream.set_nodelay(true)
         {
@@ -64,7 +69,7 @@ impl Door {
         let from = accepted.from;
         let opened = tokio::select! {
             biased;
-            opened = shake_hands(accepted) => opened,
+            opened = shake_hands(accepted, prefers_http2) => opened,
             () = self.handle.shared().env.clock.sleep(time) => {
                 Err(format!("it took longer than {time:?}").into())
             }
@@ -104,9 +109,13 @@ async fn until_closed(mut socket: Socket) {
     while socket.read(&mut bytes).await.is_ok_and(|read| read > 0) {}
 }
 
-async fn shake_hands(accepted: Accepted) -> Result<(Stream, Option<CertificateName>), Refusal> {
+/// Makes the TLS handshake, if the connection has one. It has no time limit.
+pub async fn shake_hands(
+    accepted: Accepted,
+    prefers_http2: bool,
+) -> Result<(Stream, Option<CertificateName>), Refusal> {
     match accepted.tls().await.map_err(|error| error.to_string())? {
-        Some(tls) => tls.accept(accepted.socket, accepted.from).await,
+        Some(tls) => tls.accept(accepted.socket, accepted.from, prefers_http2).await,
         None => Ok((Stream::Plain(accepted.socket), None)),
     }
 }

@@ -4,6 +4,7 @@ use crate::api::status::to_status;
 use crate::metrics::Metrics;
 use crate::pb::etcdserverpb::{AlarmType, RangeRequest};
 use crate::server::calls::handle::{Caller, Handle};
+use crate::server::member::state::{Calls, MemberState};
 
 /// One health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,22 +45,34 @@ impl Check {
         }
     }
 
-    /// Runs the check. Returns the reason if it fails.
-    pub async fn run(self, handle: &Handle) -> Option<String> {
+    /// Runs the check for the probe `kind`. Returns the reason if it fails.
+    pub async fn run(self, kind: &str, handle: &Handle) -> Option<String> {
+        let state = handle.shared().member_state();
         match self {
+            Check::DataCorruption if state == MemberState::Quarantined => not_serving(state),
             Check::DataCorruption => {
                 let corrupt = handle.shared().state().alarms.is_raised(AlarmType::Corrupt);
-                if !handle.shared().is_trusted() {
-                    return Some("the state of this member is not trusted".to_string());
-                }
                 corrupt.then(|| "alarm activated: CORRUPT".to_string())
             }
-            Check::SerializableRead => read(handle, true).await,
-            Check::LinearizableRead => read(handle, false).await,
+            Check::SerializableRead | Check::LinearizableRead => match not_serving(state) {
+                Some(_) if kind == "livez" && state.rules().is_live => None,
+                Some(reason) => Some(reason),
+                None => read(handle, self == Check::SerializableRead).await,
+            },
             Check::NonLearner => {
                 let learner = handle.view().is_learner;
                 learner.then(|| "not supported for learner".to_string())
             }
+        }
+    }
+}
+
+/// Why a member in this state takes no new clients; `None` if it does.
+pub fn not_serving(state: MemberState) -> Option<String> {
+    match state.rules().calls {
+        Calls::Served => None,
+        Calls::Delayed | Calls::Drained | Calls::Refused => {
+            Some(format!("{}: this member {}", state.name(), state.reason()))
         }
     }
 }
@@ -75,6 +88,9 @@ async fn read(handle: &Handle, serializable: bool) -> Option<String> {
 
 /// The result of `/health`: the first problem, if there is one.
 pub async fn sick(handle: &Handle, excluded: &[String], serializable: bool) -> Option<String> {
+    if let Some(reason) = not_serving(handle.shared().member_state()) {
+        return Some(reason);
+    }
     let alarms = handle.shared().state().alarms.list(AlarmType::None);
     for alarm in alarms {
         let name = alarm.alarm().as_str_name();

@@ -24,6 +24,7 @@ pub mod process;
 pub mod resumed;
 pub mod settings;
 pub mod site;
+pub mod starting;
 pub mod threads;
 pub mod unary;
 pub mod unsent;

@@ -1,4 +1,4 @@
-//! Plain HTTP requests: health, metrics and version.
+//! Plain HTTP requests: health, status, metrics and version.
 
 use crate::http::health::{self, Check};
 use crate::http::process;
@@ -6,6 +6,7 @@ use crate::metrics::ETCD_VERSION;
 use crate::pb::etcdserverpb::AlarmType;
 use crate::server::calls::handle::Handle;
 use crate::server::calls::maintenance::db_size;
+use crate::server::member::state::MemberState;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -28,6 +29,7 @@ pub async fn answer<B>(handle: &Handle, request: &Request<B>) -> Response<Body> 
     let checks = match path.strip_prefix('/').unwrap_or(path) {
         "version" => return get(request, || reply(StatusCode::OK, JSON, version(handle))),
         "metrics" => return get(request, || reply(StatusCode::OK, METRICS, metrics(handle))),
+        "status" => return get(request, || reply(StatusCode::OK, JSON, status(handle))),
         "debug/vars" => return get(request, || reply(StatusCode::OK, JSON, variables(handle))),
         "health" if request.method() == Method::GET => return health(handle, &query).await,
         "health" => return not_allowed(),
@@ -38,6 +40,24 @@ pub async fn answer<B>(handle: &Handle, request: &Request<B>) -> Response<Body> 
         Some(_) if request.method() != Method::GET => not_allowed(),
         Some((kind, checks)) => probe(handle, kind, checks, &query).await,
     }
+}
+
+/// Answers for the member `name` while it loads its data.
+pub fn answer_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
+    let state = MemberState::Starting;
+    let reason = health::not_serving(state).unwrap_or_default();
+    let path = request.uri().path().trim_start_matches('/');
+    let probe = health::checks_at(path).map(|(kind, _)| kind);
+    get(request, || match path {
+        "status" => reply(StatusCode::OK, JSON, format!("{}\n", state_json(state, name))),
+        "metrics" => {
+            let text = format!("detcd_member_state{{state=\"{}\"}} 1\n", state.name());
+            reply(StatusCode::OK, METRICS, text)
+        }
+        "health" => unhealthy(&reason),
+        _ if probe == Some("livez") => reply(StatusCode::OK, TEXT, "ok\n".to_string()),
+        _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason + "\n"),
+    })
 }
 
 /// Answers on the peer port.
@@ -102,6 +122,33 @@ fn version(handle: &Handle) -> String {
         "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{cluster}\",\
          \"storage\":\"{storage}\",\"detcd\":\"{own}\"}}"
     )
+}
+
+fn state_json(state: MemberState, name: &str) -> serde_json::Value {
+    serde_json::json!({ "state": state.name(), "reason": state.reason(), "name": name })
+}
+
+/// The state of this member and its view of consensus. It needs no login, so it has nothing that
+/// the metrics and `/debug/vars` do not show too, except the name.
+fn status(handle: &Handle) -> String {
+    let (shared, view) = (handle.shared(), handle.view());
+    let voters = shared.known().map(|known| known.voters()).unwrap_or_default();
+    let is_connected =
+        |id: &&u64| **id == shared.member_id || handle.peers().connected_for(**id).is_some();
+    let mut status = state_json(shared.member_state(), &shared.name);
+    for (name, id) in [
+        ("member_id", shared.member_id),
+        ("cluster_id", shared.cluster_id),
+        ("leader", view.leader),
+    ] {
+        status[name] = format!("{id:x}").into();
+    }
+    status["term"] = view.term.into();
+    status["commit"] = view.commit.into();
+    status["applied"] = view.applied.into();
+    status["voters"] = voters.len().into();
+    status["connected_voters"] = voters.iter().filter(is_connected).count().into();
+    format!("{status}\n")
 }
 
 /// The members, as those of an etcd cluster ask each other for them.
@@ -201,11 +248,15 @@ async fn health(handle: &Handle, query: &Query<'_>) -> Response<Body> {
         }
         Some(reason) => {
             metrics.health_failures.inc();
-            let reason = reason.replace('\\', "\\\\").replace('"', "\\\"");
-            let text = format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n");
-            reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
+            unhealthy(&reason)
         }
     }
+}
+
+fn unhealthy(reason: &str) -> Response<Body> {
+    let reason = reason.replace('\\', "\\\\").replace('"', "\\\"");
+    let text = format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n");
+    reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
 }
 
 /// Answers `/livez`, `/readyz` and their single checks.
@@ -222,7 +273,7 @@ async fn probe(
         if excluded.iter().any(|excluded| excluded == name) {
             continue;
         }
-        let failure = check.run(handle).await;
+        let failure = check.run(kind, handle).await;
         health::record(handle.metrics(), kind, name, failure.is_none());
         let line = match failure {
             None => writeln!(text, "[+]{name} ok"),

@@ -2,7 +2,9 @@
 
 use crate::access::certificate::CertificateName;
 use crate::api::audit::Audit;
+use crate::env::clock::Mono;
 use crate::env::rarely::Rarely;
+use crate::env::signal::Signal;
 use crate::http::access::Access;
 use crate::http::arriving::Arriving;
 use crate::http::gateway::Gateway;
@@ -15,6 +17,7 @@ use crate::http::threads::Threads;
 use crate::http::unsent::Unsent;
 use crate::pb::raftpb::peer_server::PeerServer;
 use crate::server::calls::handle::Handle;
+use crate::server::member::state::Calls;
 use crate::server::peer_service::PeerService;
 use crate::server::peers::dialer::MESSAGE_BYTES_MAX;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, ORIGIN};
@@ -48,6 +51,8 @@ pub struct Options {
     pub threads: Option<Arc<Threads>>,
     pub keepalive_interval: Duration,
     pub keepalive_timeout: Duration,
+    /// Until then, calls wait for a member that is about to serve (`--wait-cluster-ready-timeout`).
+    pub waits_until: Mono,
 }
 
 /// One port: what it serves, and its settings.
@@ -59,6 +64,17 @@ pub struct Site {
     pub door: Door,
     /// Keeps the log short while many calls are refused.
     pub refusals: Rarely,
+    /// The gRPC connections and JSON calls of clients that a stopping member waits for.
+    busy: Signal<usize>,
+}
+
+/// Keeps a stopping member waiting, until it is dropped.
+pub struct Busy<'a>(&'a Signal<usize>);
+
+impl Drop for Busy<'_> {
+    fn drop(&mut self) {
+        self.0.update(|busy| *busy -= 1);
+    }
 }
 
 pub enum Role {
@@ -70,7 +86,8 @@ pub enum Role {
 
 impl Site {
     fn new(handle: Handle, role: Role, options: Options, door: Door) -> Arc<Site> {
-        Arc::new(Site { handle, role, options, door, refusals: Rarely::default() })
+        let (refusals, busy) = (Rarely::default(), Signal::new(0));
+        Arc::new(Site { handle, role, options, door, refusals, busy })
     }
 
     /// A port of `--listen-client-urls`.
@@ -95,6 +112,51 @@ impl Site {
     pub fn probes(handle: Handle, options: Options) -> Arc<Site> {
         let door = Door::new(&handle, PROBES, places::PROBES_MAX / 2);
         Site::new(handle, Role::Probes, options, door)
+    }
+
+    /// What the member does with calls on this port. Members and probes are served in every state.
+    pub fn calls(&self) -> Calls {
+        match self.role {
+            Role::Clients(..) => self.handle.shared().member_state().rules().calls,
+            Role::Peers(_) | Role::Probes => Calls::Served,
+        }
+    }
+
+    /// Admits a gRPC connection or a JSON call; `None` if the member serves no clients. Such a
+    /// connection must be closed without an answer: clients then try another member, which many do
+    /// not after an error.
+    pub async fn admit(&self) -> Option<Busy<'_>> {
+        let shared = self.handle.shared();
+        if self.calls() == Calls::Delayed {
+            tokio::select! {
+                biased;
+                _ = shared.await_state(|state| state.rules().calls != Calls::Delayed) => {}
+                () = shared.env.clock.sleep_until(self.options.waits_until) => {}
+            }
+        }
+        // It is counted first, so that a member which begins to stop now waits for it.
+        self.busy.update(|busy| *busy += 1);
+        Some(Busy(&self.busy)).filter(|_| self.calls() == Calls::Served)
+    }
+
+    /// Completes when the connections of clients must end, with what happens to their calls.
+    pub async fn closing(&self) -> Calls {
+        if !matches!(self.role, Role::Clients(..)) {
+            return std::future::pending().await;
+        }
+        let state = self.handle.shared().await_state(|state| state.rules().calls != Calls::Served);
+        state.await.rules().calls
+    }
+
+    /// Completes when no admitted connection or call is left, or after the request timeout.
+    pub async fn drained(&self) {
+        let shared = self.handle.shared();
+        tokio::select! {
+            biased;
+            _ = self.busy.wait_for(|busy| *busy == 0) => {}
+            _ = shared.stopped() => {}
+            () = shared.env.clock.sleep(shared.request_timeout()) => {}
+        }
     }
 
     /// Counts a new connection; `None` if there are too many.

@@ -10,7 +10,7 @@ use crate::raft::state::{Role, State};
 impl State {
     /// Campaigns, if this member may. A transfer skips the pre-vote.
     pub(super) fn campaign(&mut self, transfer: bool) {
-        if matches!(self.role, Role::Leader(_)) || !self.is_promotable() {
+        if matches!(self.role, Role::Leader(_)) || !self.is_promotable() || self.halted {
             return;
         }
         // Committed but not applied here: this member would count a quorum of the past.

@@ -12,6 +12,7 @@ use crate::raft::progress::ProgressView;
 use crate::raft::ready::{Ready, RoleKind, Write};
 use crate::raft::state::{Role, State};
 use crate::raft::step::{Step, is_sane, is_wellformed, request_of};
+use crate::raft::violation::Violation;
 
 pub use crate::raft::leader::{ProposeRefused, TransferRefused};
 pub use crate::raft::state::{Config, Recovered};
@@ -42,13 +43,20 @@ impl RaftCore {
         }
     }
 
-    /// Handles a message from another member. Stale, misdirected and invalid messages are ignored.
+    /// Handles a message from another member. Stale and misdirected messages are ignored. One that
+    /// no correct member sends is reported in `Ready::violations`.
     pub fn step(&mut self, message: Message) {
         let state = &mut self.state;
         if message.to != state.id() || message.from == state.id() || message.from == 0 {
             return;
         }
         if !is_sane(&message) {
+            return state.violated(Violation::Malformed { from: message.from });
+        }
+        if state.halted {
+            if matches!(message.payload, Payload::Heartbeat { .. }) {
+                state.send(message.from, Payload::Halted { last_index: state.log.last_index() });
+            }
             return;
         }
         match request_of(message) {
@@ -137,6 +145,7 @@ impl RaftCore {
             || (!state.installing && state.log.has_applicable())
             || !state.read_states.is_empty()
             || state.snapshot_offer.is_some()
+            || !state.violations.is_empty()
             || state.soft_state() != state.soft_state_told
     }
 
@@ -160,6 +169,7 @@ impl RaftCore {
             read_states: std::mem::take(&mut state.read_states),
             soft_state,
             snapshot: state.snapshot_offer.take(),
+            violations: std::mem::take(&mut state.violations),
         }
     }
 
@@ -244,6 +254,9 @@ impl RaftCore {
     /// brings the durable log in line with it.
     pub fn install_snapshot(&mut self, index: Index, term: Term, conf_state: ConfState) {
         let state = &mut self.state;
+        if state.log.contradicts(index, term) {
+            return state.diverged(state.leader());
+        }
         // The sender may have reached a later term since it offered the snapshot. This member
         // adopts that term, as it does with the term of a message (Raft paper, section 5.1): no
         // leader may have a log that ends in a term after its own.
@@ -449,7 +462,7 @@ mod tests {
                     let reject = flag.then_some(RejectHint { index: b, term: c });
                     Payload::AppendResponse { index: a, reject }
                 }
-                8 => Payload::Heartbeat { commit: a, read_seq: b },
+                8 => Payload::Heartbeat { commit: a, read_seq: b, matched: (c, b) },
                 9 => Payload::HeartbeatResponse { read_seq: a },
                 10 => Payload::Committed { index: a, term: b },
                 11 => Payload::TimeoutNow,

@@ -6,6 +6,7 @@ use crate::raft::log::Appended;
 use crate::raft::message::{Entry, Index, NodeId, Payload, RejectHint, Term};
 use crate::raft::ready::{ReadState, SnapshotOffer};
 use crate::raft::state::{ForwardedRead, Role, State};
+use crate::raft::violation::Violation;
 
 impl State {
     /// Becomes a follower of `leader` in `term`; 0 if no leader is known.
@@ -31,13 +32,15 @@ impl State {
     /// Notes that `from` leads this term. Returns false if another member already leads it.
     fn follow(&mut self, from: NodeId) -> bool {
         match &self.role {
-            Role::Leader(_) => false,
             Role::Follower { leader, .. } if *leader == from => {
                 self.election_elapsed = 0;
                 true
             }
-            // A term has one leader only. A second one is a faulty member.
-            Role::Follower { leader, .. } if *leader != 0 => false,
+            // A term has one leader only, unless a member has voted twice.
+            Role::Leader(_) | Role::Follower { leader: 1.., .. } => {
+                self.violated(Violation::TwoLeaders { other: from, term: self.term });
+                false
+            }
             Role::Follower { .. } | Role::PreCandidate { .. } | Role::Candidate { .. } => {
                 self.become_follower(self.term, from);
                 true
@@ -67,24 +70,50 @@ impl State {
                 let response = Payload::AppendResponse { index: prev_index, reject: Some(hint) };
                 self.send(from, response);
             }
-            Appended::Broken => {}
+            Appended::Broken => self.diverged(from),
         }
     }
 
-    pub(super) fn handle_heartbeat(&mut self, from: NodeId, commit: Index, read_seq: u64) {
+    /// Halts, because the log of `other` contradicts what is committed here.
+    pub(super) fn diverged(&mut self, other: NodeId) {
+        self.violated(Violation::Diverged { other, commit: self.log.commit() });
+    }
+
+    pub(super) fn handle_heartbeat(
+        &mut self,
+        from: NodeId,
+        commit: Index,
+        read_seq: u64,
+        (matched, term): (Index, Term),
+    ) {
         if !self.follow(from) {
             return;
         }
-        // A correct leader never sends a commit index beyond what this member acknowledged.
-        if commit <= self.log.last_index() {
-            self.log.commit_to(commit);
+        if term != 0 && self.log.contradicts(matched, term) {
+            return self.diverged(from);
         }
+        // What this member has acknowledged in a term stays in its log for that term. An earlier
+        // copy of the log is shorter, or ends with entries that were replaced since. A leader of
+        // version 0.2 sends only `commit`.
+        let (acknowledged, last_index) = (matched.max(commit), self.log.last_index());
+        let is_replaced = term != 0 && self.log.term(matched).is_some_and(|own| own != term);
+        if acknowledged > last_index || is_replaced {
+            return self.violated(Violation::LostEntries {
+                leader: from,
+                acknowledged,
+                last_index,
+            });
+        }
+        self.log.commit_to(commit);
         self.send(from, Payload::HeartbeatResponse { read_seq });
     }
 
     pub(super) fn handle_snapshot(&mut self, from: NodeId, index: Index, term: Term) {
         if !self.follow(from) {
             return;
+        }
+        if self.log.contradicts(index, term) {
+            return self.diverged(from);
         }
         if index <= self.log.commit() || self.log.term(index) == Some(term) {
             // The log already has this entry. A snapshot is committed, so the matching entry is

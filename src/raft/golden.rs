@@ -73,6 +73,9 @@ fn message_text(message: &Message) -> String {
         Payload::AppendResponse { index, reject: Some(hint) } => {
             format!("AppendRejected {index} hint {}/{}", hint.index, hint.term)
         }
+        Payload::Heartbeat { commit, read_seq, matched: _ } => {
+            format!("Heartbeat {{ commit: {commit}, read_seq: {read_seq} }}")
+        }
         other => format!("{other:?}"),
     };
     format!("{from}->{to} term {term} {payload}")
@@ -177,6 +180,9 @@ impl Group {
             }
             if let Some(offer) = ready.snapshot {
                 self.say(&format!("{id} is offered {offer:?}"));
+            }
+            for violation in ready.violations {
+                self.say(&format!("{id} finds {violation:?}"));
             }
             if !ready.committed.is_empty() {
                 self.say(&format!("{id} applies {}", entries_text(&ready.committed)));

@@ -12,6 +12,7 @@ use crate::raft::progress::{Progress, ProgressState};
 use crate::raft::quorum::{agreed, majority};
 use crate::raft::read_index::{ReadQueue, Waiting};
 use crate::raft::state::{Config, Leader, Role, State};
+use crate::raft::violation::Violation;
 
 /// Number of heartbeat intervals that a member has to take over leadership before the leader asks
 /// the next one. Taking over costs a round trip and two syncs.
@@ -169,8 +170,8 @@ impl State {
             return;
         }
         if index > log.last_index() {
-            // No follower can match entries that this leader doesn't have.
-            return;
+            // A leader has all committed entries (Leader Completeness, paper section 5.4).
+            return self.violated(Violation::FollowerAhead { follower: from, index });
         }
         let news = progress.accepted(index);
         match progress.state {
@@ -249,7 +250,8 @@ impl State {
         for (&to, progress) in &leader.progress {
             // After the entries that the follower acknowledged, its log may differ from this one.
             let commit = log.commit().min(progress.matched);
-            let payload = Payload::Heartbeat { commit, read_seq };
+            let matched = (progress.matched, log.term(progress.matched).unwrap_or(0));
+            let payload = Payload::Heartbeat { commit, read_seq, matched };
             outbox.push(Message { from, to, term, payload });
         }
     }

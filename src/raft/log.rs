@@ -200,6 +200,13 @@ impl Log {
         (last_term, last_index) >= (self.last_term(), self.last_index())
     }
 
+    /// Whether a log with an entry of `term` at `index` differs from what is committed here. Terms
+    /// never fall, so a compacted entry had at most the term of the compaction point.
+    pub fn contradicts(&self, index: Index, term: Term) -> bool {
+        index <= self.commit
+            && self.term(index).map_or(term > self.snapshot_term, |own| own != term)
+    }
+
     /// Appends an entry of this leader.
     pub fn push(&mut self, entry: Entry) {
         let (last, last_term) = (self.last_index(), self.last_term());
@@ -221,6 +228,10 @@ impl Log {
         entries: Vec<Entry>,
     ) -> Appended {
         let last_sent = prev_index + entries.len() as u64;
+        let contradicts = |entry: &Entry| self.contradicts(entry.index, entry.term);
+        if self.contradicts(prev_index, prev_term) || entries.iter().any(contradicts) {
+            return Appended::Broken;
+        }
         if last_sent <= self.commit {
             // All of it is committed here, and perhaps compacted: it agrees, even if the term is
             // unknown.
@@ -230,9 +241,6 @@ impl Log {
             return Appended::Rejected;
         }
         let skipped = self.commit.saturating_sub(prev_index) as usize;
-        if skipped > 0 && self.term(self.commit) != Some(entries[skipped - 1].term) {
-            return Appended::Broken;
-        }
         for entry in entries.into_iter().skip(skipped) {
             match self.term(entry.index) {
                 Some(term) if term == entry.term => continue,

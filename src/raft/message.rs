@@ -150,10 +150,17 @@ pub enum Payload {
         reject: Option<RejectHint>,
     },
     /// `commit` never exceeds what the receiver has acknowledged. `read_seq` is the leader's newest
-    /// ReadIndex round.
+    /// ReadIndex round. `matched` is the last entry that the receiver has acknowledged, with its
+    /// term; the term is 0 if the leader has compacted that entry.
     Heartbeat {
         commit: Index,
         read_seq: u64,
+        matched: (Index, Term),
+    },
+    /// The answer to a heartbeat from a member that has halted (`Violation::halts`). It counts for
+    /// no quorum.
+    Halted {
+        last_index: Index,
     },
     /// Returns the round, so that the answer to an old round never confirms a later read.
     HeartbeatResponse {

@@ -11,7 +11,8 @@
 //! 4. `progress`: what a leader knows of one follower, and how much it may have in flight to it.
 //! 5. `confchange`: how membership changes, one server at a time.
 //! 6. `read_index`: linearizable reads without a log entry.
-//! 7. `ready`: what the driver must do, and the order in which it must do it.
+//! 7. `ready`: what the driver must do, and the order in which it must do it. `violation`: the
+//!    proofs of a broken guarantee that it may contain.
 //! 8. `state`, then `follower`, `candidate`, `leader`: the rules of the Raft paper, role by role.
 //! 9. `step`: which handler a message goes to, by its term and its content.
 //! 10. `core`: `RaftCore`, the methods that the driver calls.
@@ -27,6 +28,7 @@ pub mod quorum;
 pub mod confchange;
 pub mod read_index;
 pub mod ready;
+pub mod violation;
 
 pub mod state;
 

@@ -23,12 +23,14 @@
 //!    number of entries at once.
 //! 6. `read_states` are served once the state machine has applied their index.
 //! 7. `snapshot` asks the driver to fetch the sender's state (see `SnapshotOffer`).
+//! 8. `violations` are reported to the operator. After one that `halts`, the driver stops.
 //!
 //! The driver may take later `Ready`s before it calls `persisted` and `applied` for an earlier one:
 //! the core does not wait for them. An acknowledgement of entries that have been overwritten since
 //! counts for nothing.
 
 use crate::raft::message::{Entry, HardState, Index, Message, NodeId, Term};
+use crate::raft::violation::Violation;
 
 /// The role of a member, without the role's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
@@ -108,4 +110,5 @@ pub struct Ready {
     /// Set if it has changed.
     pub soft_state: Option<SoftState>,
     pub snapshot: Option<SnapshotOffer>,
+    pub violations: Vec<Violation>,
 }

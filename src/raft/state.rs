@@ -7,6 +7,7 @@ use crate::raft::message::{ConfState, Entry, HardState, Index, Message, NodeId, 
 use crate::raft::progress::Progress;
 use crate::raft::read_index::ReadQueue;
 use crate::raft::ready::{ReadState, RoleKind, SnapshotOffer, SoftState};
+use crate::raft::violation::Violation;
 
 /// The settings of one member. Ticks are the driver's unit of time.
 #[derive(Clone, Debug)]
@@ -157,6 +158,9 @@ pub(super) struct State {
     /// applying.
     pub(super) installing: bool,
     pub(super) disk_stalled: bool,
+    pub(super) violations: Vec<Violation>,
+    /// This member has proof that its log can't be trusted, and takes no part any more.
+    pub(super) halted: bool,
     /// The last pre-vote request that this member ignored because it still heard from its leader:
     /// the candidate, the candidate's term, and its last index and term.
     pub(super) passed_over: Option<(NodeId, Term, (Index, Term))>,
@@ -209,6 +213,8 @@ impl State {
             snapshot_offer: None,
             installing: false,
             disk_stalled: false,
+            violations: Vec::new(),
+            halted: false,
             passed_over: None,
             conf_commit: 0,
             written: hard,
@@ -303,6 +309,15 @@ impl State {
         assert!(to != self.id() && to != 0, "a message from {} to {to}", self.id());
         let message = Message { from: self.id(), to, term: self.term, payload };
         self.outbox_after_write.push(message);
+    }
+
+    /// Reports a broken guarantee to the driver, and halts if it demands that.
+    pub(super) fn violated(&mut self, violation: Violation) {
+        self.violations.push(violation);
+        if violation.halts() {
+            self.halted = true;
+            self.leave_role();
+        }
     }
 
     /// Ends the present role, and refuses the reads that can't be served any more.

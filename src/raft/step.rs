@@ -4,6 +4,7 @@
 use crate::raft::leader::ProposeRefused;
 use crate::raft::message::{ConfChange, Message, Payload, RejectHint};
 use crate::raft::state::{Role, State};
+use crate::raft::violation::Violation;
 
 /// Larger terms and indexes can only come from a faulty peer. Below this limit sums can't overflow.
 const NUMBER_MAX: u64 = 1 << 62;
@@ -41,6 +42,7 @@ pub(super) fn is_sane(message: &Message) -> bool {
             | Payload::ReadIndex { .. }
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
+            | Payload::Halted { .. }
             | Payload::TransferLeader { .. }
             | Payload::TimeoutNow => true,
         }
@@ -59,6 +61,7 @@ pub(super) fn request_of(message: Message) -> Step {
         | Payload::ReadIndex { .. }
         | Payload::ReadIndexResponse { .. }
         | Payload::Committed { .. }
+        | Payload::Halted { .. }
         | Payload::TransferLeader { .. } => Step::Request(message),
         Payload::PreVote { .. }
         | Payload::PreVoteResponse { .. }
@@ -112,6 +115,9 @@ impl State {
                 self.handle_read_index_response(ctx, index);
             }
             Payload::Committed { index, term } => self.handle_committed(index, term),
+            Payload::Halted { last_index } => {
+                self.violated(Violation::FollowerHalted { follower: from, last_index });
+            }
             Payload::TransferLeader { target } if leads => {
                 // The leader refuses a target that doesn't vote. The sender expects no answer.
                 self.transfer_here(target).ok();
@@ -148,8 +154,8 @@ impl State {
             Payload::AppendResponse { index, reject } => {
                 self.handle_append_response(from, index, reject);
             }
-            Payload::Heartbeat { commit, read_seq } => {
-                self.handle_heartbeat(from, commit, read_seq);
+            Payload::Heartbeat { commit, read_seq, matched } => {
+                self.handle_heartbeat(from, commit, read_seq, matched);
             }
             Payload::HeartbeatResponse { read_seq } => {
                 self.handle_heartbeat_response(from, read_seq);
@@ -161,6 +167,7 @@ impl State {
             | Payload::ReadIndex { .. }
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
+            | Payload::Halted { .. }
             | Payload::TransferLeader { .. } => {}
         }
     }
@@ -199,6 +206,7 @@ impl State {
             | Payload::ReadIndex { .. }
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
+            | Payload::Halted { .. }
             | Payload::TransferLeader { .. } => {
                 self.become_follower(message.term, 0);
                 true
@@ -233,6 +241,7 @@ impl State {
             | Payload::ReadIndex { .. }
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
+            | Payload::Halted { .. }
             | Payload::TransferLeader { .. } => {}
         }
     }

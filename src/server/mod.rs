@@ -32,6 +32,7 @@
 //! | `ring/applier`, `compactor` | removes compacted records from memory |
 //! | `ring/ticker` | turns the clock into ticks for the core |
 //! | `ring/leave` | only in a removed member: stops it when the others no longer need its vote |
+//! | `ring/violations` | only in a member whose log can't be trusted: stops it for good |
 //! | `peers/streams` | one for each other member: keeps a stream to it open |
 //! | `peers/prober` | measures round trips, and asks the others for their versions |
 //! | `calls/keep_alive` | renews leases in batches, on the leader or through it |
@@ -44,6 +45,7 @@
 //! | `checkpoints/repair` | fetches damaged values from other members |
 //! | `checkpoints/scrub` | reads all runs again and again to find damage |
 //! | `upkeep/publish` | publishes this member's name and client URLs, and then ends |
+//! | `upkeep/publish`, `catch_up` | finds out when this member has caught up and may serve |
 //! | `upkeep/versions` | on the leader: raises the cluster version |
 //! | `upkeep/auto_compactor` | on the leader: requests compactions |
 //! | `upkeep/space_driver` | checks the quota and the disk, and raises the alarm NOSPACE |
@@ -146,7 +148,6 @@ pub mod upkeep;
 
 use crate::env::Env;
 use crate::env::passwords::Passwords;
-use crate::env::recorder::{self, Standing};
 use crate::env::wakes;
 use crate::membership::Members;
 use crate::metrics::Metrics;
@@ -159,16 +160,19 @@ use crate::storage::data_dir::DataDir;
 use crate::storage::reserve::Reserve;
 use crate::storage::wal::Wal;
 use crate::watch::hub::{Hub, HubOptions};
-use calls::handle::{Caller, Handle};
+use calls::handle::Handle;
 use checkpoints::checkpointer::Checkpointer;
+use member::halt_file::HaltFile;
 use member::shared::{Parts, Shared, StopReason};
 use member::sign_in::SignIn;
 use member::space::{Space, SpaceParts};
+use member::state::{Calls, Change};
 use member::tokens::Tokens;
 use peer_service::PeerService;
 use peers::streams::Peers;
 use ring::node::{Node, Outlets};
 use ring::reconfig_check::MembershipOptions;
+use ring::violations::Violations;
 use startup::recovery::{Recovery, recover};
 use startup::server_config::ServerConfig;
 use startup::start_error::StartError;
@@ -232,8 +236,6 @@ impl ServerConfig {
 /// A running server. Dropping it leaves its tasks running; `stop` ends them.
 pub struct Server {
     handle: Handle,
-    name: String,
-    client_urls: Vec<String>,
     tasks: Vec<JoinHandle<()>>,
     // Keeps the data directory locked while the server lives.
     _data_dir: DataDir,
@@ -249,17 +251,9 @@ impl Server {
         let recovery = recover(&config, &env).await?;
         recovery.report(&*env.recorder);
         let configured = config.known_members(&recovery.remotes);
+        let lifecycle = startup::first_state::first_state(&recovery, &config, &*env.recorder);
         let Recovery { data_dir, wal, cluster_id, member_id, state, core, runs, next, .. } =
             recovery;
-        let standing = match (recovery.is_damaged, config.initial_corrupt_check) {
-            (true, _) => Standing::Quarantined,
-            (false, true) => Standing::Unverified,
-            (false, false) => Standing::Trusted,
-        };
-        if standing != Standing::Trusted {
-            let index = state.applied().index;
-            env.recorder.record(&recorder::Event::Standing { standing, index });
-        }
         let (inbox, events) = mpsc::channel(INBOX_EVENTS);
         let core_config = config.core_config(member_id, env.seed);
         let metrics = Arc::new(Metrics::new());
@@ -273,6 +267,7 @@ impl Server {
         };
         let shared = Arc::new(Shared::new(Parts {
             env,
+            name: config.name.clone(),
             cluster_id,
             member_id,
             limits: config.limits.clone(),
@@ -289,7 +284,7 @@ impl Server {
             lease_ttl_secs_min: config.lease_ttl_secs_min(),
             lease_checkpoint_interval: config.lease_checkpoint_interval,
             state,
-            standing,
+            lifecycle,
             hub,
             metrics,
         }));
@@ -300,20 +295,21 @@ impl Server {
         }
         let core = RaftCore::new(core_config, core);
         let heartbeat = Duration::from_millis(config.heartbeat_ms);
-        let membership = config.membership;
+        let (membership, halt_file) = (config.membership, HaltFile::new(&data_dir.member_dir()));
         let recheck = upkeep::state_check::recheck(shared.clone(), config.corrupt_check_interval);
-        let parts = RingParts { core, wal, next, events, heartbeat, membership };
+        let parts = RingParts { core, wal, next, events, heartbeat, membership, halt_file };
         let handle = Handle::new(shared, peers);
         let mut tasks = spawn_tasks(parts, &handle);
         let (name, client_urls) = (config.name, config.advertise_client_urls);
         let publish = upkeep::publish::run(handle.clone(), name.clone(), client_urls.clone());
         tasks.push(tokio::spawn(publish));
+        tasks.push(tokio::spawn(upkeep::publish::catch_up(handle.clone(), name, client_urls)));
         tasks.push(tokio::spawn(recheck));
         let versions = upkeep::versions::run(handle.clone(), config.rollback_time);
         tasks.push(tokio::spawn(versions));
         let compactor = upkeep::auto_compactor::run(handle.clone(), config.auto_compaction);
         tasks.push(tokio::spawn(compactor));
-        Ok(Server { handle, name, client_urls, tasks, _data_dir: data_dir })
+        Ok(Server { handle, tasks, _data_dir: data_dir })
     }
 
     pub fn handle(&self) -> Handle {
@@ -325,11 +321,9 @@ impl Server {
         PeerService::new(self.handle.clone())
     }
 
-    /// Completes once clients can be served: the cluster knows this member and has a version, and
-    /// the state of this member is trusted.
+    /// Completes once this member serves clients (`member/state`).
     pub async fn ready(&self) {
-        upkeep::publish::published(&self.handle, &self.name, &self.client_urls).await;
-        self.handle.shared().trusted().await;
+        self.handle.shared().await_state(|state| state.rules().calls == Calls::Served).await;
     }
 
     /// Completes when the server has stopped.
@@ -337,18 +331,23 @@ impl Server {
         self.handle.stopped().await
     }
 
-    /// Transfers leadership if this member leads, then ends all tasks.
-    pub async fn stop(mut self) {
-        let view = self.handle.view();
-        if view.is_leader && self.handle.stop_reason().is_none() {
-            let (shared, me) = (self.handle.shared(), Caller::server());
+    /// Takes no new clients, ends watches, and transfers leadership if this member leads. Calls
+    /// that have begun go on until `stop`.
+    pub async fn begin_stop(&self) {
+        let shared = self.handle.shared();
+        shared.change_state(Change::Stopping);
+        if self.handle.view().is_leader && self.handle.stop_reason().is_none() {
             tokio::select! {
                 biased;
                 // If no member can take over, the others elect a leader after a timeout.
-                _nobody = self.handle.move_leader(&me, 0) => {}
+                _nobody = self.handle.transfer_leadership(0) => {}
                 () = shared.env.clock.sleep(shared.election_timeout) => {}
             }
         }
+    }
+
+    /// Ends all tasks, and the calls that still wait for them.
+    pub fn stop(mut self) {
         self.handle.shared().stop(StopReason::Requested);
         self.handle.shared().pending().stop();
         self.handle.queues().keep_alives.stop();
@@ -367,17 +366,19 @@ struct RingParts {
     events: mpsc::Receiver<member::event::Event>,
     heartbeat: Duration,
     membership: MembershipOptions,
+    halt_file: HaltFile,
 }
 
 fn spawn_tasks(parts: RingParts, handle: &Handle) -> Vec<JoinHandle<()>> {
     let (shared, peers) = (handle.shared(), handle.peers());
-    let RingParts { core, wal, next, events, heartbeat, membership } = parts;
+    let RingParts { core, wal, next, events, heartbeat, membership, halt_file } = parts;
     let (log, log_jobs) = mpsc::unbounded_channel();
     let (apply, apply_jobs) = mpsc::unbounded_channel();
     let (offers, offered) = mpsc::channel(1);
     let (rebuilds, wishes) = mpsc::channel(1);
     let checkpointer = Checkpointer::new(shared.clone(), peers.clone(), next);
-    let outlets = Outlets { peers: peers.clone(), log, apply, offers };
+    let violations = Violations::new(shared.clone(), halt_file);
+    let outlets = Outlets { peers: peers.clone(), log, apply, offers, violations };
     let tick = heartbeat / ring::ticker::TICKS_PER_HEARTBEAT;
     let node = Node::new(core, shared.clone(), outlets, membership);
     vec![

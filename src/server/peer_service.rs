@@ -98,8 +98,12 @@ impl Peer for PeerService {
         };
         while let Some(batch) = stream.message().await.inspect_err(broken)? {
             let awaits = batch.awaits_commit;
+            let count = batch.messages.len();
             let messages = batch.messages.into_iter().filter_map(|m| wire::decode(from, to, m));
             let messages: Vec<Message> = messages.collect();
+            if messages.len() < count {
+                metrics.peer_received_failures_total.with_label_values(&[&hex(from)]).inc();
+            }
             if !self.peers.heard(from, &messages, awaits) && self.is_removed(from) {
                 return Ok(Response::new(removed(from)));
             }
@@ -172,8 +176,7 @@ impl Peer for PeerService {
         let change = request.change.filter(|change| core_change(change).is_some());
         let change =
             change.ok_or_else(|| Status::invalid_argument("the change names no member"))?;
-        let changed = reconfigure::change_here(&self.handle, change).await;
-        Ok(Response::new(reconfigure::answer(changed)))
+        Ok(Response::new(reconfigure::serve_forwarded(&self.handle, change, request.caller).await))
     }
 
     type FetchSnapshotStream = BoxStream<'static, Result<pb::SnapshotChunk, Status>>;

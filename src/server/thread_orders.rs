@@ -105,11 +105,11 @@ async fn serve(begin: &impl Fn(&World)) {
         if world.stop.load(Ordering::SeqCst)
             && let Some(server) = server.take()
         {
-            server.stop().await;
+            server.stop();
         }
     }
     if let Some(server) = server {
-        server.stop().await;
+        server.stop();
     }
 }
 
@@ -255,7 +255,7 @@ fn a_member_in_quarantine_answers_nobody() {
                 let must_fail = is_known.load(Ordering::SeqCst);
                 match block_on(handle.range(&Caller::anonymous(), request.clone())) {
                     Ok(_) => assert!(!must_fail),
-                    Err(error) => return assert_eq!(error, Error::Corrupt),
+                    Err(error) => return assert_eq!(error, Error::NotServing),
                 }
                 thread::yield_now();
             }
@@ -269,7 +269,7 @@ fn a_member_in_quarantine_answers_nobody() {
                         watch_everything(&session, &Identity::Anonymous, 0);
                         while next(&mut session).is_ok() {}
                     }
-                    Err(error) => return assert_eq!(error, Error::Corrupt),
+                    Err(error) => return assert_eq!(error, Error::NotServing),
                 }
             }
         });

@@ -21,6 +21,8 @@ use tokio_rustls::rustls::{
 /// Makes the handshakes of one kind of port.
 pub struct Server {
     acceptor: TlsAcceptor,
+    /// The same, but it chooses HTTP/1 if the client offers both versions.
+    http1_acceptor: TlsAcceptor,
     /// Whether a certificate must be valid for the address that it is used from.
     checks_address: bool,
     /// Whether the requests of a client carry the names in its certificate.
@@ -46,7 +48,10 @@ impl Server {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
+        let mut http1 = config.clone();
+        http1.alpn_protocols.reverse();
         Ok(Server {
+            http1_acceptor: TlsAcceptor::from(Arc::new(http1)),
             acceptor: TlsAcceptor::from(Arc::new(config)),
             checks_address: port.checks_address && port.asks_for_certificates(),
             names_clients: port.client_cert_auth,
@@ -62,8 +67,10 @@ impl Server {
         &self,
         socket: Socket,
         from: Option<IpAddr>,
+        prefers_http2: bool,
     ) -> Result<(Stream, Option<CertificateName>), Refusal> {
-        let shaken = self.acceptor.accept(socket).into_fallible().await;
+        let acceptor = if prefers_http2 { &self.acceptor } else { &self.http1_acceptor };
+        let shaken = acceptor.accept(socket).into_fallible().await;
         let stream = shaken.map_err(|(error, socket)| {
             let held = is_of_tls(&error).then_some(socket);
             Refusal { reason: reason(&error), held }

@@ -103,6 +103,7 @@ async fn heal(cluster: &Cluster, sick: usize) -> Vec<Result<Bytes, Status>> {
         assert!(begin.elapsed() < PATIENCE, "not healed:\n{log}");
     }
     println!("healed after {:?}, {} answers", begin.elapsed(), answers.len());
+    assert!(wait_writable(&urls[sick], PATIENCE).await, "it catches up");
     let answer = put(&urls[sick], "after", "x").await.expect("it takes writes again");
     let revision = answer.header.expect("an answer has a header").revision;
     assert_eq!(read(&urls[sick], false).await.expect("it serves again"), "true");
@@ -126,14 +127,17 @@ async fn a_member_that_differs_from_the_others_is_found_and_rebuilt() {
     alter(&cluster.members[2].dir, "kept", "bent", false).await;
     cluster.spawn(2).expect("the member starts");
     let answers = heal(&cluster, 2).await;
-    let gated = |answer: &Result<Bytes, Status>| {
-        matches!(answer, Err(status) if status.code() == Code::DataLoss
-            && status.message() == "etcdserver: corrupt cluster")
-    };
     // Once the damage is detected, the member returns no data until it is repaired.
-    if let Some(found) = answers.iter().position(gated) {
+    let served = answers.iter().position(is_false).unwrap_or(0);
+    if let Some(found) = answers.iter().skip(served).position(Result::is_err) {
+        let found = served + found;
         assert!(!answers[found..].iter().any(is_false), "{answers:?}");
     }
+    // No client is told of damage: it would give up instead of asking another member.
+    let is_told = |answer: &Result<Bytes, Status>| {
+        answer.as_ref().is_err_and(|status| status.code() == Code::DataLoss)
+    };
+    assert!(!answers.iter().any(is_told), "{answers:?}");
     // The member has stored its new state, so it also survives a kill.
     cluster.kill(2).expect("the member dies");
     cluster.spawn(2).expect("the member starts again");

@@ -20,6 +20,7 @@ mod overload;
 mod quorum;
 mod recording;
 mod space;
+mod states;
 mod versions;
 mod wal_dump;
 

@@ -93,11 +93,6 @@ async fn the_first_member_of_three_names_the_others_and_is_ready_when_one_has_co
         assert!(begin.elapsed() < REQUEST_TIMEOUT + SLACK, "{:?}", cluster.log(0));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // Clients are served even now, for serializable reads.
-    while status(&cluster.members[0].client_url).await.is_err() {
-        assert!(begin.elapsed() < REQUEST_TIMEOUT + SLACK, "{:?}", cluster.log(0));
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
     let log = cluster.log(0).expect("its log");
     assert!(!log.contains("ready to serve client requests"), "{log}");
     cluster.spawn(1).expect("the second one starts");

@@ -401,7 +401,8 @@ async fn a_connection_tells_who_its_client_is() {
         });
         let accepted = listener.accept().await.expect("a connection");
         let server = accepted.tls().await.expect("it lives").expect("TLS");
-        let (_stream, name) = server.accept(accepted.socket, None).await.expect("a handshake");
+        let (_stream, name) =
+            server.accept(accepted.socket, None, true).await.expect("a handshake");
         assert_eq!(name.as_ref().map(|name| name.common_name.as_str()), expected);
         if let Some(name) = name {
             assert_eq!(name.uris, ["spiffe://example.org/alice"]);

@@ -126,7 +126,7 @@ impl Machine {
     }
 
     pub async fn stop(&self, server: Server) {
-        self.soon("a stop", server.stop()).await;
+        self.soon("a stop", async { server.stop() }).await;
         // Its tasks end when they run next, and release the lock of the directory.
         self.within(STEP, std::future::pending::<()>()).await;
     }

@@ -251,6 +251,9 @@ impl Ring {
         self.check(id)?;
         while self.core(id).is_some_and(|core| core.has_ready()) {
             let ready = self.core(id).expect("looked at above").ready();
+            if let Some(violation) = ready.violations.first() {
+                return Err(format!("NoFalseProof: {id} reports {violation:?}"));
+            }
             for message in ready.messages {
                 self.put(message)?;
             }

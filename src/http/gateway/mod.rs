@@ -10,7 +10,7 @@
 //! and the call continues after the last one.
 
 mod messages;
-mod paths;
+pub mod paths;
 
 use crate::api::audit::Address;
 use crate::api::max_message_bytes;

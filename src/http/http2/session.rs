@@ -181,7 +181,14 @@ impl Session {
     }
 
     pub(super) fn ping_answered(&mut self, payload: [u8; 8]) {
-        if payload == CLOSING_PING && !std::mem::replace(&mut self.is_closed, true) {
+        if payload == CLOSING_PING {
+            self.close();
+        }
+    }
+
+    /// Accepts no further request. The client may send those again that were on their way.
+    pub fn close(&mut self) {
+        if !std::mem::replace(&mut self.is_closed, true) {
             self.go_away(self.accepted, Violation(Code::NoError, ""));
         }
     }
@@ -232,7 +239,7 @@ impl Session {
         self.streams.contains_key(&id)
     }
 
-    pub(super) fn open_streams(&self) -> usize {
+    pub fn open_streams(&self) -> usize {
         self.streams.len()
     }
 

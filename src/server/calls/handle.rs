@@ -397,7 +397,7 @@ impl Handle {
         }
         Box::pin(self.read_on(*answer, None)).await.map_err(|error| match error {
             // The write is applied, but this member can't read its result.
-            Error::Unreadable | Error::Compacted | Error::Corrupt => Error::Timeout,
+            Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,
             error => error,
         })
     }
@@ -460,11 +460,13 @@ impl Handle {
         is_permitted: impl Fn(&Judge) -> Result<()>,
     ) -> Result<()> {
         self.next_step(&caller.who).await;
-        if is_permitted(&self.shared.state().judge(&caller.who)).is_ok() {
+        let check =
+            || is_permitted(&self.shared.known().ok_or(Error::NotServing)?.judge(&caller.who));
+        if check().is_ok() {
             return Ok(());
         }
         Box::pin(self.linearizable_barrier()).await?;
-        is_permitted(&self.shared.state().judge(&caller.who))
+        check()
     }
 
     /// Checks that the caller has the role `root`. Passes if authentication is off.
@@ -515,6 +517,11 @@ impl Handle {
     /// Transfers leadership to a member. With 0 the leader chooses the member.
     pub async fn move_leader(&self, caller: &Caller, target: NodeId) -> Result<()> {
         self.check_admin(caller).await?;
+        self.transfer_leadership(target).await
+    }
+
+    /// Like `move_leader`, on this member's own behalf.
+    pub async fn transfer_leadership(&self, target: NodeId) -> Result<()> {
         let (done, answer) = oneshot::channel();
         self.send(Event::TransferLeader { target, done }).await?;
         answer.await.map_err(|_| Error::Stopped)?

@@ -27,10 +27,6 @@ pub fn storage_version(members: &Members) -> &str {
     }
 }
 
-/// An error in the status of a member that is quarantined, or not yet compared with the others.
-const NOT_TRUSTED: &str =
-    "this member serves no data: its state is damaged, or not yet compared with the others";
-
 impl Handle {
     /// The status of this member; never waits for another member.
     ///
@@ -48,9 +44,6 @@ impl Handle {
         }
         if shared.space.is_disk_full() {
             errors.push("the disk of this member is full".to_string());
-        }
-        if !shared.is_trusted() {
-            errors.push(NOT_TRUSTED.to_string());
         }
         for alarm in state.alarms.list(AlarmType::None) {
             let name = alarm.alarm().as_str_name();

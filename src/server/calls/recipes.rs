@@ -145,7 +145,8 @@ impl Handle {
         });
         let (mut entered, guard) = answer.await.map_err(|_| Error::Stopped)??;
         if entered.waits {
-            match self.wait_turn(caller, prefix, &entered.place).await? {
+            let turn = self.wait_turn(caller, prefix, &entered.place).await;
+            match turn.map_err(after_write)? {
                 Some(header) => entered.header = header,
                 None => return Ok(None),
             }
@@ -282,6 +283,15 @@ impl Handle {
         };
         session.create(&caller.who, &request);
         Ok(session)
+    }
+}
+
+/// The error of a call whose key is already written. It must not say that nothing was done.
+fn after_write(error: Error) -> Error {
+    match error {
+        Error::NoLeader | Error::TooManyRequests => Error::Timeout,
+        Error::NotServing => Error::Stopped,
+        error => error,
     }
 }
 

@@ -1,15 +1,16 @@
 //! Membership changes, which a client may request from any member. Any member but the leader
-//! forwards the request to the leader, who checks it and proposes the change
-//! (`ring/conf_changes.rs`).
+//! forwards the request to the leader, with its caller. The leader authorizes the caller, checks
+//! the change and proposes it (`ring/conf_changes.rs`).
 
 use super::handle::{Caller, Handle};
 use super::keep_alive::leader_client;
+use crate::access::identity::Identity;
 use crate::apply::outcome::Response;
 use crate::env::clock::Mono;
 use crate::error::{Error, Result};
 use crate::membership::member_id;
 use crate::pb::raftpb::{self, ChangeRefusal, ConfChange, ConfChangeKind, Member};
-use crate::server::member::event::Event;
+use crate::server::member::event::{Event, MemberChange};
 use std::time::Duration;
 
 /// The pause before the next attempt to reach a leader.
@@ -20,10 +21,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// # Errors
 /// `NotLeader` when nothing was proposed because this member is not the leader; the reason of a
 /// refusal; `Timeout` when the outcome is unknown.
-pub async fn change_here(handle: &Handle, mut change: ConfChange) -> Result<Vec<Member>> {
+async fn change_here(
+    handle: &Handle,
+    mut change: ConfChange,
+    who: Identity,
+) -> Result<Vec<Member>> {
     let (id, answer) = handle.enter(prost::Message::encoded_len(&change))?;
     change.id = id;
-    handle.send(Event::ProposeConfChange { id, change }).await?;
+    handle.send(Event::ProposeConfChange(Box::new(MemberChange { change, who }))).await?;
     match answer.await.map_err(|_| Error::Stopped)?? {
         Response::Members(members) => Ok(members),
         other => unreachable!("a change of membership was answered with {other:?}"),
@@ -105,8 +110,8 @@ impl Handle {
         loop {
             shared.check_running()?;
             let changed = match shared.view().is_leader {
-                true => change_here(self, change.clone()).await,
-                false => ask_leader(self, change.clone(), deadline).await,
+                true => change_here(self, change.clone(), caller.who.clone()).await,
+                false => ask_leader(self, change.clone(), &caller.who, deadline).await,
             };
             match changed {
                 Err(Error::NotLeader) => {}
@@ -127,7 +132,12 @@ impl Handle {
 }
 
 /// Asks the leader for a change. Returns `NotLeader` if nothing was proposed because there is none.
-async fn ask_leader(handle: &Handle, change: ConfChange, deadline: Mono) -> Result<Vec<Member>> {
+async fn ask_leader(
+    handle: &Handle,
+    change: ConfChange,
+    who: &Identity,
+    deadline: Mono,
+) -> Result<Vec<Member>> {
     let shared = handle.shared();
     let (mut client, header) = leader_client(handle).map_err(|_| Error::NotLeader)?;
     let hello = raftpb::InfoRequest { header: Some(header.clone()) };
@@ -139,21 +149,46 @@ async fn ask_leader(handle: &Handle, change: ConfChange, deadline: Mono) -> Resu
         answer = client.info(hello) => answer.map_err(|_| Error::NotLeader)?,
         () = shared.env.clock.sleep(shared.election_timeout) => return Err(Error::NotLeader),
     };
-    let request = raftpb::ChangeMembersRequest { header: Some(header), change: Some(change) };
+    let caller = match who {
+        Identity::User(user) => {
+            raftpb::Caller { username: user.name.to_string(), auth_revision: user.revision }
+        }
+        Identity::Anonymous | Identity::BadToken | Identity::Member(_) | Identity::Server => {
+            raftpb::Caller::default()
+        }
+    };
+    let (header, change, caller) = (Some(header), Some(change), Some(caller));
+    let request = raftpb::ChangeMembersRequest { header, change, caller };
     let answer = tokio::select! {
         biased;
         answer = client.change_members(request) => answer.map_err(|_| Error::Timeout)?,
         () = shared.env.clock.sleep_until(deadline) => return Err(Error::Timeout),
     };
     let answer = answer.into_inner();
-    match refused(answer.refusal()) {
+    match refused(answer.refusal) {
         Some(error) => Err(error),
         None => Ok(answer.members),
     }
 }
 
-/// The answer to a member that requested a change.
-pub fn answer(changed: Result<Vec<Member>>) -> raftpb::ChangeMembersResponse {
+/// Makes a change that another member has forwarded, and returns the answer to that member.
+pub async fn serve_forwarded(
+    handle: &Handle,
+    change: ConfChange,
+    caller: Option<raftpb::Caller>,
+) -> raftpb::ChangeMembersResponse {
+    let who = match &caller {
+        None | Some(raftpb::Caller { auth_revision: 0, .. }) => Identity::Anonymous,
+        Some(user) => Identity::user(&user.username, user.auth_revision),
+    };
+    match change_here(handle, change, who).await {
+        // Version 0.2 names no caller, and would take a refusal that it does not know for success.
+        Err(Error::UserEmpty) if caller.is_none() => answer(Err(Error::UnhealthyCluster)),
+        changed => answer(changed),
+    }
+}
+
+fn answer(changed: Result<Vec<Member>>) -> raftpb::ChangeMembersResponse {
     match changed {
         Ok(members) => raftpb::ChangeMembersResponse { members, ..Default::default() },
         Err(error) => {
@@ -164,7 +199,7 @@ pub fn answer(changed: Result<Vec<Member>>) -> raftpb::ChangeMembersResponse {
     }
 }
 
-const REFUSALS: [(ChangeRefusal, Error); 10] = [
+const REFUSALS: [(ChangeRefusal, Error); 14] = [
     (ChangeRefusal::NotLeader, Error::NotLeader),
     (ChangeRefusal::MemberExists, Error::MemberExists),
     (ChangeRefusal::PeerUrlExists, Error::PeerUrlExists),
@@ -175,13 +210,17 @@ const REFUSALS: [(ChangeRefusal, Error); 10] = [
     (ChangeRefusal::TooManyLearners, Error::TooManyLearners),
     (ChangeRefusal::UnhealthyCluster, Error::UnhealthyCluster),
     (ChangeRefusal::TooManyRequests, Error::TooManyRequests),
+    (ChangeRefusal::UserEmpty, Error::UserEmpty),
+    (ChangeRefusal::UserNotFound, Error::UserNotFound),
+    (ChangeRefusal::PermissionDenied, Error::PermissionDenied),
+    (ChangeRefusal::AuthOldRevision, Error::AuthOldRevision),
 ];
 
-fn refused(refusal: ChangeRefusal) -> Option<Error> {
-    if refusal == ChangeRefusal::NotRefused {
+fn refused(refusal: i32) -> Option<Error> {
+    if refusal == i32::from(ChangeRefusal::NotRefused) {
         return None;
     }
-    let known = REFUSALS.iter().find(|(known, _)| *known == refusal);
+    let known = REFUSALS.iter().find(|(known, _)| i32::from(*known) == refusal);
     // After any other failure the change may have been made.
     Some(known.map_or(Error::Timeout, |(_, error)| error.clone()))
 }

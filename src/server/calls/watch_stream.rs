@@ -129,7 +129,7 @@ impl WatchSession {
             self.hub().map(|mut hub| (hub.poll_next(self.stream, cx.waker()), hub.is_behind()));
         let Some((response, behind)) = polled else {
             self.ended = true;
-            return Poll::Ready(Some(Err(Error::Corrupt)));
+            return Poll::Ready(Some(Err(Error::NotServing)));
         };
         if behind {
             // This response may have made room in the queue for watchers that lag behind.
@@ -164,13 +164,12 @@ async fn ending(shared: Arc<Shared>, require_leader: bool) -> Error {
     let mut leaderless_checks = 0;
     loop {
         if !require_leader {
-            shared.stopped().await;
-            return Error::Stopped;
+            return shared.closing().await;
         }
         let pause = shared.env.clock.sleep(shared.election_timeout);
         tokio::select! {
             biased;
-            _ = shared.stopped() => return Error::Stopped,
+            error = shared.closing() => return error,
             () = pause => {}
         }
         leaderless_checks = if shared.view().leader == 0 { leaderless_checks + 1 } else { 0 };

@@ -1,6 +1,7 @@
 //! The events in the inbox of the consensus task. A recording of them is enough to repeat an
 //! incident.
 
+use crate::access::identity::Identity;
 use crate::apply::machine::{Position, StateMachine};
 use crate::error::Result;
 use crate::pb::raftpb;
@@ -19,10 +20,7 @@ pub enum Event {
         again: bool,
     },
     /// A membership change. Its outcome comes from apply, or at once if it is refused.
-    ProposeConfChange {
-        id: u64,
-        change: raftpb::ConfChange,
-    },
+    ProposeConfChange(Box<MemberChange>),
     /// A linearizable read. The caller gets its answer once this member has applied everything that
     /// was committed when it asked.
     Read(oneshot::Sender<Result<Index>>),
@@ -80,6 +78,13 @@ pub enum Event {
     },
     /// The server stops.
     Stop,
+}
+
+/// A membership change, and the caller who asks for it.
+pub struct MemberChange {
+    /// Its id is that of the caller's entry in `Pending`.
+    pub change: raftpb::ConfChange,
+    pub who: Identity,
 }
 
 /// A state machine that is to replace the current one.

@@ -7,8 +7,12 @@ pub mod budget;
 pub mod checkpointing;
 /// The messages in the inbox of the consensus task.
 pub mod event;
+/// The file that keeps a member with an inconsistent log from starting.
+pub mod halt_file;
 /// The hashes of the state after the latest entries.
 pub mod hash_history;
+/// Changes the state of this member.
+pub mod lifecycle;
 /// Checks the order in which a thread takes locks.
 pub mod lock_order;
 /// Names members in log lines.
@@ -25,8 +29,8 @@ pub mod shared;
 pub mod sign_in;
 /// The quota, and the free space on the disk.
 pub mod space;
-/// Whether this member may answer from its state.
-pub mod standing;
+/// The states of a member, and what it does in each.
+pub mod state;
 /// Makes long transfers pause for the writes of clients.
 pub mod throttle;
 /// The tokens of users.

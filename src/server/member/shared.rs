@@ -9,6 +9,7 @@ use super::pending::Pending;
 use super::removal::Removal;
 use super::sign_in::SignIn;
 use super::space::Space;
+use super::state::{Change, Lifecycle};
 use super::watchers::Watchers;
 use crate::apply::machine::StateMachine;
 use crate::env::Env;
@@ -133,6 +134,8 @@ pub enum StopReason {
     Removed,
     /// The disk failed. Writes that were not acknowledged may be lost; acknowledged writes are not.
     Disk(String),
+    /// The log of this member can't be trusted or applied. The text gives the cause and the cure.
+    Failed(String),
 }
 
 /// The lock on a member's state. When it is released, it reports the work done to the clock.
@@ -174,6 +177,7 @@ impl<G: Deref<Target = StateMachine>> Drop for Held<'_, G> {
 pub struct Shared {
     // Settings.
     pub env: Env,
+    pub name: String,
     pub cluster_id: u64,
     pub member_id: NodeId,
     pub limits: Limits,
@@ -215,7 +219,7 @@ pub struct Shared {
     hashes: Mutex<HashHistory>,
     /// How often an installed snapshot has replaced the whole state.
     pub swaps: Signal<u64>,
-    pub(super) standing: Signal<Standing>,
+    pub(super) lifecycle: Signal<Lifecycle>,
     /// Wakes the transfers that pause until an entry is applied.
     pub(super) next_apply: Notify,
 
@@ -228,6 +232,7 @@ pub struct Shared {
 /// The arguments of [`Shared::new`].
 pub struct Parts {
     pub env: Env,
+    pub name: String,
     pub cluster_id: u64,
     pub member_id: NodeId,
     pub limits: Limits,
@@ -239,7 +244,7 @@ pub struct Parts {
     pub configured: Members,
     pub inbox: mpsc::Sender<Event>,
     pub state: StateMachine,
-    pub standing: Standing,
+    pub lifecycle: Lifecycle,
     pub checkpoints: CheckpointOptions,
     pub runs: Arc<RunTable>,
     pub run_dir: PathBuf,
@@ -251,7 +256,7 @@ pub struct Parts {
 
 impl Shared {
     pub fn new(parts: Parts) -> Shared {
-        parts.metrics.quarantined.set(i64::from(parts.standing != Standing::Trusted));
+        parts.lifecycle.state().report(&parts.metrics);
         let mut chance = StdRng::seed_from_u64(parts.env.seed);
         // The high bits hold the member's id, so that two members never use the same request id.
         // The rest is random, so that it differs after each restart.
@@ -267,10 +272,11 @@ impl Shared {
         // The state was just recovered from the newest checkpoint.
         let applied = parts.state.applied().index;
         let mut hashes = HashHistory::default();
-        if !parts.state.is_lost() {
+        if !parts.state.is_lost() && applied > 0 {
             hashes.note(applied, parts.state.state_hash());
         }
         Shared {
+            name: parts.name,
             cluster_id: parts.cluster_id,
             member_id: parts.member_id,
             election_timeout: parts.election_timeout,
@@ -295,7 +301,7 @@ impl Shared {
             state: RwLock::new(parts.state),
             hashes: Mutex::new(hashes),
             swaps: Signal::new(0),
-            standing: Signal::new(parts.standing),
+            lifecycle: Signal::new(parts.lifecycle),
             next_apply: Notify::new(),
             pending: Mutex::new(pending),
             view: Mutex::new(View { applied, ..View::default() }),
@@ -427,6 +433,7 @@ impl Shared {
                 *stopped = Some(reason);
             }
         });
+        self.change_state(Change::Stopped);
     }
 
     pub fn stop_reason(&self) -> Option<StopReason> {

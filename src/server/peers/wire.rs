@@ -43,9 +43,10 @@ fn encode_payload(payload: Payload) -> Wire {
             hint_index: reject.map_or(0, |hint| hint.index),
             hint_term: reject.map_or(0, |hint| hint.term),
         }),
-        Payload::Heartbeat { commit, read_seq } => {
-            Wire::Heartbeat(pb::Heartbeat { commit, read_seq })
+        Payload::Heartbeat { commit, read_seq, matched: (matched_index, matched_term) } => {
+            Wire::Heartbeat(pb::Heartbeat { commit, read_seq, matched_index, matched_term })
         }
+        Payload::Halted { last_index } => Wire::Halted(pb::Halted { last_index }),
         Payload::HeartbeatResponse { read_seq } => {
             Wire::HeartbeatResponse(pb::HeartbeatResponse { read_seq })
         }
@@ -68,7 +69,7 @@ fn encode_payload(payload: Payload) -> Wire {
     }
 }
 
-/// Decodes a message; `None` if this member does not know its kind.
+/// Decodes a message; `None` if this member does not know its kind, or can't read its proposals.
 pub fn decode(from: NodeId, to: NodeId, message: pb::RaftMessage) -> Option<Message> {
     let payload = decode_payload(message.payload?)?;
     Some(Message { from, to, term: message.term, payload })
@@ -93,9 +94,17 @@ fn decode_payload(payload: Wire) -> Option<Payload> {
             let hint = RejectHint { index: p.hint_index, term: p.hint_term };
             Payload::AppendResponse { index: p.index, reject: p.rejected.then_some(hint) }
         }
-        Wire::Heartbeat(p) => Payload::Heartbeat { commit: p.commit, read_seq: p.read_seq },
+        Wire::Heartbeat(p) => {
+            let matched = (p.matched_index, p.matched_term);
+            Payload::Heartbeat { commit: p.commit, read_seq: p.read_seq, matched }
+        }
+        Wire::Halted(p) => Payload::Halted { last_index: p.last_index },
         Wire::HeartbeatResponse(p) => Payload::HeartbeatResponse { read_seq: p.read_seq },
-        Wire::Propose(p) => Payload::Propose { entries: p.entries },
+        Wire::Propose(p) => {
+            // An entry that no member can apply would stop all of them.
+            let is_request = |data| request::try_decode(data).is_ok_and(|r| r.op.is_some());
+            p.entries.iter().all(is_request).then_some(Payload::Propose { entries: p.entries })?
+        }
         Wire::ProposeConfChange(p) => {
             let change = request::core_change(&request::try_decode_conf_change(&p.data)?)?;
             Payload::ProposeConfChange { data: p.data, change }

@@ -13,7 +13,7 @@ use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::pb::raftpb;
 use crate::raft::message::Entry;
 use crate::server::member::event::{Event, Installed, Swap};
-use crate::server::member::shared::Shared;
+use crate::server::member::shared::{Shared, StopReason};
 use crate::server::runs::block_reader::NeededBlocks;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -111,6 +111,9 @@ async fn apply_all(entries: &[Entry], jobs: &mut Jobs, shared: &Shared) -> bool 
             };
             if replaced {
                 return true;
+            }
+            if done == 0 && shared.stop_reason().is_some() {
+                return false;
             }
             yield_now().await;
         }
@@ -224,22 +227,10 @@ fn apply_chunk(chunk: &[Entry], under_way: &mut Option<Applying>, shared: &Share
     // No entry is applied to a lost state.
     let chunk = if state.is_lost() { &[] } else { chunk };
     for entry in chunk {
-        let applying = under_way.get_or_insert_with(|| {
-            shared.env.recorder.record(&recorder::Event::Committed {
-                index: entry.index,
-                term: entry.term,
-                checksum: crc32c::crc32c(&entry.data),
-            });
-            let applying = state.begin(entry, now);
-            // Otherwise this member would ignore what the others do.
-            let (level, known) = (applying.level, shared.level);
-            if level > 1 {
-                let event = recorder::Event::NeedsLevel { index: entry.index, level };
-                shared.env.recorder.record(&event);
-            }
-            assert!(level <= known, "entry {} has level {level}, not {known}", entry.index);
-            applying
-        });
+        if under_way.is_none() {
+            *under_way = begin(entry, &state, now, shared);
+        }
+        let Some(applying) = under_way else { break };
         let begun = shared.env.clock.now();
         let Ok(Some(mut outcome)) =
             state.go_on(applying, &mut budget).inspect_err(|_| waits = true)
@@ -282,6 +273,30 @@ fn apply_chunk(chunk: &[Entry], under_way: &mut Option<Applying>, shared: &Share
         shared.metrics.proposals_applied_total.set(last.index as i64);
     }
     Applied { entries: done, conf_changes, waits }
+}
+
+/// Begins to apply an entry. Stops the member at one that it does not understand, because it would
+/// otherwise ignore what the others do.
+fn begin(entry: &Entry, state: &StateMachine, now: Duration, shared: &Shared) -> Option<Applying> {
+    let (index, term, checksum) = (entry.index, entry.term, crc32c::crc32c(&entry.data));
+    shared.env.recorder.record(&recorder::Event::Committed { index, term, checksum });
+    let begun = state.begin(entry, now).and_then(|applying| {
+        let (level, known) = (applying.level, shared.level);
+        if level > 1 {
+            shared.env.recorder.record(&recorder::Event::NeedsLevel { index, level });
+        }
+        match level <= known {
+            true => Ok(applying),
+            false => Err(format!("it needs level {level}, and this member knows {known}")),
+        }
+    });
+    let stop = |why| {
+        shared.stop(StopReason::Failed(format!(
+            "entry {index} of the log can't be applied ({why}): if a later version of detcd wrote \
+             it, start that version; `detcdutl wal dump` shows the entry"
+        )));
+    };
+    begun.map_err(stop).ok()
 }
 
 /// Records the alarms that were raised and disarmed.

@@ -3,30 +3,40 @@
 
 use super::node::Node;
 use super::reconfig_check::{Health, MembershipOptions, check};
+use crate::access::identity::Identity;
+use crate::apply::operations::Needs;
 use crate::apply::request;
-use crate::env::recorder;
+use crate::env::recorder::{self, Standing};
 use crate::error::{Error, Result};
 use crate::pb::raftpb::ConfChange;
 use crate::raft::core::{ProposeRefused, RaftCore};
+use crate::server::member::event::MemberChange;
 use crate::server::member::shared::Shared;
 use crate::server::peers::streams::Peers;
 
 impl Node {
     /// Queues a change that a caller of this member or another member requests.
-    pub fn enter_conf_change(&mut self, id: u64, change: ConfChange) {
-        self.conf_changes.push_back((id, change));
+    pub fn enter_conf_change(&mut self, asked: MemberChange) {
+        // It may have timed out in the inbox, like any proposal.
+        if self.shared.pending().contains(asked.change.id) {
+            self.conf_changes.push_back((self.core.commit_index(), asked));
+        }
     }
 
     /// Proposes the waiting changes one at a time. Each waits until the previous one is applied,
-    /// and all wait until an entry of this leader's own term is committed.
+    /// and all wait until an entry of this leader's own term is committed. The permissions that
+    /// were committed when a change arrived are applied before its caller is authorized.
     pub fn propose_conf_changes(&mut self) {
-        while let Some((id, change)) = self.conf_changes.front() {
-            let id = *id;
+        while let Some((commit, MemberChange { change, who })) = self.conf_changes.front() {
+            let id = change.id;
             if self.core.is_leader() && !self.core.may_change_conf() {
                 return;
             }
+            if self.core.is_leader() && self.core.applied_index() < *commit {
+                return;
+            }
             let (core, peers) = (&mut self.core, &self.outlets.peers);
-            match propose(core, &self.shared, peers, self.membership, change) {
+            match propose(core, &self.shared, peers, self.membership, change, who) {
                 Ok(()) => {
                     self.shared.pending().sent(id, self.core.term(), None);
                     self.shared.env.recorder.record(&recorder::Event::ChangeProposed {
@@ -51,10 +61,14 @@ fn propose(
     peers: &Peers,
     options: MembershipOptions,
     change: &ConfChange,
+    who: &Identity,
 ) -> Result<()> {
     if !core.is_leader() {
         return Err(Error::NotLeader);
     }
+    // A leader with damaged data can't tell who is permitted, and is about to hand over.
+    let known = shared.known().filter(|_| shared.standing() != Standing::Quarantined);
+    known.ok_or(Error::NotLeader)?.judge(who).check(&Needs::Admin)?;
     let progress = core.progress();
     let health = |id| Health {
         connected: peers.connected_for(id),

@@ -24,3 +24,5 @@ pub mod reconfig_check;
 pub mod rounds;
 /// Turns the clock into ticks.
 pub mod ticker;
+/// Reports the broken guarantees that the core has found.
+pub mod violations;

@@ -10,6 +10,7 @@ use super::reads::Reads;
 use super::reconfig_check::MembershipOptions;
 use super::rounds::Rounds;
 use super::ticker::TICKS_PER_HEARTBEAT;
+use super::violations::Violations;
 use crate::apply::{operations, request};
 use crate::env::clock::Mono;
 use crate::env::recorder::{self, RoleName, Transfer};
@@ -18,8 +19,9 @@ use crate::pb::raftpb;
 use crate::raft::core::{ProposeRefused, RaftCore};
 use crate::raft::message::{Index, Message, NodeId, Payload, Term};
 use crate::raft::ready::{ReadState, Ready, RoleKind, SnapshotOffer, SoftState};
-use crate::server::member::event::{Event, Installed};
+use crate::server::member::event::{Event, Installed, MemberChange};
 use crate::server::member::shared::Shared;
+use crate::server::member::state::Change;
 use crate::server::peers::streams::Peers;
 use crate::server::peers::transfers::{Moment, PATIENCE_ELECTIONS};
 use bytes::Bytes;
@@ -40,6 +42,7 @@ pub struct Outlets {
     pub apply: mpsc::UnboundedSender<ApplyJob>,
     /// Holds one offer. If it is full, the offer is dropped and the leader repeats it.
     pub offers: mpsc::Sender<SnapshotOffer>,
+    pub violations: Violations,
 }
 
 /// A request that waits for a leader.
@@ -63,8 +66,9 @@ pub struct Node {
     rounds: Rounds,
     /// The term of the last entry that is applied.
     applied_term: Term,
-    /// Membership changes that wait until the previous one is done, in order.
-    pub(super) conf_changes: VecDeque<(u64, raftpb::ConfChange)>,
+    /// Membership changes that wait until the previous one is done, in order. Each has the commit
+    /// index at which it arrived.
+    pub(super) conf_changes: VecDeque<(Index, MemberChange)>,
     /// The log writes that are not durable yet, oldest first, each with its start time.
     writing: VecDeque<(u64, Mono)>,
     /// The settings for the checks of membership changes.
@@ -113,10 +117,8 @@ impl Node {
     /// Runs until the server stops.
     pub async fn run(mut self, mut inbox: mpsc::Receiver<Event>) {
         self.hold_while_lost();
-        // The process was killed while it was leaving, and now continues.
-        if self.shared.is_removed() {
-            self.leave();
-        }
+        // The process may have been killed while it was leaving.
+        self.note_membership();
         self.hand_out();
         while let Some(first) = inbox.recv().await {
             let mut next = Some(first);
@@ -138,10 +140,13 @@ impl Node {
 
     fn handle(&mut self, event: Event) {
         match event {
+            // The request has timed out in the inbox, and its caller was told that it was never
+            // sent. Only this task times requests out, so it can't happen between here and there.
+            Event::Propose { id, .. } if !self.shared.pending().contains(id) => {}
             Event::Propose { id, data, again } => {
                 self.unsent.push_back(Unsent { id, data, again });
             }
-            Event::ProposeConfChange { id, change } => self.enter_conf_change(id, change),
+            Event::ProposeConfChange(change) => self.enter_conf_change(*change),
             Event::Read(reply) if self.reads.count() >= self.shared.limits.max_waiting_reads => {
                 // The caller may be gone; then the answer is dropped.
                 let _gone = reply.send(Err(Error::TooManyRequests));
@@ -209,7 +214,7 @@ impl Node {
         let expired = self.shared.pending().expire(now);
         let pending = self.shared.pending();
         self.unsent.retain(|request| pending.contains(request.id));
-        self.conf_changes.retain(|(id, _)| pending.contains(*id));
+        self.conf_changes.retain(|(_, asked)| pending.contains(asked.change.id));
         self.shared.metrics.proposals_pending.set(pending.len() as i64);
         drop(pending);
         self.shared.metrics.proposals_failed_total.inc_by(expired as u64);
@@ -285,6 +290,7 @@ impl Node {
                 self.core.apply_conf_change(&change);
             }
             self.update_peer(change);
+            self.note_membership();
         }
         self.core.applied(index);
         self.take_back_lost(index);
@@ -292,9 +298,17 @@ impl Node {
         // deadline.
         self.start_deadlines();
         self.reads.applied(index);
-        self.shared.update_view(|view| {
-            view.is_learner = self.core.conf_state().learners.contains(&self.shared.member_id);
-        });
+    }
+
+    /// Tells the other tasks what the configuration of the core says about this member.
+    fn note_membership(&mut self) {
+        let (conf, me) = (self.core.conf_state(), self.shared.member_id);
+        self.shared.update_view(|view| view.is_learner = conf.learners.contains(&me));
+        if conf.contains(me) {
+            self.shared.change_state(Change::Joined);
+        } else if self.shared.is_removed() {
+            self.leave();
+        }
     }
 
     /// Sends the requests again that earlier leaders have lost. Otherwise a client whose request
@@ -358,6 +372,7 @@ impl Node {
         self.core.install_snapshot(applied.index, applied.term, conf_state);
         self.shared.pending().lose_track();
         self.outlets.peers.set_all(&members);
+        self.note_membership();
         self.start_deadlines();
         self.reads.applied(applied.index);
         let _gone = done.send(());
@@ -374,6 +389,7 @@ impl Node {
     /// Starts to leave the cluster, once.
     fn leave(&mut self) {
         if !std::mem::replace(&mut self.is_leaving, true) {
+            self.shared.change_state(Change::Removed);
             tokio::spawn(leave(self.shared.clone(), self.outlets.peers.clone()));
         }
     }
@@ -477,6 +493,7 @@ impl Node {
         if let Some(soft_state) = ready.soft_state {
             self.role_changed(soft_state);
         }
+        ready.violations.into_iter().for_each(|found| self.outlets.violations.report(found));
         self.send(ready.messages);
         if let Some(write) = ready.write {
             self.writing.push_back((write.seq, self.shared.env.clock.now()));

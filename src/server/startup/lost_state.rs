@@ -136,7 +136,8 @@ async fn members(
         },
     };
     for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
-        let change = request::decode_conf_change(&entry.data);
+        // Apply reports an entry that does not decode.
+        let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
         if members.validate(&change, usize::MAX).is_ok() {
             members.apply(&change);
         }

@@ -3,6 +3,8 @@
 
 /// Converts a data directory that etcd's tools have restored.
 pub mod adopt;
+/// The state in which a member begins.
+pub mod first_state;
 /// Checks that a data directory belongs to this member.
 pub mod identity;
 /// Finds the cluster that a new member belongs to.

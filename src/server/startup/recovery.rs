@@ -18,6 +18,7 @@ use crate::mvcc::store::Store;
 use crate::pb::raftpb::{self, ConfChangeKind};
 use crate::raft::message::{Entry, EntryKind, HardState};
 use crate::raft::state::Recovered;
+use crate::server::member::halt_file::HaltFile;
 use crate::server::runs::outline::Outlines;
 use crate::server::runs::restore::restore;
 use crate::server::runs::table::RunTable;
@@ -71,6 +72,7 @@ impl Recovery {
 pub async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, StartError> {
     let (disk, wal_dir) = (env.disk.clone(), config.wal_dir.as_deref());
     let data_dir = DataDir::open_with_wal(disk, &config.data_dir, wal_dir).await?;
+    check_halted(&data_dir, config).await?;
     let wal_dir = data_dir.wal_dir();
     let options = config.wal_options();
     let mut remotes = Vec::new();
@@ -119,6 +121,7 @@ pub async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, Start
         wal.append(std::slice::from_ref(&batch)).await?;
         log.hard_state = batch.hard_state.unwrap_or(log.hard_state);
         log.entries.extend(batch.entries);
+        forget_halt(&data_dir).await?;
     }
     let core = Recovered {
         hard_state: log.hard_state,
@@ -140,6 +143,29 @@ pub async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, Start
         next,
         remotes,
     })
+}
+
+/// Refuses to start a member whose log was proved inconsistent, except as a cluster of its own.
+async fn check_halted(data_dir: &DataDir, config: &ServerConfig) -> Result<(), StartError> {
+    let file = HaltFile::new(&data_dir.member_dir());
+    let text = file.read(&**data_dir.disk()).await;
+    match text.map_err(|error| StorageError::io(&file.path(), "reading", error))? {
+        Some(text) if !config.force_new_cluster => Err(StartError::Config(format!(
+            "this member has halted because its log can't be trusted ({}): {text}",
+            file.path().display()
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Lets a member start again that is now the only one of its cluster.
+async fn forget_halt(data_dir: &DataDir) -> Result<(), StorageError> {
+    let (file, disk) = (HaltFile::new(&data_dir.member_dir()), &**data_dir.disk());
+    let failed = |error| StorageError::io(&file.path(), "removing", error);
+    match disk.exists(&file.path()).map_err(failed)? {
+        true => file.remove(disk).await.map_err(failed),
+        false => Ok(()),
+    }
 }
 
 /// The newest state on the disk, with the log after it.
@@ -305,7 +331,8 @@ fn founding(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartError
 fn go_on_alone(state: &StateMachine, log: &WalState, me: u64) -> WalBatch {
     let mut members = state.members.clone();
     for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
-        let change = request::decode_conf_change(&entry.data);
+        // Apply reports an entry that does not decode.
+        let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
         if members.validate(&change, usize::MAX).is_ok() {
             members.apply(&change);
         }

@@ -1,9 +1,11 @@
 //! Publishes this member's name and client URLs to the cluster, and the first cluster version.
+//! Then the member catches up with its leader, and is ready for clients.
 
 use crate::apply::request::Op;
 use crate::metrics::CLUSTER_VERSION;
 use crate::pb::raftpb::{ClusterVersion, MemberAttributes};
 use crate::server::calls::handle::Handle;
+use crate::server::member::state::Change;
 use std::time::Duration;
 
 /// The pause between two checks of the replicated state.
@@ -29,10 +31,30 @@ pub async fn run(handle: Handle, name: String, client_urls: Vec<String>) {
     }
 }
 
-/// Completes once the cluster knows this member and has a version.
-pub async fn published(handle: &Handle, name: &str, client_urls: &[String]) {
-    while !is_published(handle, name, client_urls) {
-        handle.shared().env.clock.sleep(POLL).await;
+/// Finds out when this member has caught up: after its start, and after each rebuild. Runs until
+/// the server stops.
+pub async fn catch_up(handle: Handle, name: String, client_urls: Vec<String>) {
+    let shared = handle.shared();
+    let clock = &shared.env.clock;
+    // How long the last linearizable read took.
+    let mut before = Duration::MAX;
+    loop {
+        shared.must_catch_up().await;
+        let begun = clock.now();
+        if !is_published(&handle, &name, &client_urls)
+            || handle.linearizable_barrier().await.is_err()
+        {
+            clock.sleep(POLL).await;
+            continue;
+        }
+        // More entries were committed during a slow read, so it is repeated while that helps.
+        let took = clock.now() - begun;
+        if took > shared.election_timeout && took < before {
+            before = took;
+        } else if is_published(&handle, &name, &client_urls) {
+            before = Duration::MAX;
+            shared.change_state(Change::CaughtUp);
+        }
     }
 }
 

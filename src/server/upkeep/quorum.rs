@@ -10,15 +10,6 @@ use std::time::Duration;
 const PATIENCE_ELECTIONS: u32 = 3;
 /// The time between two log lines.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The time between two checks while a caller waits for a leader.
-const POLL: Duration = Duration::from_millis(50);
-
-/// Completes once this member knows a leader, so that writes work.
-pub async fn leader_known(handle: &Handle) {
-    while !handle.has_leader() {
-        handle.shared().env.clock.sleep(POLL).await;
-    }
-}
 
 /// Logs the missing members from time to time while there is no leader; runs until the server
 /// stops. Only the daemon starts this task.

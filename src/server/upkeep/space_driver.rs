@@ -61,7 +61,9 @@ async fn keep_alarm(handle: &Handle) {
         shared.space.alarm_action(state.store.live_bytes(), raised)
     };
     let Some(action) = action else { return };
-    if !handle.has_leader() {
+    let is_permitted =
+        action != AlarmAction::Activate || shared.member_state().rules().raises_alarms;
+    if !handle.has_leader() || !is_permitted {
         return;
     }
     let request = AlarmRequest {

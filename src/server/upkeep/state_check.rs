@@ -12,6 +12,7 @@
 //! the alarm CORRUPT is raised for the cluster, as in etcd (`etcdserver/corrupt.go`).
 //!
 //! A member that started without a state (`lost_state`) is rebuilt first, from any other member.
+//! One that is still joining knows no voters, and compares nothing.
 
 use crate::apply::request::Op;
 use crate::env::recorder::Standing;
@@ -136,10 +137,11 @@ impl StateChecker {
         if self.shared.state().is_lost() {
             return self.replace_lost().await;
         }
+        let voters = self.shared.known().map(|known| known.voters());
+        let Some(voters) = voters else { return };
         if let Some(mut question) = self.question.take()
             && question.swaps == self.shared.swaps.get()
         {
-            let voters = self.shared.state().members.voters();
             self.ask(&voters, &mut question).await;
             let is_damaged = self.shared.state().store.is_damaged();
             let own = (!is_damaged).then_some(question.own);
@@ -153,7 +155,7 @@ impl StateChecker {
                 if verdict == Verdict::Open && is_patient {
                     self.question = Some(question);
                 } else {
-                    self.settle(verdict, question.index).await;
+                    self.settle(verdict, question.index, &voters).await;
                 }
             }
         }
@@ -238,7 +240,7 @@ impl StateChecker {
         }
     }
 
-    async fn settle(&mut self, verdict: Verdict, index: Index) {
+    async fn settle(&mut self, verdict: Verdict, index: Index, voters: &[NodeId]) {
         match verdict {
             Verdict::Sound => {
                 self.sound_at = index;
@@ -254,7 +256,9 @@ impl StateChecker {
             }
             Verdict::NoMajority => {
                 tracing::error!(index, "the states of the members differ, and no majority agrees");
-                raise_alarm(&self.handle).await;
+                if may_accuse(&self.handle, voters).await {
+                    raise_alarm(&self.handle).await;
+                }
             }
             Verdict::Open if self.shared.standing() == Standing::Quarantined => {
                 // The members that have not answered may lag and need a checkpoint from their
@@ -304,6 +308,20 @@ async fn ask(
     // Hashes of another version can't be compared.
     let is_comparable = answer.index == index && answer.version == STATE_HASH_VERSION;
     (id, Some((client, is_comparable.then_some(answer.hash))))
+}
+
+/// Whether this member may raise an alarm because `voters` disagree. They must be the present
+/// voters: a member that lags may know only some of them.
+async fn may_accuse(handle: &Handle, voters: &[NodeId]) -> bool {
+    let shared = handle.shared();
+    let is_current = tokio::select! {
+        biased;
+        read = handle.linearizable_barrier() => read.is_ok(),
+        () = shared.env.clock.sleep(shared.election_timeout) => false,
+    };
+    is_current
+        && shared.member_state().rules().raises_alarms
+        && shared.known().is_some_and(|known| known.voters() == voters)
 }
 
 /// Raises the alarm CORRUPT for the whole cluster, with member id 0, as in etcd.

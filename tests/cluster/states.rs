@@ -1,0 +1,235 @@
+//! Tests what a member does while it joins, is cut off, comes back from the past, or stops
+//! (`docs/member-states.md`).
+
+use crate::client::{bounded, channel, get_request, kv, leader, page, put, put_request};
+use crate::client::{status, wait_writable};
+use crate::program;
+use detcd::pb::etcdserverpb as pb;
+use futures::StreamExt;
+use pb::auth_client::AuthClient;
+use pb::cluster_client::ClusterClient;
+use pb::watch_client::WatchClient;
+use process::{Cluster, faults, scratch_dir};
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use tonic::Code;
+
+const LIMIT: Duration = Duration::from_secs(60);
+const KUBEADM: &str = "--feature-gates=InitialCorruptCheck=true";
+const NO_WAIT: &str = "--wait-cluster-ready-timeout=1ms";
+
+/// The state in `/status`; empty if the member does not answer.
+async fn state(url: &str) -> String {
+    let status = page(url, "GET", "/status").await;
+    let status = status.and_then(|(_, text)| serde_json::from_str::<serde_json::Value>(&text).ok());
+    status.and_then(|status| Some(status["state"].as_str()?.to_string())).unwrap_or_default()
+}
+
+async fn wait_state(url: &str, wanted: &str) {
+    let begin = Instant::now();
+    while state(url).await != wanted {
+        assert!(begin.elapsed() < LIMIT, "{url} is {:?}, not {wanted}", state(url).await);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn three(flags: &[&str]) -> (Cluster, Vec<String>) {
+    let cluster = Cluster::start(&program(), 3, flags).expect("three members start");
+    let urls = cluster.endpoints();
+    assert!(wait_writable(&urls[0], LIMIT).await, "a fresh cluster takes writes");
+    (cluster, urls)
+}
+
+async fn keys(url: &str, prefix: &str) -> BTreeSet<String> {
+    let request = pb::RangeRequest { range_end: "\x7f".into(), ..get_request(prefix, false) };
+    let kvs = bounded(kv(url).range(request)).await.expect("a read").kvs;
+    let keys = kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
+    keys.filter(|key| key.starts_with(prefix)).collect()
+}
+
+async fn enable_authentication(url: &str) {
+    let (mut auth, root) = (AuthClient::new(channel(url)), || "root".to_string());
+    let user = pb::AuthUserAddRequest { name: root(), password: root(), ..Default::default() };
+    bounded(auth.user_add(user)).await.expect("a user");
+    let grant = pb::AuthUserGrantRoleRequest { user: root(), role: root() };
+    bounded(auth.user_grant_role(grant)).await.expect("a role");
+    bounded(auth.auth_enable(pb::AuthEnableRequest {})).await.expect("root is there");
+}
+
+#[tokio::test]
+async fn a_joiner_without_data_raises_no_alarm_and_lets_no_stranger_through() {
+    let flags = [KUBEADM, NO_WAIT, "--snapshot-count=20", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::start(&program(), 1, &flags).expect("a member starts");
+    let first = cluster.members[0].client_url.clone();
+    for number in 0..100 {
+        put(&first, &format!("key/{number}"), "value").await.expect("a put");
+    }
+    let joiner = cluster.add().expect("ports are free");
+    let peer_ur_ls = vec![cluster.members[joiner].peer_url.clone()];
+    let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
+    let added = bounded(ClusterClient::new(channel(&first)).member_add(add)).await;
+    let id = added.expect("a learner is added").member.expect("it is named").id;
+    enable_authentication(&first).await;
+
+    // A slow disk keeps it without data for seconds, while it hears from its leader.
+    let dir = scratch_dir("joiner").expect("a directory");
+    let library = faults::library(&dir).expect("the library is built");
+    cluster.members[joiner].launcher = faults::launcher(&library, "SYNC_MS=300");
+    cluster.begin_join(joiner, &[0]).expect("it starts");
+    let (url, begin) = (cluster.members[joiner].client_url.clone(), Instant::now());
+    let mut seen = Vec::new();
+    while seen.last().is_none_or(|state| state != "serving") {
+        assert!(begin.elapsed() < LIMIT, "{seen:?}\n{:?}", cluster.log(joiner));
+        let mut stranger = ClusterClient::new(channel(&url));
+        bounded(stranger.member_remove(pb::MemberRemoveRequest { id })).await.expect_err("no user");
+        bounded(kv(&url).range(get_request("key/1", true))).await.expect_err("no user");
+        seen.push(state(&url).await);
+        seen.dedup();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert!(seen.iter().any(|state| state == "joining"), "{seen:?}");
+    assert_eq!(page(&first, "GET", "/readyz").await, Some((200, "ok\n".to_string())));
+    let log = cluster.log(joiner).expect("its log");
+    assert!(!log.contains("no majority agrees"), "{log}");
+    std::fs::remove_dir_all(dir).expect("it is ours");
+}
+
+#[tokio::test]
+async fn a_member_that_starts_alone_turns_clients_away_and_says_why() {
+    let (mut cluster, urls) = three(&[NO_WAIT]).await;
+    (0..3).for_each(|member| cluster.kill(member).expect("the member dies"));
+    for (flags, name, reason) in [
+        (&[][..], "catching-up", "waits to catch up with a leader"),
+        (&[KUBEADM][..], "verifying", "waits for the others to compare its data"),
+    ] {
+        cluster.kill(0).expect("the member dies");
+        cluster.spawn_with(0, flags).expect("it starts");
+        let url = &urls[0];
+        wait_state(url, name).await;
+        // No answer of the server comes, so a client with several endpoints uses another.
+        let refused = status(url).await.expect_err("it takes no gRPC connection");
+        assert!(!refused.message().contains("etcdserver"), "{refused:?}");
+        assert_eq!(page(url, "POST", "/v3/kv/range").await, None);
+        assert_eq!(page(url, "GET", "/livez").await, Some((200, "ok\n".to_string())));
+        for path in ["/readyz", "/health", "/health?serializable=true"] {
+            let (code, text) = page(url, "GET", path).await.expect("an answer");
+            assert!(code == 503 && text.contains(reason), "{path}: {code} {text}");
+            assert!(!text.contains("data_corruption failed"), "{text}");
+        }
+        let (_, metrics) = page(url, "GET", "/metrics").await.expect("an answer");
+        assert!(metrics.contains(&format!("detcd_member_state{{state=\"{name}\"}} 1")));
+        assert!(metrics.contains("\ndetcd_quarantined 0"));
+    }
+    cluster.spawn(1).expect("a second member starts");
+    wait_state(&urls[0], "serving").await;
+    put(&urls[0], "key", "value").await.expect("a member that serves takes writes");
+}
+
+#[tokio::test]
+async fn a_member_that_takes_long_to_start_answers_its_probes() {
+    let mut cluster = Cluster::prepare(&program(), 1, &[]).expect("ports are free");
+    let dir = scratch_dir("starting").expect("a directory");
+    let library = faults::library(&dir).expect("the library is built");
+    cluster.members[0].launcher = faults::launcher(&library, "SYNC_MS=60000");
+    cluster.spawn(0).expect("it starts");
+    let url = &cluster.members[0].client_url;
+    wait_state(url, "starting").await;
+    assert_eq!(page(url, "GET", "/livez").await, Some((200, "ok\n".to_string())));
+    let (code, text) = page(url, "GET", "/readyz").await.expect("an answer");
+    assert!(code == 503 && text.contains("loads its data"), "{code} {text}");
+    assert_eq!(page(url, "POST", "/v3/kv/range").await, None);
+    std::fs::remove_dir_all(dir).expect("it is ours");
+}
+
+/// Puts keys over one connection until a put fails. Returns those that were acknowledged.
+async fn write_until_refused(url: &str, client: usize) -> Vec<String> {
+    let (mut kv, mut written) = (kv(url), Vec::new());
+    loop {
+        let key = format!("load/{client}/{}", written.len());
+        match bounded(kv.put(put_request(&key, "value"))).await {
+            Ok(_) => written.push(key),
+            Err(status) => {
+                assert!(!status.message().contains("etcdserver"), "{status:?}");
+                return written;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_stops_answers_every_write_that_it_has_taken() {
+    let (mut cluster, urls) = three(&[]).await;
+    let first_leader = leader(&urls, LIMIT).await.expect("a leader");
+    let mut acknowledged = BTreeSet::new();
+    for (round, member) in [(first_leader + 1) % 3, first_leader].into_iter().enumerate() {
+        let requests = futures::stream::pending::<pb::WatchRequest>();
+        let watch = bounded(WatchClient::new(channel(&urls[member])).watch(requests)).await;
+        let writers = (0..32).map(|client| write_until_refused(&urls[member], 32 * round + client));
+        let stop = async {
+            while keys(&urls[member], "load/").await.len() < acknowledged.len() + 200 {}
+            cluster.terminate(member).expect("the signal is sent");
+        };
+        let (written, ()) = futures::join!(futures::future::join_all(writers), stop);
+        acknowledged.extend(written.into_iter().flatten());
+        let ended = watch.expect("a watch").next().await.expect("an error");
+        assert_eq!(ended.expect_err("it has no events").code(), Code::Unavailable);
+        // The connections of this test end only while its runtime runs.
+        let mut status = None;
+        while status.is_none() {
+            status = cluster.wait_exit(member, Duration::from_millis(10)).expect("it is ours");
+            tokio::task::yield_now().await;
+        }
+        assert!(status.is_some_and(|status| status.success()), "{status:?}");
+        cluster.spawn(member).expect("it starts again");
+        cluster.wait_ready(member, LIMIT).expect("it serves again");
+        assert_eq!(keys(&urls[member], "load/").await, acknowledged);
+    }
+}
+
+fn copy(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(copied.expect("cp is there").success());
+}
+
+#[tokio::test]
+async fn a_member_from_an_older_copy_halts_and_no_write_is_lost() {
+    // The leader must outlast the restart of its only follower, on a busy machine too.
+    let (mut cluster, urls) = three(&["--election-timeout=4000"]).await;
+    let first = leader(&urls, LIMIT).await.expect("a leader");
+    let (rolled_back, behind) = ((first + 1) % 3, (first + 2) % 3);
+    let dir = cluster.members[rolled_back].dir.clone();
+    let old = dir.with_extension("old");
+    cluster.kill(rolled_back).expect("the member dies");
+    copy(&dir, &old);
+    cluster.spawn(rolled_back).expect("it starts again");
+    cluster.wait_ready(rolled_back, LIMIT).expect("it serves again");
+    cluster.kill(behind).expect("the member dies");
+    for number in 0..20 {
+        put(&urls[first], &format!("key/{number}"), "value").await.expect("two are a quorum");
+    }
+    cluster.kill(rolled_back).expect("the member dies");
+    cluster.wipe(rolled_back).expect("it is ours");
+    std::fs::rename(old, dir).expect("it is ours");
+
+    // The second start has no leader that could prove the loss.
+    for has_leader in [true, false] {
+        cluster.spawn(rolled_back).expect("it starts");
+        let status = cluster.wait_exit(rolled_back, LIMIT).expect("it is ours");
+        let log = cluster.log(rolled_back).expect("its log");
+        assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
+        assert!(log.contains("has lost log entries") && log.contains("member remove"), "{log}");
+        assert!(!log.contains("ready to serve"), "{log}");
+        if has_leader {
+            let log = cluster.log(first).expect("its log");
+            assert!(log.contains("has lost log entries"), "{log}");
+            cluster.kill(first).expect("the leader dies");
+            cluster.spawn(behind).expect("the third member starts");
+        }
+    }
+    wait_state(&urls[behind], "catching-up").await;
+    cluster.spawn(first).expect("the old leader starts");
+    cluster.wait_ready(behind, LIMIT).expect("two are a quorum");
+    assert_eq!(keys(&urls[behind], "key/").await.len(), 20);
+}
