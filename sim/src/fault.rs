@@ -137,6 +137,11 @@ pub enum Fault {
         target: Target,
         for_ms: u64,
     },
+    /// The target stands still just after it has taken a put, for longer than a request may wait.
+    Freeze {
+        target: Target,
+        for_ms: u64,
+    },
     RollingRestart {
         gap_ms: u64,
         power_cut: bool,
@@ -218,6 +223,12 @@ pub enum Fault {
     MisdirectedWrite {
         target: Target,
         down_ms: u64,
+    },
+
+    /// The disk of the target is copied, as by a snapshot of its virtual machine. At the end of the
+    /// run it goes back to that copy (`world/ending/rollback.rs`).
+    Rollback {
+        target: Target,
     },
 
     // --- memory ---
@@ -353,6 +364,8 @@ impl Fault {
             Fault::PowerCut { .. } => "power-cut",
             Fault::PowerCutAll { .. } => "power-cut-all",
             Fault::Pause { .. } => "pause",
+            Fault::Freeze { .. } => "freeze",
+            Fault::Rollback { .. } => "rollback",
             Fault::RollingRestart { .. } => "rolling-restart",
             Fault::CrashAtDiskOperation { .. } => "crash-at-disk-operation",
             Fault::CrashInInstall { .. } => "crash-in-install",

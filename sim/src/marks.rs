@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 /// All marks, each with what it means.
-pub const ALL: [(&str, &str); 97] = [
+pub const ALL: [(&str, &str); 100] = [
     ("leader changed", "a second term had a leader"),
     ("two leaders at once", "a leader of an old term had not heard of the leader of a later one"),
     ("quorum lost", "a majority of the members was down at once"),
@@ -98,7 +98,7 @@ pub const ALL: [(&str, &str); 97] = [
     ("corruption found", "a member found that its state is damaged"),
     ("corruption healed", "a member that was quarantined was trusted again"),
     ("corruption of a leader", "a member found that its state is damaged while it led"),
-    ("refused in quarantine", "a member refused a client because its state is damaged"),
+    ("refused by a member that does not serve", "it was joining, catching up or quarantined"),
     ("log released", "a disk no longer held the first segment of the log"),
     ("cold value read", "a member read a value from a run"),
     ("fell back", "a member started from an older checkpoint, for the newest was damaged"),
@@ -125,6 +125,15 @@ pub const ALL: [(&str, &str); 97] = [
     ("forced into a new cluster", "a member went on as a cluster of its own"),
     ("forced new cluster compared", "what it served was compared with what it had, to the end"),
     ("old member at a new cluster's door", "one that was left out for good came back"),
+    (
+        "frozen with a request in its inbox",
+        "a member stood still for longer than a request may wait",
+    ),
+    (
+        "halted after a rollback",
+        "a member whose disk went back to an earlier copy took no more part",
+    ),
+    ("stranger refused", "a call without a user was refused although its member lagged"),
     ("write misdirected", "a write to a log or a checkpoint landed in another place"),
     ("value repaired", "a member got a value of a damaged run back from another"),
     ("run repaired", "a whole run took the place of a damaged one"),
@@ -134,7 +143,7 @@ pub const ALL: [(&str, &str); 97] = [
 ];
 
 /// What the everyday sweep must reach.
-pub const EVERYDAY: [&str; 45] = [
+pub const EVERYDAY: [&str; 47] = [
     "leader changed",
     "two leaders at once",
     "quorum lost",
@@ -175,6 +184,8 @@ pub const EVERYDAY: [&str; 45] = [
     "forced into a new cluster",
     "forced new cluster compared",
     "old member at a new cluster's door",
+    "frozen with a request in its inbox",
+    "halted after a rollback",
     "write misdirected",
     "value damaged before it was written down",
     "checkpoints lost behind a release",

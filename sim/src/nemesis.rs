@@ -51,7 +51,8 @@ const CRASHES: [Class; 7] = [
     Class { name: "crash-next-leader", draw: crash_next_leader, per_ten_seconds: 2 },
 ];
 
-const PROCESSES: [Class; 2] = [
+const PROCESSES: [Class; 3] = [
+    Class { name: "freeze", draw: freeze, per_ten_seconds: 1 },
     Class { name: "pause", draw: pause, per_ten_seconds: 3 },
     Class { name: "rolling-restart", draw: rolling_restart, per_ten_seconds: 1 },
 ];
@@ -65,6 +66,8 @@ const DISKS: [Class; 7] = [
     Class { name: "lost-sync", draw: lost_sync, per_ten_seconds: 2 },
     Class { name: "no-space", draw: no_space, per_ten_seconds: 1 },
 ];
+
+const ROLLBACK: [Class; 1] = [Class { name: "rollback", draw: rollback, per_ten_seconds: 1 }];
 
 const CLOCKS: [Class; 2] = [
     Class { name: "clock-rate", draw: clock_rate, per_ten_seconds: 2 },
@@ -103,7 +106,7 @@ const ROT: [Class; 8] = [
 pub fn draw(frame: &Frame) -> Vec<Action> {
     let single = frame.options.members == 1;
     let classes: Vec<&Class> = match frame.mode {
-        Mode::Lite => CRASHES.iter().chain(&ROT).collect(),
+        Mode::Lite => CRASHES.iter().chain(&ROT).chain(&ROLLBACK).collect(),
         Mode::Safety | Mode::Liveness => NETWORK
             .iter()
             .chain(&CRASHES)
@@ -113,6 +116,7 @@ pub fn draw(frame: &Frame) -> Vec<Action> {
             .chain(&OPERATIONS)
             .chain(&CLIENTS)
             .chain(&ROT)
+            .chain(&ROLLBACK)
             .collect(),
         Mode::PartialCut => return partial_cut(frame),
         Mode::SlowDisk => return slow_disk(frame),
@@ -198,6 +202,7 @@ fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
     let on = match class.name {
         "bit-rot" | "run-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
         "checkpoint-rot" | "released-rot" | "misdirected-write" | "corrupt" => 150,
+        "freeze" | "rollback" => 150,
         _ => 500,
     };
     if !s.chance(on) {
@@ -352,6 +357,16 @@ fn power_cut_all(s: &mut Stream, frame: &Frame) -> Fault {
 
 fn pause(s: &mut Stream, frame: &Frame) -> Fault {
     Fault::Pause { target: target(s, frame), for_ms: span(s, frame) }
+}
+
+/// A request may wait for five seconds and two election timeouts.
+fn freeze(s: &mut Stream, frame: &Frame) -> Fault {
+    let for_ms = 5_000 + 2 * frame.options.election_ms + s.below(1_500);
+    Fault::Freeze { target: target(s, frame), for_ms }
+}
+
+fn rollback(s: &mut Stream, frame: &Frame) -> Fault {
+    Fault::Rollback { target: target(s, frame) }
 }
 
 fn rolling_restart(s: &mut Stream, frame: &Frame) -> Fault {

@@ -62,6 +62,9 @@ pub struct Options {
     /// Whether the log has a directory of its own, outside of the data directory.
     #[serde(default)]
     pub wal_elsewhere: bool,
+    /// Whether members start as kubeadm starts them: with `InitialCorruptCheck`.
+    #[serde(default)]
+    pub kubeadm: bool,
     /// The number of entries that are applied between two checkpoints.
     pub checkpoint_entries: u64,
     #[serde(default)]
@@ -307,6 +310,7 @@ impl Options {
             election_ms: 1_000,
             wal_segment_bytes: 1 << 20,
             wal_elsewhere: false,
+            kubeadm: false,
             checkpoint_entries: 10_000,
             checkpoints: Checkpoints::default(),
             latency_us: (200, 2_000),
@@ -361,6 +365,7 @@ impl Options {
             election_ms,
             wal_segment_bytes,
             wal_elsewhere: Stream::new(seed, "options/wal-dir").chance(250),
+            kubeadm: Stream::new(seed, "options/kubeadm").chance(300),
             checkpoint_entries,
             checkpoints: Checkpoints::draw(seed),
             backups: Backups::draw(seed),

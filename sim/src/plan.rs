@@ -219,7 +219,7 @@ mod tests {
                 *classes.entry(action.fault.class()).or_default() += 1;
             }
         }
-        assert_eq!(classes.len(), 46, "every class is drawn: {classes:?}");
+        assert_eq!(classes.len(), 48, "every class is drawn: {classes:?}");
     }
 
     #[test]

@@ -5,6 +5,8 @@
 
 use crate::moment::Nanos;
 
+/// Alarms: none is raised without a cause.
+pub mod alarms;
 /// Backups: exact, even if writes go on meanwhile.
 pub mod backup;
 /// Bounds: queues stay within their limits and drain.
@@ -26,6 +28,8 @@ pub mod lock;
 pub mod peer_streams;
 /// Raft: election safety, state-machine safety, monotonic state, durable commits.
 pub mod raft;
+/// Refusals: a write that was refused as never proposed is not applied.
+pub mod refused;
 /// Long work: it is done in steps, and other tasks run in between.
 pub mod responsive;
 /// An independent linearizability checker for short histories, which ignores revisions.
@@ -87,6 +91,12 @@ pub enum Guarantee {
     SafeUpgrade,
     /// Messages between members arrive in order, and none is missing in the middle of a stream.
     PeerStreams,
+    /// A write that was refused as never proposed is not applied.
+    RefusedIsNotApplied,
+    /// An alarm is raised only because of a fault or a setting that explains it.
+    NoNeedlessAlarm,
+    /// A member whose disk has gone back to an earlier copy takes no part any more.
+    LostLogHalts,
     /// No assertion fails, and no other panic occurs. This is not a promise to clients.
     NoPanic,
     /// A member stops only because of a fault that the plan gave it.

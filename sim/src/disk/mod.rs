@@ -283,6 +283,14 @@ impl SimDisk {
         state.begin_process();
     }
 
+    /// Puts what is on the platter of `copy` in the place of this disk's contents.
+    pub fn go_back_to(&self, copy: &SimDisk) {
+        let tree = std::mem::take(&mut copy.platter_image().state().tree);
+        let mut state = self.state();
+        state.tree = tree;
+        state.begin_process();
+    }
+
     /// Flips a bit, on the platter and in the cache; false if there is no such byte.
     pub fn rot(&self, path: &Path, offset: u64, bit: u8) -> bool {
         let mut state = self.state();

@@ -60,6 +60,8 @@ pub struct MemberView {
     pub checkpoint: (u64, i64),
     /// How often it has replaced runs by others.
     pub rewrites: u64,
+    /// This process has found its state damaged.
+    pub was_quarantined: bool,
     /// When it last found that its leader refuses connections.
     pub found_gone: Option<Nanos>,
     /// The term and the time of the last message from a leader.
@@ -117,6 +119,11 @@ pub struct Book {
     pub urls: BTreeMap<usize, Vec<String>>,
     pub urls_at: u64,
     founders: usize,
+    /// The added members that have applied their own addition.
+    joined: Seats,
+    pub has_quotas: bool,
+    /// Some clients send fuzzed requests, which may raise alarms.
+    pub fuzzes_requests: bool,
 }
 
 /// The book, shared by all tasks that write into it.
@@ -158,6 +165,9 @@ impl SharedBook {
             released: BTreeMap::new(),
             happenings: keep_trace.then(Vec::new),
             founders: ids.len(),
+            joined: 0,
+            has_quotas: false,
+            fuzzes_requests: false,
             urls: BTreeMap::new(),
             urls_at: 0,
             levels: BTreeMap::new(),
@@ -363,6 +373,12 @@ impl SharedBook {
             return self.violated(violation);
         }
         let is_told = matches!(operation.outcome, Outcome::Done(_) | Outcome::Refused(_));
+        let member = operation.member;
+        if is_told && member >= book.founders && book.joined >> member & 1 == 0 {
+            drop(book);
+            let text = format!("member {member} answered before it had the cluster's users");
+            return self.violated(Violation::new(Guarantee::Authorized, Some(at), text));
+        }
         if is_told && damage.taints(operation.called) {
             operation.outcome = Outcome::Unknown("answered out of a damaged state".into());
         }

@@ -23,7 +23,7 @@ pub mod lab;
 pub mod probes;
 
 use crate::checker::{Guarantee, Violation, backup, leadership, lease, linearizability, liveness};
-use crate::checker::{lock, watch};
+use crate::checker::{lock, refused, watch};
 use crate::history;
 use crate::model::Model;
 use crate::options::Mode;
@@ -31,7 +31,7 @@ use crate::outcome::Outcome;
 use crate::plan::Plan;
 use actors::{backups, client, guards, lessee, locker, membership, operator, watcher, wild};
 use book::{SharedBook, record};
-use ending::{burden, heal};
+use ending::{burden, heal, rollback};
 use faults::{disaster, tasks};
 use harness::cluster::{self, Cluster, Stop};
 use harness::nodes::{BACKUP_NODES, CROWD_NODE, IMPATIENT_NODES, LESSEE_NODES, LOCKER_NODES};
@@ -64,6 +64,8 @@ async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let book = SharedBook::new(cluster::ids(plan.options.members), plan.places(), keep_trace);
     let checkpoint_interval = plan.options.lease_checkpoint_ms * 1_000_000;
     book.lock().history.leases.checkpoint_interval = checkpoint_interval;
+    book.lock().has_quotas = !plan.options.quotas.is_empty();
+    book.lock().fuzzes_requests = plan.workload.wild > 0;
     let (cluster, stops) = Cluster::start(&plan, &book);
     let supervisor = tokio::spawn(supervise(cluster.clone(), stops));
     let enroller = tokio::spawn(membership::enrol(cluster.clone()));
@@ -125,8 +127,11 @@ async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     }
     if !book.is_broken() {
         finish(&cluster, clients, watchers).await;
-        burden::lay(&cluster).await;
-        disaster::strike(&cluster).await;
+        // After a rollback, one member is gone for good.
+        if !rollback::demand(&cluster).await {
+            burden::lay(&cluster).await;
+            disaster::strike(&cluster).await;
+        }
     }
     supervisor.abort();
     enroller.abort();
@@ -218,6 +223,11 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
             cluster.hold_down(member, false);
             continue;
         }
+        if rollback::has_halted(&cluster, &stop) {
+            book.lock().members[member].out = true;
+            cluster.hold_down(member, false);
+            continue;
+        }
         if membership::is_gone(&cluster, &stop) {
             book.reach("removed member stopped");
             book.lock().members[member].out = true;
@@ -264,9 +274,11 @@ fn judge(cluster: &Cluster) -> Outcome {
     let mut inconclusive = false;
     // A wrong answer to a client explains more than a violation of Liveness, and takes its place.
     // Any other violation that came before stays the verdict.
-    let hints = platters::hints(cluster, &book);
+    let unexplained = platters::unexplained(cluster, &book);
+    let hints = platters::hints(&book, &unexplained);
     let replayed = match plan.workload.has_model() {
-        true => linearizability::replay(&book.history, &hints),
+        true => refused::check(&book.history.operations, &unexplained)
+            .and_then(|()| linearizability::replay(&book.history, &hints)),
         false => Ok((linearizability::Ruling::Consistent, Model::default())),
     };
     match replayed {

@@ -33,6 +33,10 @@ const TURN: &str = "guarded-turn";
 const LAST_TURN: u64 = 99_999;
 const PATIENCE: Duration = Duration::from_secs(2);
 
+/// How long one member lags when authentication is turned on.
+const LAG: Duration = Duration::from_millis(100);
+const NO_MEMBER: u64 = 7;
+
 /// The outcome of a request.
 enum Fate {
     Done,
@@ -119,9 +123,33 @@ impl Admin {
             self.once(Op::AuthUserAdd(user)).await?;
         }
         self.once(grant_role(ROOT, ROOT)).await?;
+        // This member applies the change late, and still lets everybody through meanwhile.
+        let lagging = *self.chance.pick(&self.cluster.current());
+        self.cluster.disk(lagging).stall(LAG);
         self.once(Op::AuthEnable(api::AuthEnableRequest {})).await?;
         self.cluster.book().reach("permissions checked");
+        self.intrude(lagging).await;
         Some(())
+    }
+
+    /// Asks a member, without a user, to remove a member that does not exist. Only a caller who
+    /// was authorized learns that it does not.
+    async fn intrude(&self, member: usize) {
+        let remove = |server: Handle| async move {
+            server.member_remove(&Caller::anonymous(), NO_MEMBER).await
+        };
+        let Some(call) = self.cluster.within(member, remove) else { return };
+        let book = self.cluster.book();
+        match timer::timeout(LAG, call).await {
+            // At the end, authentication is turned off again.
+            _ if Instant::now() >= self.until => {}
+            Ok(Some(Ok(_) | Err(Error::MemberNotFound))) => {
+                let text = format!("m{member} let a caller without a user remove a member");
+                book.violated(Violation::new(Guarantee::Authorized, Some(book.now()), text));
+            }
+            Ok(Some(Err(Error::UserEmpty))) => book.reach("stranger refused"),
+            _ => {}
+        }
     }
 
     async fn hash(&mut self) -> Option<String> {

@@ -6,7 +6,7 @@ use crate::model::{Answer, Request};
 /// The marks for error texts.
 const REFUSED: [(&str, &str); 3] = [
     ("space exceeded", "refused without room"),
-    ("corrupt cluster", "refused in quarantine"),
+    ("does not serve clients", "refused by a member that does not serve"),
     ("no leader", "refused without a leader"),
 ];
 

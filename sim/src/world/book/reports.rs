@@ -5,7 +5,7 @@ use super::transfer;
 use super::{Book, Election, MemberView, SharedBook, seats};
 use crate::checker::leadership::Elected;
 use crate::checker::raft::{Configuration, Fact, Seats};
-use crate::checker::upgrade;
+use crate::checker::{alarms, upgrade};
 use crate::directories::wal_dir;
 use crate::disk::SimDisk;
 use crate::history::leases::{LeaseEnd, LeaseGrant};
@@ -143,13 +143,9 @@ impl SharedBook {
             Event::Proposed { .. }
             | Event::RoundTrip { .. }
             | Event::PeerLost { .. }
-            | Event::PeerBack { .. }
-            | Event::Alarm { .. } => {}
+            | Event::PeerBack { .. } => {}
+            Event::Alarm { .. } | Event::OwnAlarm { .. } => self.alarm(member, event),
             Event::PeerGone { peer } => self.lock().found_gone(at, member, *peer),
-            Event::OwnAlarm { raised } => {
-                self.line(format_args!("m{member} own alarm: {raised}"));
-                self.reach(if *raised { "alarm raised" } else { "alarm taken back" });
-            }
             Event::AutoCompaction { revision } => self.auto_compaction(member, *revision),
             Event::DiskFull { full } => self.disk_full(member, *full),
             Event::Stopped { reason } => self.line(format_args!("m{member} stops: {reason}")),
@@ -242,11 +238,12 @@ impl SharedBook {
         let at = self.now();
         self.line(format_args!("m{member} holds its state to be {standing:?} after {index}"));
         let mut book = self.lock();
-        let was_distrusted = book.damage[member].distrusted.is_some();
+        // With kubeadm's settings, a sound state is compared at every start too.
+        let was_quarantined = book.members[member].was_quarantined;
         match standing {
             Standing::Trusted => {
                 book.damage[member].distrusted = None;
-                if was_distrusted {
+                if was_quarantined {
                     book.marks.reach("corruption healed");
                 }
             }
@@ -255,11 +252,31 @@ impl SharedBook {
             }
         }
         if standing == Standing::Quarantined {
+            book.members[member].was_quarantined = true;
             book.marks.reach("corruption found");
             if book.members[member].leads {
                 book.marks.reach("corruption of a leader");
             }
         }
+    }
+
+    fn alarm(&self, member: usize, event: &Event) {
+        let at = self.now();
+        if let Event::OwnAlarm { raised } = event {
+            self.line(format_args!("m{member} own alarm: {raised}"));
+            self.reach(if *raised { "alarm raised" } else { "alarm taken back" });
+        }
+        let book = self.lock();
+        let checked = match event {
+            Event::OwnAlarm { raised: true } => alarms::check_nospace(at, member, book.has_quotas),
+            Event::Alarm { alarm: "CORRUPT", raised: true, .. } if !book.fuzzes_requests => {
+                let damaged = book.damage.iter().filter(|d| d.since.is_some() || d.until > 0);
+                alarms::check_corrupt(at, damaged.count(), book.voters().len())
+            }
+            _ => Ok(()),
+        };
+        drop(book);
+        checked.unwrap_or_else(|violation| self.violated(violation));
     }
 
     fn disk_full(&self, member: usize, full: bool) {
@@ -418,6 +435,7 @@ impl Book {
     fn note_members(&mut self, member: usize, new: Configuration) {
         let old = self.raft.configuration().unwrap_or_default();
         if member >= self.founders && (new.voters | new.learners) & (1 << member) != 0 {
+            self.joined |= 1 << member;
             self.marks.reach("member joined");
         }
         if old.learners & new.voters != 0 {

@@ -15,6 +15,8 @@ pub mod heal;
 pub mod hurried_lease;
 /// A write must not wait longer than necessary.
 pub mod prompt_writes;
+/// A member whose disk goes back to an earlier copy must halt.
+pub mod rollback;
 /// A leader that is cut off is replaced soon.
 pub mod silence;
 /// Members are stopped one after the other.

@@ -6,6 +6,8 @@ pub mod corruption;
 pub mod crashes;
 /// The loss of a majority, and `--force-new-cluster`.
 pub mod disaster;
+/// Stops a member at the worst moment of a request.
+pub mod freeze;
 /// Damages files on a disk.
 pub mod rot;
 /// Carries out the faults that damage files.

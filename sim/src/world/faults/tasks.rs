@@ -1,6 +1,6 @@
 //! Carries out the faults of a plan, one task for each. The task also ends the fault.
 
-use super::{corruption, crashes, rot_faults};
+use super::{corruption, crashes, freeze, rot_faults};
 use crate::clock::TRUE_RATE;
 use crate::fault::words;
 use crate::fault::{Action, Direction, Fault, Target};
@@ -74,7 +74,11 @@ pub async fn carry_out(cluster: Cluster, number: usize, action: Action) {
         | Fault::WriteError { .. }
         | Fault::FsyncError { .. }
         | Fault::LostSync { .. }
+        | Fault::Rollback { .. }
         | Fault::NoSpace { .. } => disk(&cluster, &action.fault).await,
+        Fault::Freeze { target, for_ms } => {
+            freeze::run(&cluster, number, cluster.resolve(*target), ms(*for_ms)).await;
+        }
         Fault::Corrupt { .. } => corruption::corrupt(&cluster, &action.fault).await,
         Fault::ClockRate { .. } | Fault::WallJump { .. } | Fault::TransferLeader { .. } => {
             other(&cluster, &action.fault).await;
@@ -374,8 +378,16 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
             pause(*for_ms).await;
             cluster.mend_disk(member);
         }
+        Fault::Rollback { target } => copy_disk(cluster, cluster.resolve(*target)),
         other => unreachable!("{other:?} is no fault of a disk"),
     }
+}
+
+/// Keeps a copy of the disk of a member that has come up.
+fn copy_disk(cluster: &Cluster, member: usize) {
+    let copy = cluster.disk(member).platter_image();
+    let mut state = cluster.state(member);
+    state.copy = state.came_up.then_some(copy);
 }
 
 async fn other(cluster: &Cluster, fault: &Fault) {

@@ -84,13 +84,16 @@ pub struct SeatState {
     /// It is started with `--force-new-cluster`.
     forced: bool,
     /// It has come up once, so its data directory knows the place of the log.
-    came_up: bool,
+    pub came_up: bool,
     /// The number of tasks of the process when they were last counted.
     tasks: usize,
     /// How long the member stays down after a disk fault has stopped it.
     down_ms: u64,
     /// The page cache survives such a stop.
     keeps_cache: bool,
+    /// An earlier copy of its disk, and whether the disk has gone back to it.
+    pub copy: Option<SimDisk>,
+    pub is_rolled_back: bool,
     pub worker: Worker,
 }
 
@@ -692,6 +695,7 @@ impl Seat {
             wal_dir: self.wal_dir(boot),
             initial_cluster: others.into_iter().map(cluster).collect(),
             joins: !founds,
+            initial_corrupt_check: options.kubeadm,
             force_new_cluster: self.state().forced,
             membership: MembershipOptions {
                 healthy_after: Duration::from_millis(options.election_ms),
@@ -776,7 +780,6 @@ impl Seat {
     }
 
     async fn serve_clients(&self, server: &Server) -> Result<(), String> {
-        server.ready().await;
         let address = client_address(self.member);
         let never = std::future::pending();
         serve_clients(server.handle(), address, never).await.map_err(|e| e.to_string())

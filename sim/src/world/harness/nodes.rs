@@ -13,4 +13,6 @@ pub const GUARD_NODES: u64 = 155;
 pub const HURRIED_NODE: u64 = 158;
 pub const CARRIED_NODE: u64 = 159;
 pub const BACKUP_NODES: u64 = 160;
+pub const ROLLBACK_NODE: u64 = 178;
+pub const FREEZE_CLIENT: u64 = 179;
 pub const BURST_NODES: u64 = 180;

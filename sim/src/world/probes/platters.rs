@@ -35,10 +35,27 @@ pub fn check(cluster: &Cluster) {
     }
 }
 
-/// Finds in the logs which operation of unknown outcome made which revision. This is a hint for the
-/// search of `checker::linearizability`, which accepts only what the answers confirm.
-pub fn hints(cluster: &Cluster, book: &Book) -> BTreeMap<i64, usize> {
+/// The revisions that no acknowledged write explains, each with the operation in the logs that made
+/// it.
+pub fn unexplained(cluster: &Cluster, book: &Book) -> Vec<(i64, Op)> {
     let gaps = book.history.unexplained_revisions();
+    if gaps.is_empty() {
+        return Vec::new();
+    }
+    let entries = entries(cluster, book);
+    let made = |revision: i64| {
+        let entry = entries.get(&book.raft.entry_of(revision)?)?;
+        if entry.kind != EntryKind::Normal || entry.data.is_empty() {
+            return None;
+        }
+        Some((revision, decode(&entry.data).op?))
+    };
+    gaps.into_iter().filter_map(made).collect()
+}
+
+/// Finds which operation of unknown outcome made which of these revisions. This is a hint for the
+/// search of `checker::linearizability`, which accepts only what the answers confirm.
+pub fn hints(book: &Book, unexplained: &[(i64, Op)]) -> BTreeMap<i64, usize> {
     let unknown: Vec<(usize, Op)> = book
         .history
         .operations
@@ -47,22 +64,13 @@ pub fn hints(cluster: &Cluster, book: &Book) -> BTreeMap<i64, usize> {
         .filter(|(_, o)| matches!(o.outcome, Outcome::Unknown(_)))
         .filter_map(|(i, o)| wire::op(&o.request).map(|op| (i, op)))
         .collect();
-    if gaps.is_empty() || unknown.is_empty() {
-        return BTreeMap::new();
-    }
-    let entries = entries(cluster, book);
-    let hint = |revision: i64| {
-        let entry = entries.get(&book.raft.entry_of(revision)?)?;
-        if entry.kind != EntryKind::Normal || entry.data.is_empty() {
-            return None;
-        }
-        let made = decode(&entry.data).op?;
+    let hint = |(revision, made): &(i64, Op)| {
         let asked = |wanted: &Op| unknown.iter().find(|(_, op)| op == wanted);
         // The entry itself is tried first, because clients may send the same deletions.
-        let (i, _) = asked(&made).or_else(|| asked(&place_given_up(&made)?))?;
-        Some((revision, *i))
+        let (i, _) = asked(made).or_else(|| asked(&place_given_up(made)?))?;
+        Some((*revision, *i))
     };
-    gaps.into_iter().filter_map(hint).collect()
+    unexplained.iter().filter_map(hint).collect()
 }
 
 /// Every entry that is in some log, or was there before a checkpoint, by index and term. A member
