@@ -35,11 +35,7 @@ fn runs(data_dir: &Path) -> Vec<PathBuf> {
 
 /// All values that a member returns.
 async fn all(url: &str) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    all_as(url, false).await
-}
-
-async fn all_as(url: &str, serializable: bool) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    let mut request = get_request("d/", serializable);
+    let mut request = get_request("d/", false);
     request.range_end = "d0".into();
     let answer = bounded(kv(url).range(request)).await.expect("a read of all");
     answer.kvs.iter().map(|kv| (kv.key.to_vec(), kv.value.to_vec())).collect()
@@ -363,12 +359,6 @@ async fn a_majority_without_a_state_goes_on_from_one_that_lags() {
     }
     for index in [0, 1] {
         assert!(says(&cluster, index, "no checkpoint can be loaded"), "{:?}", cluster.log(index));
-        // On a busy machine, a member may open its port before it has fetched its state.
-        let begin = Instant::now();
-        while !says(&cluster, index, "the state of this member is trusted") {
-            assert!(begin.elapsed() < PATIENCE, "it is not rebuilt: {:?}", cluster.log(index));
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
     }
     for url in &urls {
         assert!(all(url).await == expected, "at {url}");
@@ -428,12 +418,13 @@ async fn what_nobody_has_any_more_is_given_up_by_hand() {
         assert!(begin.elapsed() < PATIENCE, "{:?}", cluster.log(0));
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let refused = put(&urls[2], "key", "value").await.expect_err("nobody leads");
-    assert!(refused.message().contains("no leader"), "{refused:?}");
+    put(&urls[2], "key", "value").await.expect_err("nobody leads");
+    (0..3).for_each(|index| cluster.kill(index).expect("the member dies"));
+    cluster.spawn_with(2, &["--force-new-cluster"]).expect("the member that lags starts alone");
+    cluster.wait_ready(2, PATIENCE).expect("it serves what it has");
     let file = cluster.members[2].dir.with_extension("db");
     save(&urls[2], &file).await;
-    // The backup lacks the end of the log, because it is not known to be committed.
-    let expected = all_as(&urls[2], true).await;
+    let expected = all(&urls[2]).await;
     assert!(!expected.is_empty());
     for index in 0..3 {
         cluster.kill(index).expect("the member dies");

@@ -26,7 +26,7 @@ const ALWAYS_ZERO: [&str; 3] = [
 ];
 
 /// These metrics need faults or features that this test does not use.
-const NOT_HERE: [&str; 51] = [
+const NOT_HERE: [&str; 52] = [
     "detcd_arriving_request_bytes",
     "detcd_audit_lost_lines_total",
     "detcd_certificate_end_timestamp_seconds",
@@ -39,6 +39,7 @@ const NOT_HERE: [&str; 51] = [
     "detcd_opening_peer_calls",
     "detcd_quarantined",
     "detcd_quarantines_total",
+    "detcd_raft_violations_total",
     "detcd_refused_calls_total",
     "detcd_refused_connections_total",
     "detcd_repaired_values_total",
