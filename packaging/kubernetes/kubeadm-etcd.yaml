@@ -1,5 +1,6 @@
 # The static pod that kubeadm writes to /etc/kubernetes/manifests/etcd.yaml, with detcd in the place
 # of etcd. All flags, paths and probes are kubeadm's own; NODE and IP are those of the machine.
+# The data of an existing cluster must be imported, on all nodes from one file: docs/migration.md.
 apiVersion: v1
 kind: Pod
 metadata:

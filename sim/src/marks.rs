@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 /// All marks, each with what it means.
-pub const ALL: [(&str, &str); 100] = [
+pub const ALL: [(&str, &str); 103] = [
     ("leader changed", "a second term had a leader"),
     ("two leaders at once", "a leader of an old term had not heard of the leader of a later one"),
     ("quorum lost", "a majority of the members was down at once"),
@@ -134,6 +134,9 @@ pub const ALL: [(&str, &str); 100] = [
         "a member whose disk went back to an earlier copy took no more part",
     ),
     ("stranger refused", "a call without a user was refused although its member lagged"),
+    ("backup restored on some members", "the others started empty, and in the end all served it"),
+    ("empty founder refused beside a restored member", "it would have founded an empty cluster"),
+    ("restored member refused beside a cluster", "the empty members had elected a leader before"),
     ("write misdirected", "a write to a log or a checkpoint landed in another place"),
     ("value repaired", "a member got a value of a damaged run back from another"),
     ("run repaired", "a whole run took the place of a damaged one"),

@@ -45,6 +45,9 @@ pub struct Disaster {
     pub back: usize,
     /// The power fails before the survivor starts without the flag.
     pub power_cut: bool,
+    /// At the end, a backup is restored on so many of three new members; none for 0.
+    #[serde(default)]
+    pub restored: usize,
 }
 
 impl Disaster {
@@ -68,6 +71,7 @@ impl Disaster {
             back: s.below(3) as usize,
             power_cut: s.chance(500),
             shrinks: s.chance(500),
+            restored: s.weighted(&[4, 3, 1]),
         })
     }
 }

@@ -4,12 +4,17 @@ use super::clock::Mono;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// The least time between two lines.
+/// The usual least time between two lines.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Decides which lines are written.
-#[derive(Default)]
-pub struct Rarely(Mutex<Last>);
+pub struct Rarely(Mutex<Last>, Duration);
+
+impl Default for Rarely {
+    fn default() -> Rarely {
+        Rarely::every(PAUSE)
+    }
+}
 
 #[derive(Default)]
 struct Last {
@@ -19,10 +24,15 @@ struct Last {
 }
 
 impl Rarely {
+    /// Allows one line in this time.
+    pub fn every(pause: Duration) -> Rarely {
+        Rarely(Mutex::default(), pause)
+    }
+
     /// Whether to write a line now. Returns how many were left out since the last one.
     pub fn allows(&self, now: Mono) -> Option<u64> {
         let mut last = self.0.lock().expect("no holder panics and goes on");
-        if last.at.is_some_and(|at| now - at < PAUSE) {
+        if last.at.is_some_and(|at| now - at < self.1) {
             last.others += 1;
             return None;
         }

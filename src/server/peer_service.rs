@@ -5,10 +5,11 @@ use super::calls::reconfigure;
 use super::checkpoints::snapshots::{Outgoing, await_checkpoint};
 use super::member::event::Event;
 use super::member::shared::Shared;
-use super::peers::streams::{PROTOCOL_VERSION, Peers};
+use super::peers::streams::{PROTOCOL_VERSION, Peers, REFUSALS_LOG_INTERVAL};
 use super::peers::wire;
 use super::startup::lost_state::NO_STATE;
 use crate::apply::request::core_change;
+use crate::env::rarely::Rarely;
 use crate::env::recorder::Standing;
 use crate::metrics::hex;
 use crate::mvcc::store::STATE_HASH_VERSION;
@@ -25,12 +26,15 @@ pub struct PeerService {
     handle: Handle,
     shared: Arc<Shared>,
     peers: Arc<Peers>,
+    /// Limits the log lines about refused peers.
+    refusals: Arc<Rarely>,
 }
 
 impl PeerService {
     pub fn new(handle: Handle) -> PeerService {
         let (shared, peers) = (handle.shared().clone(), handle.peers().clone());
-        PeerService { handle, shared, peers }
+        let refusals = Arc::new(Rarely::every(REFUSALS_LOG_INTERVAL));
+        PeerService { handle, shared, peers, refusals }
     }
 
     /// Refuses a peer of another cluster, a peer that looks for another member, and one with a
@@ -40,26 +44,48 @@ impl PeerService {
             Status::invalid_argument("the request has no header that names its sender")
         })?;
         if header.protocol_version > PROTOCOL_VERSION {
-            return Err(Status::failed_precondition(format!(
-                "peer protocol {} is newer than {PROTOCOL_VERSION}: upgrade this member first",
-                header.protocol_version
-            )));
+            let version = header.protocol_version;
+            let reason = format!(
+                "peer protocol {version} is newer than {PROTOCOL_VERSION}: upgrade this member \
+                 first"
+            );
+            return Err(self.refuse(&header, reason));
         }
-        if header.cluster_id != self.shared.cluster_id {
-            return Err(Status::failed_precondition(format!(
-                "cluster ID mismatch: this is {:x}, the peer is of {:x}; \
-                 check initial-cluster and initial-cluster-token",
-                self.shared.cluster_id, header.cluster_id
-            )));
-        }
+        self.check_cluster(&header)?;
         if header.to != self.shared.member_id {
-            return Err(Status::failed_precondition(format!(
+            let reason = format!(
                 "this is member {}, and the sender expected {}; check the peer URLs of both",
                 self.shared.named(self.shared.member_id),
                 self.shared.named(header.to)
-            )));
+            );
+            return Err(self.refuse(&header, reason));
         }
         Ok(header)
+    }
+
+    fn check_cluster(&self, header: &pb::PeerHeader) -> Result<(), Status> {
+        if header.cluster_id == self.shared.cluster_id {
+            return Ok(());
+        }
+        let reason = format!(
+            "cluster ID mismatch: the sender is of cluster {:x}, the receiver of {:x}. After a \
+             restore: stop all members, and restore the same backup on each, with the same \
+             --initial-cluster and --initial-cluster-token. Otherwise: all founders need the same \
+             values of these two flags, and a later member needs --initial-cluster-state existing",
+            header.cluster_id, self.shared.cluster_id
+        );
+        Err(self.refuse(header, reason))
+    }
+
+    /// The error for a peer, which logs it too.
+    fn refuse(&self, header: &pb::PeerHeader, reason: String) -> Status {
+        if self.refusals.allows(self.shared.env.clock.now()).is_some() {
+            // Anybody may have sent this text.
+            let url = header.peer_urls.first().map_or("", String::as_str);
+            let sender: String = url.escape_default().take(200).collect();
+            tracing::warn!(sender, reason, "refused another member");
+        }
+        Status::failed_precondition(reason)
     }
 
     fn is_removed(&self, id: NodeId) -> bool {
@@ -149,8 +175,17 @@ impl Peer for PeerService {
 
     async fn info(
         &self,
-        _request: Request<pb::InfoRequest>,
+        request: Request<pb::InfoRequest>,
     ) -> Result<Response<pb::InfoResponse>, Status> {
+        // A running member would take the answer for that of its peer: after a restore, the ids of
+        // the members are the same. One that is about to start wants to know who is here.
+        if let Some(header) = request.into_inner().header
+            && let Err(refusal) = self.check_cluster(&header)
+            && header.to != 0
+        {
+            return Err(refusal);
+        }
+        let leader = self.handle.view().leader;
         let state = self.shared.state();
         if state.is_lost() {
             return Err(Status::unavailable(NO_STATE));
@@ -164,6 +199,7 @@ impl Peer for PeerService {
             applied: state.applied().index,
             level: self.shared.level,
             needed_level: state.members.level(),
+            leader,
         }))
     }
 

@@ -10,7 +10,10 @@ use crate::tls::provider;
 use crate::tls::server::{is_of_tls, reason};
 use crate::tls::stream::{Socket, Stream};
 use futures::future::BoxFuture;
-use hyper::Uri;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::body::Bytes;
+use hyper::client::conn::http1;
+use hyper::{Request, Uri};
 use hyper_util::rt::TokioIo;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -26,6 +29,9 @@ use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint};
+
+/// The page with the version of a server is much shorter.
+const VERSION_PAGE_BYTES_MAX: usize = 4096;
 
 /// Opens connections to members at any kind of URL.
 pub struct MemberDialer {
@@ -90,11 +96,7 @@ impl Connect for MemberDialer {
         }
         // The connector knows where to go. The library only needs some name for its requests.
         let endpoint = Endpoint::from_static("http://member");
-        let name = match url.socket_path() {
-            Some(_) => Some(ServerName::try_from("localhost").expect("a host name")),
-            // An IPv6 address may have a zone, which is no part of the name.
-            None => ServerName::try_from(url.host.split('%').next()?.to_string()).ok(),
-        };
+        let name = server_name(&url);
         Some(endpoint.connect_with_connector_lazy(Connector {
             url,
             name: name?,
@@ -104,6 +106,53 @@ impl Connect for MemberDialer {
             failures: self.failures.clone(),
         }))
     }
+
+    fn version_page(&self, url: &str) -> BoxFuture<'static, Option<Vec<u8>>> {
+        let (url, mut config) = (Url::parse(url), (**self.tls.config()).clone());
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        Box::pin(async move {
+            let url = url.ok()?;
+            let socket = open_socket(&url).await.ok()?;
+            if !url.is_secure() {
+                return get_version(Stream::Plain(socket)).await;
+            }
+            let tls = TlsConnector::from(Arc::new(config));
+            let stream = tls.connect(server_name(&url)?, socket).await.ok()?;
+            get_version(Stream::Secure(Box::new(stream.into()))).await
+        })
+    }
+}
+
+/// The name that the certificate of the member at this URL must have.
+fn server_name(url: &Url) -> Option<ServerName<'static>> {
+    match url.socket_path() {
+        Some(_) => Some(ServerName::try_from("localhost").expect("a host name")),
+        // An IPv6 address may have a zone, which is no part of the name.
+        None => ServerName::try_from(url.host.split('%').next()?.to_string()).ok(),
+    }
+}
+
+async fn open_socket(url: &Url) -> io::Result<Socket> {
+    Ok(match url.socket_path() {
+        Some(path) => Socket::Unix(UnixStream::connect(path).await?),
+        None => {
+            let stream = TcpStream::connect((url.host.as_str(), url.port)).await?;
+            stream.set_nodelay(true)?;
+            Socket::Tcp(stream)
+        }
+    })
+}
+
+async fn get_version(stream: Stream) -> Option<Vec<u8>> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
+    let request = Request::get("/version").header("host", "member");
+    let request = request.body(Empty::<Bytes>::new()).expect("it is constant");
+    // The connection ends when the sender is dropped.
+    let page = async move {
+        let body = sender.send_request(request).await.ok()?.into_body();
+        Some(Limited::new(body, VERSION_PAGE_BYTES_MAX).collect().await.ok()?.to_bytes().to_vec())
+    };
+    futures::future::join(page, connection).await.0
 }
 
 /// What came of a connection that a member has accepted.
@@ -178,14 +227,7 @@ impl Connector {
     }
 
     async fn open(&self) -> io::Result<Opened> {
-        let socket = match self.url.socket_path() {
-            Some(path) => Socket::Unix(UnixStream::connect(path).await?),
-            None => {
-                let stream = TcpStream::connect((self.url.host.as_str(), self.url.port)).await?;
-                stream.set_nodelay(true)?;
-                Socket::Tcp(stream)
-            }
-        };
+        let socket = open_socket(&self.url).await?;
         if !self.url.is_secure() {
             return Ok(Opened::Ready(Stream::Plain(socket)));
         }

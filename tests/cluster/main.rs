@@ -19,6 +19,7 @@ mod metrics;
 mod overload;
 mod quorum;
 mod recording;
+mod restore;
 mod space;
 mod states;
 mod versions;

@@ -5,6 +5,8 @@
 //! etcd's data directories from backups, so it must still be able to do that (up to 3.5). `--keys
 //! 1000000` moves this many keys, and prints the time and the memory of each step.
 
+mod three_members;
+
 use detcd::pb::etcdserverpb as pb;
 use futures::{StreamExt, TryStreamExt};
 use pb::auth_client::AuthClient;
@@ -103,6 +105,7 @@ async fn run(options: &Options) -> Outcome<()> {
         save(&channel, &file).await?;
     }
     log_elsewhere(options, &file, &before).await?;
+    three_members::run(etcd, etcdctl, &dir).map_err(|error| error.to_string())?;
     std::fs::remove_dir_all(&dir).map_err(|error| error.to_string())
 }
 

@@ -8,6 +8,7 @@ use detcd::config::settings::parse_cluster;
 use detcd::config::url::Url;
 use detcd::env::disk::Disk;
 use detcd::env::real_disk::RealDisk;
+use detcd::server::startup::import_advice::initial_cluster;
 use detcd::server::startup::restore::{BackupFile, BackupStatus, RestoreOptions, restore};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -64,7 +65,7 @@ pub fn restore_command() -> Command {
         .arg(text(
             "initial-cluster-token",
             "etcd-cluster",
-            "Part of the ids of the new cluster, to tell it from others",
+            "Part of the ids of the new cluster; restoring one backup twice needs a new token",
         ))
         .arg(text(
             "initial-advertise-peer-urls",
@@ -191,5 +192,33 @@ pub fn restore_member(args: &ArgMatches) -> Result<(), String> {
         made.cluster_id,
         options.data_dir.display()
     );
+    advise(&backup, &options);
     Ok(())
+}
+
+/// Says what else it takes to get one new cluster.
+fn advise(backup: &BackupFile, options: &RestoreOptions) {
+    if options.initial_cluster.len() > 1 {
+        eprintln!(
+            "Restore the same file on all members before you start any. Each must print the same \
+             cluster id."
+        );
+    }
+    // The old members only serve this hint, so a list that can't be read does no harm.
+    let old = backup.voters().unwrap_or_default();
+    let mut old_urls = old.iter().flat_map(|member| &member.peer_urls);
+    let was_member = old_urls.any(|url| options.initial_advertise_peer_urls.contains(url));
+    if was_member && old.len() > options.initial_cluster.len() {
+        eprintln!(
+            "Warning: --initial-cluster names {} of the {} members in the backup. The others will \
+             not be part of this cluster. For all of them, use --initial-cluster {}",
+            options.initial_cluster.len(),
+            old.len(),
+            initial_cluster(&old)
+        );
+    }
+    eprintln!(
+        "If a cluster has already run from this backup, restore it with a new \
+         --initial-cluster-token. Otherwise clients take the two for one."
+    );
 }

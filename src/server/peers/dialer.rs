@@ -2,6 +2,7 @@
 
 use crate::config::settings::REQUEST_BYTES_MAX;
 use crate::pb::raftpb::peer_client::PeerClient;
+use futures::future::BoxFuture;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,12 @@ pub trait Connect: Send + Sync {
     /// A channel that opens its connections with the first call, each within `timeout`; `None` if
     /// the URL is not valid.
     fn channel(&self, url: &str, timeout: Duration) -> Option<Channel>;
+
+    /// The body of the response to `GET /version` in HTTP/1, which etcd's peer port answers too;
+    /// `None` if there is none. The caller limits the time.
+    fn version_page(&self, _url: &str) -> BoxFuture<'static, Option<Vec<u8>>> {
+        Box::pin(std::future::ready(None))
+    }
 }
 
 /// Connects without TLS.
@@ -45,6 +52,15 @@ impl Dialer {
     pub fn dial(&self, url: &str, timeout: Duration) -> Option<PeerClient<Channel>> {
         let client = PeerClient::new(self.connect.channel(url, timeout)?);
         Some(client.max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// The version of the server at this address if it is etcd, and not detcd. The caller limits
+    /// the time.
+    pub async fn etcd_version(&self, url: &str) -> Option<String> {
+        let page = self.connect.version_page(url).await?;
+        let page: serde_json::Value = serde_json::from_slice(&page).ok()?;
+        let version = page["etcdserver"].as_str().filter(|_| page["detcd"].is_null())?;
+        Some(version.escape_default().take(32).collect())
     }
 }
 

@@ -9,6 +9,7 @@ use super::outbox::{Ends, Outbox};
 use super::transfers::Transfers;
 use crate::env::clock::Mono;
 use crate::env::locks::{Mutex, MutexGuard};
+use crate::env::rarely::Rarely;
 use crate::env::recorder;
 use crate::metrics::hex;
 use crate::pb::raftpb::peer_client::PeerClient;
@@ -28,6 +29,9 @@ use tonic::transport::Channel;
 
 /// The version of the peer protocol. A member refuses peers with a newer version.
 pub const PROTOCOL_VERSION: u32 = 1;
+
+/// The least time between two log lines about members that refuse each other.
+pub const REFUSALS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The most messages that wait for one peer. The core's in-flight limits keep it far below this.
 const QUEUE_MESSAGES: usize = 4096;
@@ -108,6 +112,7 @@ impl Peers {
             peer_awaits: awaits.clone(),
             peers: self.clone(),
             question: None,
+            refusals: Rarely::every(REFUSALS_LOG_INTERVAL),
         };
         let task = tokio::spawn(link.run(waiting));
         let now = self.shared.env.clock.now();
@@ -305,6 +310,8 @@ struct Link {
     peers: Arc<Peers>,
     /// The task that asks for the peer's status after its stream ended; there is at most one.
     question: Option<JoinHandle<()>>,
+    /// Limits the log lines about refusals of the peer.
+    refusals: Rarely,
 }
 
 impl Drop for Link {
@@ -415,6 +422,7 @@ impl Link {
                         return;
                     }
                     Err(status) if status.code() == Code::Unavailable => return peers.gone(id),
+                    Err(status) if status.code() == Code::FailedPrecondition => return,
                     // A process that is stopping may accept a connection and then reset it.
                     Err(status) => {
                         let name = || shared.named(id);
@@ -433,6 +441,12 @@ impl Link {
             Ok(closed) => {
                 let (name, reason) = (|| self.peers.shared.named(self.id), closed.reason);
                 tracing::warn!(member = name(), reason, "another member closed the connection");
+            }
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                if self.refusals.allows(self.peers.shared.env.clock.now()).is_some() {
+                    let (member, reason) = (self.peers.shared.named(self.id), status.message());
+                    tracing::warn!(member, reason, "another member refuses this one");
+                }
             }
             Err(status) => {
                 let name = || self.peers.shared.named(self.id);

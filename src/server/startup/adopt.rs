@@ -9,11 +9,12 @@
 //! are kept as `member.etcd`. If the log has its own directory (`--wal-dir`), the new log is made
 //! in a subdirectory of it and moved last. etcd's log files are kept there as `*.wal.etcd`.
 
+use super::import_advice::import_advice;
 use super::restore::{BackupFile, RestoreOptions, restore_as};
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use crate::env::disk::Disk;
-use crate::membership::Members;
+use crate::membership::{Members, cluster_id};
 use crate::pb::detcd::raft::Member;
 use crate::storage::error::StorageError;
 use crate::storage::etcd_wal::{self, FreshLog};
@@ -52,6 +53,13 @@ pub async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), St
         }
         // This also continues after a crash between or after the two renames.
         if !disk.exists(&member).map_err(failed)? {
+            if !disk.exists(&aside.join("member")).map_err(failed)? {
+                return Err(refuse(format!(
+                    "{} has etcd's old files ({BEFORE}) and no member: finish the import, or move \
+                     {BEFORE} away to start without data",
+                    root.display()
+                )));
+            }
             disk.rename(&aside.join("member"), &member).map_err(failed)?;
             disk.sync_dir(root).await.map_err(failed)?;
             let from = database.display();
@@ -63,7 +71,7 @@ pub async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), St
     }
     match wal_dir {
         Some(dir) if !etcd_wal::segments(&**disk, dir).map_err(failed)?.is_empty() => {
-            Err(refuse(log_of_etcd(config, dir)))
+            Err(refuse(log_of_etcd(&**disk, config, dir)))
         }
         _ => Ok(()),
     }
@@ -102,10 +110,10 @@ fn fresh_log(
     let dir = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
     let failed = |error: io::Error| refuse(format!("looking into {}: {error}", dir.display()));
     if etcd_wal::segments(disk, &dir).map_err(failed)?.is_empty() {
-        return Err(refuse(log_is_elsewhere(config, database, &dir)));
+        return Err(refuse(log_is_elsewhere(disk, config, database, &dir)));
     }
     let log = etcd_wal::read_fresh(disk, &dir).map_err(failed)?;
-    log.ok_or_else(|| refuse(has_run(config, database)))
+    log.ok_or_else(|| refuse(has_run(disk, config, database)))
 }
 
 /// Replaces etcd's log by the new one.
@@ -134,7 +142,7 @@ async fn make_aside(
     let backup = BackupFile::open(&**disk, database, true).map_err(refuse)?;
     let decoded = backup.decode().map_err(refuse)?;
     if decoded.consistent_index != log.founders.len() as u64 {
-        return Err(refuse(has_run(config, database)));
+        return Err(refuse(has_run(&**disk, config, database)));
     }
     // The members were given to the restore. The flags of this start do not count, as in etcd.
     let founders = log.founders.into_iter().map(|founder| Member {
@@ -154,18 +162,18 @@ async fn make_aside(
         bump_revision: None,
     };
     let members = Members::of(founders);
-    let made = restore_as(disk.clone(), &backup, &options, members, log.member_id);
-    let made = made.await.map_err(refuse)?;
-    if made.cluster_id != log.cluster_id {
+    // etcd's id depends on the members alone. That of the restored cluster will differ from it.
+    let of_members = cluster_id(members.iter().map(|member| member.id));
+    if of_members != log.cluster_id {
         return Err(refuse(format!(
-            "{} was restored for cluster {:x}, and its members make it {:x}; remove {}",
+            "{} was restored for cluster {:x}, and its members make it {of_members:x}; restore it \
+             again",
             config.data_dir.display(),
             log.cluster_id,
-            made.cluster_id,
-            options.data_dir.display()
         )));
     }
-    Ok(())
+    let made = restore_as(disk.clone(), &backup, &options, members, log.member_id);
+    made.await.map(drop).map_err(refuse)
 }
 
 fn refuse(what: String) -> StartError {
@@ -173,58 +181,33 @@ fn refuse(what: String) -> StartError {
 }
 
 /// The error for a directory on which etcd has run.
-fn has_run(config: &ServerConfig, database: &Path) -> String {
+fn has_run(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
     format!(
         "{} is the data directory of an etcd that has run. {}",
         config.data_dir.display(),
-        way_over(config, database)
+        import_advice(disk, config, database)
     )
 }
 
 /// The error for a directory without its log.
-fn log_is_elsewhere(config: &ServerConfig, database: &Path, dir: &Path) -> String {
+fn log_is_elsewhere(disk: &dyn Disk, config: &ServerConfig, database: &Path, dir: &Path) -> String {
     format!(
         "{} is the data directory of an etcd, and its log is not in {}. If etcd's tools made it \
          with --wal-dir, and no etcd has run on it, name that directory in the same way. {}",
         config.data_dir.display(),
         dir.display(),
-        way_over(config, database)
+        import_advice(disk, config, database)
     )
 }
 
 /// The error for a log whose database is not in the data directory.
-fn log_of_etcd(config: &ServerConfig, dir: &Path) -> String {
+fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
     format!(
         "{} holds the log of an etcd, and {} is not its data directory: if etcd's tools made both, \
          and no etcd has run on them, name both (--data-dir, --wal-dir). {}",
         dir.display(),
         config.data_dir.display(),
-        way_over(config, Path::new("FILE"))
-    )
-}
-
-/// How to import the data of an etcd that has run.
-fn way_over(config: &ServerConfig, database: &Path) -> String {
-    let mut cluster = Vec::new();
-    for (name, urls) in &config.initial_cluster {
-        cluster.extend(urls.iter().map(|url| format!("{name}={url}")));
-    }
-    let wal = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}.detcd", dir.display()));
-    let own = config.initial_cluster.iter().find(|(name, _)| *name == config.name);
-    format!(
-        "To import its data, save a snapshot while etcd runs (etcdctl snapshot save FILE), or use \
-         its database file member/snap/db, which lacks the last writes. Restore the same file on \
-         every member, and start with the new directory:\n  \
-         detcdutl snapshot restore --skip-hash-check {database} --name {name} \
-         --initial-cluster {cluster} --initial-cluster-token {token} \
-         --initial-advertise-peer-urls {urls} --data-dir {root}.detcd{wal}",
-        root = config.data_dir.display(),
-        database = database.display(),
-        name = config.name,
-        cluster = cluster.join(","),
-        token = config.initial_cluster_token,
-        wal = wal.unwrap_or_default(),
-        urls = own.map(|(_, urls)| urls.join(",")).unwrap_or_default(),
+        import_advice(disk, config, Path::new("FILE"))
     )
 }
 

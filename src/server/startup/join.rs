@@ -4,14 +4,14 @@
 //! The rules and the error texts are etcd's (`server/etcdserver/bootstrap.go`,
 //! `api/membership/cluster.go`).
 
+use super::neighbors::Neighbors;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use crate::env::Env;
 use crate::membership::{Members, member_id};
-use crate::pb::raftpb::{InfoRequest, InfoResponse, Member};
+use crate::pb::raftpb::Member;
 use crate::storage::segment::WalMetadata;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 /// The answer of the cluster to a joining member.
 pub struct Joined {
@@ -21,13 +21,17 @@ pub struct Joined {
 }
 
 /// Refuses to found a cluster that already knows this member. Without its data this member could
-/// vote twice in a term, and would lack entries that it has acknowledged.
+/// vote twice in a term, and would lack entries that it has acknowledged. Also refuses to found
+/// one in the place of another cluster.
 pub async fn check_founding(
     config: &ServerConfig,
     env: &Env,
     metadata: WalMetadata,
 ) -> Result<(), StartError> {
-    for info in ask_others(config, env).await {
+    let neighbors = Neighbors::of_settings(config, env, Some(metadata)).await;
+    neighbors.check_no_etcd()?;
+    neighbors.check_no_data(metadata, &own_urls(config)?)?;
+    for (_, info) in neighbors.members {
         if info.cluster_id != metadata.cluster_id {
             continue;
         }
@@ -45,7 +49,9 @@ pub async fn check_founding(
 /// Finds out the id of this member in the cluster that it joins.
 pub async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError> {
     let own = own_urls(config)?;
-    let answers = ask_others(config, env).await;
+    let neighbors = Neighbors::of_settings(config, env, None).await;
+    neighbors.check_no_etcd()?;
+    let answers: Vec<_> = neighbors.members.into_iter().map(|(_, info)| info).collect();
     let clusters: BTreeSet<u64> = answers.iter().map(|info| info.cluster_id).collect();
     if clusters.len() > 1 {
         let ids: Vec<String> = clusters.iter().map(|id| format!("{id:x}")).collect();
@@ -88,7 +94,8 @@ pub async fn ask_about_members(
     env: &Env,
     me: WalMetadata,
 ) -> Result<Option<Members>, StartError> {
-    let answers = ask_others(config, env).await.into_iter();
+    let neighbors = Neighbors::of_settings(config, env, Some(me)).await;
+    let answers = neighbors.members.into_iter().map(|(_, info)| info);
     let ours = answers.filter(|info| info.cluster_id == me.cluster_id);
     let Some(info) = ours.max_by_key(|info| info.applied) else { return Ok(None) };
     if info.removed.contains(&me.member_id) {
@@ -119,30 +126,6 @@ fn check_members(config: &ServerConfig, members: &[Member]) -> Result<(), StartE
         }
     }
     Ok(())
-}
-
-/// Asks all other members of the initial cluster in parallel. Those that do not answer in time are
-/// left out.
-async fn ask_others(config: &ServerConfig, env: &Env) -> Vec<InfoResponse> {
-    let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
-    let urls = others.flat_map(|(_, urls)| urls.clone());
-    let patience = Duration::from_millis(config.election_ms);
-    let questions = urls.map(|url| ask(config, url, patience, env));
-    futures::future::join_all(questions).await.into_iter().flatten().collect()
-}
-
-async fn ask(
-    config: &ServerConfig,
-    url: String,
-    patience: Duration,
-    env: &Env,
-) -> Option<InfoResponse> {
-    let mut client = config.dialer.dial(&url, patience)?;
-    tokio::select! {
-        biased;
-        answer = client.info(InfoRequest::default()) => answer.ok().map(|info| info.into_inner()),
-        () = env.clock.sleep(patience) => None,
-    }
 }
 
 /// The peer URLs of this member in the initial cluster.

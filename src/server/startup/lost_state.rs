@@ -145,13 +145,12 @@ async fn members(
     Ok(members)
 }
 
-/// The founders of this member's cluster, if the settings still name them.
+/// The founders of this member's cluster, if the settings still name them. The id of a restored
+/// cluster does not tell that, but the id of a founder depends on its URLs and the token.
 fn founders(config: &ServerConfig, ours: WalMetadata) -> Members {
     let founders = Members::bootstrap(&config.initial_cluster, &config.initial_cluster_token);
-    match cluster_id(founders.iter().map(|member| member.id)) {
-        id if id == ours.cluster_id => founders,
-        _ => Members::default(),
-    }
+    let is_ours = cluster_id(founders.iter().map(|member| member.id)) == ours.cluster_id;
+    if is_ours || founders.get(ours.member_id).is_some() { founders } else { Members::default() }
 }
 
 /// The error for damage that no other member can repair.

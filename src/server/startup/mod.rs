@@ -7,14 +7,20 @@ pub mod adopt;
 pub mod first_state;
 /// Checks that a data directory belongs to this member.
 pub mod identity;
+/// Tells how to import the data of an etcd that has run.
+pub mod import_advice;
 /// Finds the cluster that a new member belongs to.
 pub mod join;
 /// Starts a member whose checkpoints are all damaged.
 pub mod lost_state;
+/// Refuses a start that could destroy or replace a running cluster.
+pub mod neighbors;
 /// Recovers the log and the state from the disk.
 pub mod recovery;
 /// Restores a backup into a data directory.
 pub mod restore;
+/// The id of a restored cluster.
+pub mod restored_id;
 /// The settings of a server.
 pub mod server_config;
 /// Why a server did not start.

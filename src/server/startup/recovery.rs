@@ -3,6 +3,8 @@
 use super::identity;
 use super::join::{check_founding, founder_id, join, removed};
 use super::lost_state::{self, LostState};
+use super::neighbors::{check_forced, check_restored};
+use super::restore::FIRST_TERM;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use crate::alarm::Alarms;
@@ -113,6 +115,7 @@ pub async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, Start
         return Err(removed(member_id));
     }
     let is_damaged = state.is_lost() || is_damaged(&state, manifest.as_ref(), &data_dir)?;
+    check_neighbors(config, env, manifest.as_ref(), &state, &log).await?;
     let applied = state.applied();
     if config.force_new_cluster {
         let batch = go_on_alone(&state, &log, member_id);
@@ -166,6 +169,25 @@ async fn forget_halt(data_dir: &DataDir) -> Result<(), StorageError> {
         true => file.remove(disk).await.map_err(failed),
         false => Ok(()),
     }
+}
+
+/// Looks for a running cluster if this start could destroy or replace one.
+async fn check_neighbors(
+    config: &ServerConfig,
+    env: &Env,
+    manifest: Option<&Manifest>,
+    state: &StateMachine,
+    log: &WalState,
+) -> Result<(), StartError> {
+    // Only a restore leaves an installed checkpoint and no entries before the first election.
+    let is_unused = log.entries.is_empty() && log.hard_state.term == FIRST_TERM;
+    if is_unused && manifest.is_some_and(|it| it.installed && it.applied_term == FIRST_TERM) {
+        check_restored(config, env, log.metadata, &state.members).await?;
+    }
+    if config.force_new_cluster {
+        check_forced(config, env, log.metadata, &last_members(state, log)).await?;
+    }
+    Ok(())
 }
 
 /// The newest state on the disk, with the log after it.
@@ -324,11 +346,8 @@ fn founding(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartError
     Ok((metadata, WalBatch { hard_state: Some(hard_state), entries, ..WalBatch::default() }))
 }
 
-/// The log records that make this member the only one of its cluster: committed entries that remove
-/// all other members, learners too. Everything in this member's log becomes committed with them.
-/// The end of the log may hold entries that never reached a quorum. They stay, because they may
-/// also have been acknowledged.
-fn go_on_alone(state: &StateMachine, log: &WalState, me: u64) -> WalBatch {
+/// The members after all entries of the log.
+fn last_members(state: &StateMachine, log: &WalState) -> Members {
     let mut members = state.members.clone();
     for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
         // Apply reports an entry that does not decode.
@@ -337,6 +356,15 @@ fn go_on_alone(state: &StateMachine, log: &WalState, me: u64) -> WalBatch {
             members.apply(&change);
         }
     }
+    members
+}
+
+/// The log records that make this member the only one of its cluster: committed entries that remove
+/// all other members, learners too. Everything in this member's log becomes committed with them.
+/// The end of the log may hold entries that never reached a quorum. They stay, because they may
+/// also have been acknowledged.
+fn go_on_alone(state: &StateMachine, log: &WalState, me: u64) -> WalBatch {
+    let members = last_members(state, log);
     let learners = members.learners();
     let promoted = learners.iter().filter(|learner| **learner == me);
     let promoted = promoted.map(|me| (ConfChangeKind::Promote, *me));

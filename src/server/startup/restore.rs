@@ -4,11 +4,12 @@
 //! and the manifest holds the rest of the state and the new membership. The runs and the manifest
 //! are written first, so no member starts from a directory whose restore was interrupted.
 
+use super::restored_id::RestoredId;
 use crate::apply::buckets::{self, Decoded, decode_record};
 use crate::apply::snapshot::encode_sections;
 use crate::env::disk::{Disk, File};
 use crate::lease::Lessor;
-use crate::membership::{Members, cluster_id, member_id};
+use crate::membership::{Members, member_id};
 use crate::mvcc::record::{Record, Value};
 use crate::mvcc::restore::{Restore, Restored};
 use crate::mvcc::revision::Revision;
@@ -21,6 +22,7 @@ use crate::storage::bbolt::BboltError;
 use crate::storage::bbolt::reader::{Bucket, Database};
 use crate::storage::data_dir::DataDir;
 use crate::storage::error::StorageError;
+use crate::storage::etcd_wal::Founder;
 use crate::storage::manifest::Manifest;
 use crate::storage::run::{Format, RunMeta};
 use crate::storage::run_writer::RunWriter;
@@ -40,7 +42,7 @@ const LENGTH_UNIT: u64 = 512;
 /// Once a run exceeds this size, the next transaction starts a new run.
 const RUN_BYTES: u64 = 256 << 20;
 /// The term of a cluster that has had no election yet.
-const FIRST_TERM: u64 = 1;
+pub const FIRST_TERM: u64 = 1;
 
 /// The options of a restore: the name and addresses of the member, and its new cluster.
 #[derive(Clone, Debug)]
@@ -156,6 +158,26 @@ impl BackupFile {
         Ok(decoded)
     }
 
+    /// The voting members of the cluster that the file comes from, without those that have never
+    /// started.
+    ///
+    /// # Errors
+    /// When the file is damaged.
+    pub fn voters(&self) -> Result<Vec<Founder>, String> {
+        let mut voters = Vec::new();
+        for (_, bucket) in self.buckets.iter().filter(|(name, _)| name == "members") {
+            for item in self.database.items(bucket) {
+                let (_, json) = item.map_err(|error| self.error(error))?;
+                let member: serde_json::Value =
+                    serde_json::from_slice(&json).map_err(|error| self.error(error))?;
+                if member["isLearner"] != true && member["name"].is_string() {
+                    voters.push(serde_json::from_value(member).map_err(|e| self.error(e))?);
+                }
+            }
+        }
+        Ok(voters)
+    }
+
     /// The output of `snapshot status`.
     pub fn status(&self) -> Result<BackupStatus, String> {
         let mut status = BackupStatus::default();
@@ -267,11 +289,13 @@ pub async fn restore_as(
     let data_dir = data_dir.map_err(storage)?;
     let first_run = (me << 32) + 1;
     let mut writer = Runs::new(disk.clone(), data_dir.run_dir(), first_run);
+    let mut id =
+        RestoredId::new(options.bump_revision.map_or(decoded.compact_revision, |_| i64::MAX));
     let mut newest: BTreeMap<Bytes, i64> = BTreeMap::new();
     for record in backup.records() {
         let record = record?;
         follow_lease(&mut newest, &record);
-        writer.push(record).await.map_err(storage)?;
+        writer.push(record, &mut id).await.map_err(storage)?;
     }
     for (key, lease) in newest {
         // The key may still hold the id of a lease that no longer exists, as in etcd.
@@ -287,7 +311,7 @@ pub async fn restore_as(
         revision = raised.ok_or("--bump-revision: the revision would exceed its range")?;
         compact_revision = revision;
     }
-    let cluster_id = cluster_id(members.iter().map(|member| member.id));
+    let cluster_id = id.finish(&members, Restored { revision, compact_revision }, &decoded);
     let index = members.len() as u64;
     let manifest = Manifest {
         sequence: 1,
@@ -307,7 +331,15 @@ pub async fn restore_as(
         runs: runs.clone(),
     };
     manifest.store(&*disk, &data_dir.run_dir()).await.map_err(storage)?;
-    let (wal_dir, metadata) = (data_dir.wal_dir(), WalMetadata { cluster_id, member_id: me });
+    create_log(&data_dir, WalMetadata { cluster_id, member_id: me }, index)
+        .await
+        .map_err(storage)?;
+    let records = runs.iter().map(|run| run.records).sum();
+    Ok(RestoredMember { cluster_id, member_id: me, revision, compact_revision, records })
+}
+
+/// Creates an empty log that begins after `index`.
+async fn create_log(dir: &DataDir, metadata: WalMetadata, index: u64) -> Result<(), StorageError> {
     let hard_state = HardState { term: FIRST_TERM, vote: 0, commit: index };
     let begin = WalBatch {
         restart: Some((index, FIRST_TERM)),
@@ -315,10 +347,9 @@ pub async fn restore_as(
         entries: Vec::new(),
     };
     let lengths = WalOptions { first_segment_bytes: FIRST_SEGMENT_BYTES, ..WalOptions::default() };
-    let log = Wal::create_with(disk, &wal_dir, metadata, lengths, &[begin]).await;
-    log.map_err(storage)?;
-    let records = runs.iter().map(|run| run.records).sum();
-    Ok(RestoredMember { cluster_id, member_id: me, revision, compact_revision, records })
+    Wal::create_with(dir.disk().clone(), &dir.wal_dir(), metadata, lengths, &[begin])
+        .await
+        .map(drop)
 }
 
 fn check_empty(disk: &dyn Disk, flag: &str, dir: &Path) -> Result<(), String> {
@@ -392,7 +423,7 @@ impl Runs {
         Runs { disk, dir, next, open: None, bytes: 0, last: 0, done: Vec::new() }
     }
 
-    async fn push(&mut self, record: Record) -> Result<(), StorageError> {
+    async fn push(&mut self, record: Record, id: &mut RestoredId) -> Result<(), StorageError> {
         let main = record.revision.main;
         if self.bytes >= RUN_BYTES && main != self.last {
             self.close().await?;
@@ -406,6 +437,7 @@ impl Runs {
             Value::Resident(value) => value.clone(),
             Value::Cold(place) => panic!("a record of a backup is cold at {place:?}"),
         };
+        id.push(&record, &value);
         self.bytes += (record.key.len() + value.len()) as u64;
         let writer = match &mut self.open {
             Some(writer) => writer,

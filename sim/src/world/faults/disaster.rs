@@ -7,6 +7,7 @@
 //! learners and members that never started must be gone, and old members that come back must not
 //! join it.
 
+use super::partial_restore;
 use crate::checker::raft::Fact;
 use crate::checker::{Guarantee, Violation};
 use crate::fault::Direction;
@@ -102,6 +103,9 @@ impl Scene {
         self.is_alone().await?;
         if compared {
             book.reach("forced new cluster compared");
+        }
+        if disaster.restored > 0 {
+            partial_restore::play(cluster, self.survivor, disaster.restored).await?;
         }
         Ok(())
     }

@@ -8,6 +8,8 @@ pub mod crashes;
 pub mod disaster;
 /// Stops a member at the worst moment of a request.
 pub mod freeze;
+/// A backup that is restored on only some members.
+pub mod partial_restore;
 /// Damages files on a disk.
 pub mod rot;
 /// Carries out the faults that damage files.

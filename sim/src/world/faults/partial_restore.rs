@@ -1,0 +1,229 @@
+//! A backup is restored on only some members of a new cluster, and the others start empty, with the
+//! same settings and in any order. The empty ones must not outvote the restored data.
+//!
+//! The new cluster has machines of its own, and reports nothing to the checkers of the old one.
+//! Members may refuse to start, or refuse each other. Then the operator does what they advise: the
+//! empty ones join. After that every member must serve the data of the backup.
+
+use crate::checker::{Guarantee, Violation};
+use crate::clock::SimClock;
+use crate::random::Stream;
+use crate::timer;
+use crate::world::harness::addresses::{client_address, peer_address, peer_url};
+use crate::world::harness::cluster::Cluster;
+use detcd::api::serve_clients;
+use detcd::env::Env;
+use detcd::env::mem_disk::MemDisk;
+use detcd::env::recorder::NoRecorder;
+use detcd::pb::etcdserverpb as pb;
+use detcd::pb::etcdserverpb::kv_client::KvClient;
+use detcd::pb::mvccpb::KeyValue;
+use detcd::server::calls::handle::Caller;
+use detcd::server::startup::restore::{BackupFile, RestoreOptions, restore};
+use detcd::server::startup::server_config::ServerConfig;
+use detcd::server::{Server, serve_peers};
+use madsim::runtime::{Handle, NodeHandle};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tonic::transport::Endpoint;
+
+/// The members of the new cluster. Their addresses come after those of all other members.
+const MEMBERS: [usize; 3] = [100, 101, 102];
+const ELECTION: Duration = Duration::from_secs(1);
+/// How often the operator asks a member, with an election timeout in between.
+const ATTEMPTS_MAX: usize = 30;
+
+/// One machine of the new cluster.
+struct Machine {
+    member: usize,
+    node: NodeHandle,
+    disk: MemDisk,
+    /// Its last start was refused.
+    is_refused: Arc<AtomicBool>,
+}
+
+/// Restores a backup of `source` on `restored` of three members. Runs on the operator's node.
+pub async fn play(cluster: &Cluster, source: usize, restored: usize) -> Result<(), Violation> {
+    let Some((revision, keys)) = read(source, 0).await else { return Ok(()) };
+    let Some(backup) = timer::timeout(10 * ELECTION, save(cluster, source)).await.ok().flatten()
+    else {
+        return Ok(());
+    };
+    // An empty backup has nothing to lose, and a compacted revision can't be compared.
+    if keys.is_empty() || read(source, revision).await.is_none() {
+        return Ok(());
+    }
+    let mut rng = Stream::new(cluster.plan().seed, "partial restore");
+    let mut machines = MEMBERS.map(Machine::new);
+    for machine in &machines[..restored] {
+        machine.restore(&backup).await;
+    }
+    for machine in &machines {
+        let delay_ms = if rng.chance(500) { rng.below(4_000) } else { 0 };
+        machine.start(false, Duration::from_millis(delay_ms), rng.next());
+    }
+    // Enough for an election, and for a comparison of the states.
+    tokio::time::sleep(12 * ELECTION).await;
+    for machine in &machines {
+        if machine.is_refused.load(Ordering::Relaxed) {
+            let is_restored = machine.member < MEMBERS[0] + restored;
+            cluster.book().reach(match is_restored {
+                true => "restored member refused beside a cluster",
+                false => "empty founder refused beside a restored member",
+            });
+        }
+    }
+    let compared = compare(&mut machines, restored, (revision, &keys), &mut rng).await;
+    machines.iter().for_each(|machine| Handle::current().kill(machine.node.id()));
+    let Err((guarantee, what)) = compared else {
+        cluster.book().reach("backup restored on some members");
+        return Ok(());
+    };
+    let text = format!("a backup was restored on {restored} of 3 members, and {what}");
+    Err(Violation::new(guarantee, Some(cluster.book().now()), text))
+}
+
+/// What went wrong, and the guarantee that it breaks.
+type Failure = (Guarantee, String);
+/// A revision of the backup, and all keys at it.
+type Saved<'a> = (i64, &'a [KeyValue]);
+
+/// Checks the restored members. Then lets the empty ones join, and checks all.
+async fn compare(
+    machines: &mut [Machine],
+    restored: usize,
+    saved: Saved<'_>,
+    rng: &mut Stream,
+) -> Result<(), Failure> {
+    for machine in &machines[..restored] {
+        serves(machine.member, saved).await?;
+    }
+    machines[restored..].iter_mut().for_each(Machine::wipe);
+    let mut missing: Vec<usize> = MEMBERS.to_vec();
+    for _ in 0..ATTEMPTS_MAX {
+        for (number, machine) in machines.iter().enumerate() {
+            machine.keep_running(number >= restored, rng.next());
+        }
+        tokio::time::sleep(ELECTION).await;
+        for member in missing.clone() {
+            if serves(member, saved).await? {
+                missing.retain(|other| *other != member);
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+    }
+    Err((Guarantee::Liveness, format!("m{missing:?} serve nothing after the others have joined")))
+}
+
+/// Whether a member serves the backup. It may serve nothing, but not other data.
+async fn serves(member: usize, (revision, keys): Saved<'_>) -> Result<bool, Failure> {
+    let Some((newest, _)) = read(member, 0).await else { return Ok(false) };
+    let served = read(member, revision).await;
+    if newest < revision || served.as_ref().is_some_and(|(_, served)| served != keys) {
+        let what = format!("m{member} serves other data, at revision {newest}");
+        return Err((Guarantee::BackupIsExact, what));
+    }
+    Ok(served.is_some())
+}
+
+impl Machine {
+    fn new(member: usize) -> Machine {
+        let runtime = Handle::current();
+        let node = runtime.create_node().name(format!("m{member}"));
+        let node = node.ip(peer_address(member).ip()).build();
+        Machine { member, node, disk: MemDisk::new(), is_refused: Arc::default() }
+    }
+
+    fn config(&self, joins: bool) -> ServerConfig {
+        ServerConfig {
+            name: format!("m{}", self.member),
+            data_dir: "/data".into(),
+            initial_cluster: MEMBERS.map(|m| (format!("m{m}"), vec![peer_url(m)])).to_vec(),
+            joins,
+            advertise_peer_urls: vec![peer_url(self.member)],
+            advertise_client_urls: vec![format!("http://{}", client_address(self.member))],
+            segment_bytes: 1 << 16,
+            first_segment_bytes: 1 << 16,
+            ..ServerConfig::default()
+        }
+    }
+
+    async fn restore(&self, backup: &[u8]) {
+        let (config, path) = (self.config(false), Path::new("/backup.db"));
+        self.disk.set_contents(path, backup.to_vec());
+        let options = RestoreOptions {
+            name: config.name,
+            initial_cluster: config.initial_cluster,
+            initial_cluster_token: config.initial_cluster_token,
+            initial_advertise_peer_urls: config.advertise_peer_urls,
+            data_dir: config.data_dir,
+            wal_dir: None,
+            skip_hash_check: false,
+            bump_revision: None,
+        };
+        let file = BackupFile::open(&self.disk, path, false).expect("a backup can be read");
+        restore(Arc::new(self.disk.clone()), &file, &options).await.expect("it can be restored");
+    }
+
+    fn start(&self, joins: bool, delay: Duration, seed: u64) {
+        let (config, member, disk) = (self.config(joins), self.member, self.disk.clone());
+        let is_refused = self.is_refused.clone();
+        self.node.spawn(async move {
+            tokio::time::sleep(delay).await;
+            let clock = Arc::new(SimClock::new(Duration::from_secs(1_800_000_000)));
+            let env = Env { clock, disk: Arc::new(disk), seed, recorder: Arc::new(NoRecorder) };
+            let Ok(server) = Server::start(config, env).await else {
+                return is_refused.store(true, Ordering::Relaxed);
+            };
+            let _peers = tokio::spawn(serve_peers(server.peer_service(), peer_address(member)));
+            server.ready().await;
+            let never = std::future::pending();
+            let served = serve_clients(server.handle(), client_address(member), never).await;
+            served.expect("the address is free");
+        });
+    }
+
+    /// Starts the member again if it was refused, as a supervisor does.
+    fn keep_running(&self, joins: bool, seed: u64) {
+        if self.is_refused.swap(false, Ordering::Relaxed) {
+            self.start(joins, Duration::ZERO, seed);
+        }
+    }
+
+    /// Ends the process and takes an empty disk. The next `keep_running` starts it.
+    fn wipe(&mut self) {
+        let runtime = Handle::current();
+        runtime.kill(self.node.id());
+        runtime.restart(self.node.id());
+        self.node = runtime.get_node(self.node.id()).expect("it was made before");
+        self.disk = MemDisk::new();
+        self.is_refused.store(true, Ordering::Relaxed);
+    }
+}
+
+async fn save(cluster: &Cluster, member: usize) -> Option<Vec<u8>> {
+    let mut pieces = cluster.server(member)?.backup(&Caller::anonymous()).await.ok()?;
+    let mut file = Vec::new();
+    while let Some(piece) = pieces.recv().await {
+        let piece = piece.ok()?;
+        file.extend_from_slice(&piece.bytes);
+        if piece.remaining == 0 && file.len() % 512 == 32 {
+            return Some(file);
+        }
+    }
+    None
+}
+
+/// The newest revision of a member, and all keys at `revision`, or now for 0.
+async fn read(member: usize, revision: i64) -> Option<(i64, Vec<KeyValue>)> {
+    let endpoint = Endpoint::from_shared(format!("http://{}", client_address(member)));
+    let mut client = KvClient::new(endpoint.expect("an address is a valid URI").connect_lazy());
+    let (key, range_end) = (vec![0].into(), vec![0].into());
+    let request = pb::RangeRequest { key, range_end, revision, ..Default::default() };
+    let response = timer::timeout(ELECTION, client.range(request)).await.ok()?.ok()?.into_inner();
+    Some((response.header?.revision, response.kvs))
+}

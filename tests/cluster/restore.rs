@@ -1,0 +1,191 @@
+//! A restored cluster is a new cluster, and no start destroys or replaces one that runs.
+
+use crate::client::{bounded, get_request, kv, put, status, wait_writable};
+use crate::program;
+use process::Cluster;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// Generous, because the machine may be busy.
+const SOON: Duration = Duration::from_secs(60);
+
+/// A cluster of three with one key, and a backup of it.
+async fn with_backup() -> (Cluster, PathBuf) {
+    let cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let file = cluster.members[0].dir.with_file_name("backup.db");
+    save(&cluster, "saved", &file).await;
+    (cluster, file)
+}
+
+async fn save(cluster: &Cluster, value: &str, file: &Path) {
+    let url = &cluster.members[0].client_url;
+    assert!(wait_writable(url, SOON).await, "the cluster takes writes");
+    put(url, "key", value).await.expect("a put");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
+    let saved = command.args(["--endpoints", url, "snapshot", "save"]).arg(file).output();
+    assert!(saved.expect("the client starts").status.success());
+}
+
+fn wipe(cluster: &mut Cluster, members: &[usize]) {
+    for index in members {
+        cluster.kill(*index).expect("a member dies");
+        cluster.wipe(*index).expect("its directory is removed");
+    }
+}
+
+/// Restores with the member's own settings, and with more flags. Returns the error output.
+fn restore(cluster: &Cluster, index: usize, file: &Path, more: &[&str]) -> String {
+    let name = |flag: &str| flag.split('=').next().map(str::to_string);
+    let is_taken = |flag: &String| {
+        let is_replaced = more.iter().any(|other| name(other) == name(flag));
+        !is_replaced
+            && ["listen", "client", "state"]
+                .iter()
+                .all(|word| name(flag).is_some_and(|name| !name.contains(word)))
+    };
+    let mut command = Command::new(env!("CARGO_BIN_EXE_detcdutl"));
+    command.args(["snapshot", "restore"]).arg(file).args(more);
+    let output = command.args(cluster.flags(index).into_iter().filter(is_taken)).output();
+    let output = output.expect("the tool starts");
+    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{errors}");
+    errors
+}
+
+/// Waits until the member's log has all these words. Returns the log.
+fn logged(cluster: &Cluster, index: usize, words: &[&str]) -> String {
+    let begin = Instant::now();
+    loop {
+        let log = cluster.log(index).expect("its log");
+        if words.iter().all(|words| log.contains(words)) {
+            return log;
+        }
+        assert!(begin.elapsed() < SOON, "no {words:?} in the log of m{index}:\n{log}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Starts a member, which must exit with these words.
+fn refused(cluster: &mut Cluster, index: usize, flags: &[&str], words: &str) {
+    // A member that answers too late counts as absent, and the machine may be busy.
+    let flags = [flags, &["--election-timeout=20000"]].concat();
+    cluster.spawn_with(index, &flags).expect("the process starts");
+    let ended = cluster.wait_exit(index, SOON).expect("it can be asked");
+    let log = cluster.log(index).expect("its log");
+    assert!(ended.is_some_and(|status| !status.success()) && log.contains(words), "{log}");
+}
+
+fn start(cluster: &mut Cluster, members: &[usize], flags: &[&str]) {
+    members.iter().for_each(|index| cluster.spawn_with(*index, flags).expect("it starts"));
+    members.iter().for_each(|index| cluster.wait_ready(*index, SOON).expect("it serves"));
+}
+
+async fn value(cluster: &Cluster, index: usize) -> String {
+    let url = &cluster.members[index].client_url;
+    assert!(wait_writable(url, SOON).await, "m{index} takes writes");
+    let found = bounded(kv(url).range(get_request("key", false))).await.expect("a read");
+    found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.value)).collect()
+}
+
+/// The ids of the cluster and of its first member.
+async fn ids(cluster: &Cluster) -> (u64, u64) {
+    let status = status(&cluster.members[0].client_url).await.expect("a status");
+    status.header.map(|header| (header.cluster_id, header.member_id)).expect("a header")
+}
+
+#[tokio::test]
+async fn the_same_settings_give_another_cluster_id_and_the_same_member_ids() {
+    let (mut cluster, file) = with_backup().await;
+    let old = ids(&cluster).await;
+    wipe(&mut cluster, &[0, 1, 2]);
+    let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
+    let said = restore(&cluster, 0, &file, &[&alone]);
+    assert!(said.contains("names 1 of the 3 members in the backup"), "{said}");
+    wipe(&mut cluster, &[0]);
+    for index in 0..3 {
+        let said = restore(&cluster, index, &file, &[]);
+        assert!(said.contains("a new --initial-cluster-token") && !said.contains("Warn"), "{said}");
+    }
+    start(&mut cluster, &[0, 1, 2], &[]);
+    let new = ids(&cluster).await;
+    assert!(new.0 != old.0 && new.1 == old.1, "{old:x?} {new:x?}");
+    assert_eq!(value(&cluster, 2).await, "saved");
+
+    // The same backup once more would take a member back in time.
+    wipe(&mut cluster, &[0]);
+    restore(&cluster, 0, &file, &[]);
+    refused(&mut cluster, 0, &[], "with a new --initial-cluster-token");
+}
+
+#[tokio::test]
+async fn empty_members_found_no_cluster_beside_a_restored_one_but_can_join_it() {
+    let (mut cluster, file) = with_backup().await;
+    wipe(&mut cluster, &[0, 1, 2]);
+    restore(&cluster, 0, &file, &[]);
+    cluster.spawn(0).expect("the restored member starts");
+    logged(&cluster, 0, &["another member is not running yet"]);
+    refused(&mut cluster, 1, &[], "restore the same backup here");
+    refused(&mut cluster, 2, &["--initial-cluster-token=other"], "restore the same backup here");
+    logged(&cluster, 0, &["refused another member", "cluster ID mismatch"]);
+    start(&mut cluster, &[1, 2], &["--initial-cluster-state=existing"]);
+    assert_eq!(value(&cluster, 2).await, "saved");
+}
+
+#[tokio::test]
+async fn a_restored_member_does_not_start_beside_the_old_cluster_or_an_empty_one() {
+    let (mut cluster, file) = with_backup().await;
+    put(&cluster.members[1].client_url, "key", "newer").await.expect("a put");
+    wipe(&mut cluster, &[0]);
+    restore(&cluster, 0, &file, &[]);
+    assert_eq!(value(&cluster, 1).await, "newer");
+    refused(&mut cluster, 0, &[], "which has a leader");
+    assert_eq!(value(&cluster, 1).await, "newer");
+
+    wipe(&mut cluster, &[1, 2]);
+    start(&mut cluster, &[1, 2], &[]);
+    assert_eq!(value(&cluster, 1).await, "");
+    refused(&mut cluster, 0, &[], "which has a leader");
+    logged(&cluster, 1, &["refused another member", "restore the same backup on each"]);
+
+    // The restored data is still there.
+    wipe(&mut cluster, &[1, 2]);
+    restore(&cluster, 1, &file, &[]);
+    start(&mut cluster, &[0, 1], &[]);
+    assert_eq!(value(&cluster, 0).await, "saved");
+}
+
+#[tokio::test]
+async fn members_of_different_backups_refuse_each_other_and_both_say_why() {
+    let (mut cluster, file) = with_backup().await;
+    let later = file.with_file_name("later.db");
+    save(&cluster, "later", &later).await;
+    wipe(&mut cluster, &[0, 1, 2]);
+    let begin = Instant::now();
+    for (index, file) in [file, later].iter().enumerate() {
+        restore(&cluster, index, file, &[]);
+        cluster.spawn(index).expect("it starts");
+    }
+    for index in 0..2 {
+        let lines = ["refused another member", "another member refuses this one"];
+        let log = logged(&cluster, index, &[lines[0], lines[1], "no quorum yet"]);
+        assert!(log.contains("restore the same backup on each"), "{log}");
+        let most = 1 + begin.elapsed().as_secs() as usize / 10;
+        assert!(lines.iter().all(|line| log.matches(line).count() <= most), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn no_member_is_forced_out_of_a_cluster_that_can_work() {
+    let mut cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    cluster.kill(0).expect("a member dies");
+    assert_eq!(value(&cluster, 1).await, "");
+    // As in the manifest of kubeadm's first node, the settings name nobody else.
+    let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
+    let flags = ["--force-new-cluster", &alone];
+    refused(&mut cluster, 0, &flags, "would destroy a running cluster");
+    cluster.kill(2).expect("another dies");
+    refused(&mut cluster, 0, &flags, "would destroy a running cluster");
+    start(&mut cluster, &[0], &[]);
+    assert_eq!(value(&cluster, 1).await, "");
+}
