@@ -116,6 +116,14 @@ groups:
         annotations:
           summary: "{{ $value }}% of {{ $labels.grpc_method }} on {{ $labels.instance }} fail."
           runbook: docs/runbooks/no-leader.md
+      - alert: detcdMemberNotServing
+        expr: |
+          detcd_member_state{job=~".*(etcd|detcd).*",state=~"starting|joining|verifying|catching-up"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is still {{ $labels.state }}, so it serves no clients. Keep its data directory."
+          runbook: docs/runbooks/no-leader.md
       - alert: detcdQuarantined
         expr: |
           detcd_quarantined{job=~".*(etcd|detcd).*"} == 1

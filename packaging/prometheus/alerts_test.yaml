@@ -172,6 +172,18 @@ tests:
       - eval_time: 15m
         expr: count(ALERTS{alertname="etcdHighNumberOfFailedGRPCRequests",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
+  - name: detcdMemberNotServing
+    interval: 1m
+    input_series:
+      - {series: 'detcd_member_state{job="detcd",instance="m1",state="verifying"}', values: '1x60'}
+      - {series: 'detcd_member_state{job="detcd",instance="m2",state="serving"}', values: '1x60'}
+    promql_expr_test:
+      - eval_time: 0m
+        expr: count(ALERTS{alertname="detcdMemberNotServing",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 5m
+        expr: count(ALERTS{alertname="detcdMemberNotServing",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
   - name: detcdQuarantined
     interval: 1m
     input_series:

@@ -205,10 +205,13 @@ fn run(program: &Path) -> Result<(), String> {
     cluster.kill(1).map_err(text)?;
     prometheus.wait("etcdNoLeader", true)?;
     prometheus.wait("etcdInsufficientMembers", true)?;
+    waits_for_the_comparison(&prometheus, &mut cluster)?;
     for index in [0, 1] {
         cluster.spawn(index).map_err(text)?;
     }
-    for alert in ["etcdNoLeader", "etcdInsufficientMembers", "etcdMembersDown"] {
+    for alert in
+        ["detcdMemberNotServing", "etcdNoLeader", "etcdInsufficientMembers", "etcdMembersDown"]
+    {
         prometheus.wait(alert, false)?;
     }
 
@@ -224,6 +227,18 @@ fn run(program: &Path) -> Result<(), String> {
         revision += 1;
     }
     prometheus.wait("etcdDatabaseQuotaExceeded", false)
+}
+
+/// Restarts the only running member with kubeadm's gate. No alert may call its data damaged.
+fn waits_for_the_comparison(prometheus: &Prometheus, cluster: &mut Cluster) -> Result<(), String> {
+    let text = |error: std::io::Error| error.to_string();
+    cluster.kill(2).map_err(text)?;
+    cluster.spawn_with(2, &["--feature-gates=InitialCorruptCheck=true"]).map_err(text)?;
+    prometheus.wait("detcdMemberNotServing", true)?;
+    match prometheus.query("max_over_time(detcd_quarantined[10m]) > 0")? {
+        0 => Ok(()),
+        _ => Err("a member that waits for the others is called quarantined".to_string()),
+    }
 }
 
 /// Gives a member a very slow disk for a while. (The disk of a test machine may be slow by itself.)

@@ -1,6 +1,6 @@
 //! Real members in trouble: `doctor` must name the cause.
 
-use crate::{run, start, words};
+use crate::{printed, run, start, words};
 use process::certificates::Certificates;
 use process::{Cluster, faults, scratch_dir};
 use std::fs::{self, OpenOptions};
@@ -79,13 +79,99 @@ fn members_that_are_down_and_a_quota_that_is_exceeded() {
     assert!(mixed.contains("belong to different clusters"), "{mixed}");
 
     cluster.kill(1).expect("it runs");
-    let (one_down, _) = diagnosis(&cluster.endpoints()[0]);
-    assert!(one_down.contains("0 more may fail before writes stop"), "{one_down}");
+    let first = cluster.endpoints().remove(0);
+    finds(&first, "0 more may fail before writes stop", || {});
     cluster.kill(2).expect("it runs");
-    std::thread::sleep(Duration::from_millis(100));
-    let (two_down, code) = diagnosis(&cluster.endpoints()[0]);
-    let cause = "BROKEN   No quorum: 2 of 3 voting members do not answer";
-    assert_eq!((two_down.contains(cause), code), (true, Some(1)), "{two_down}");
+    finds(&first, "BROKEN   No quorum: 2 of 3 voting members do not answer", || {});
+    let (two_down, code) = diagnosis(&first);
+    assert_eq!((is_drastic(&two_down), code), (false, Some(1)), "{two_down}");
+}
+
+/// Whether the advice could cost data.
+fn is_drastic(found: &str) -> bool {
+    ["restore", "replace"].iter().any(|word| found.to_lowercase().contains(word))
+}
+
+/// Checks that the doctor admits that it sees nothing, and gives this advice.
+fn is_blind(endpoint: &str, flags: &str, advice: &str) {
+    let output = run(endpoint, &words(format!("doctor --dial-timeout=20s {flags}").trim()), "");
+    let found = String::from_utf8_lossy(&output.stdout);
+    let admits = found.contains("UNKNOWN  I can't see the cluster") && found.contains(advice);
+    let guesses = found.contains("BROKEN") || is_drastic(&found);
+    assert_eq!((admits, guesses, output.status.code()), (true, false, Some(2)), "{flags}: {found}");
+}
+
+#[test]
+fn a_healthy_cluster_that_cannot_be_seen() {
+    let (ours, others) = (Certificates::new().expect("made"), Certificates::new().expect("made"));
+    let program = Path::new(env!("CARGO_BIN_EXE_detcd"));
+    let secure = ours.start(program, 1, true).expect("a member starts");
+    let url = secure.endpoints().remove(0);
+    let trust = |of: &Certificates| format!("--cacert={}", of.authority());
+    is_blind(&url, &trust(&others), "Name its CA with --cacert");
+    is_blind(&url, &trust(&ours), "with --cert and --key");
+    let foreign =
+        format!("{} --cert={} --key={}", trust(&ours), others.certificate(), others.key());
+    is_blind(&url, &foreign, "with --cert and --key");
+    is_blind(&url.replace("https:", "http:"), "", "whether it needs https://");
+
+    let mut plain = start(1, &[]);
+    let url = plain.endpoints().remove(0);
+    is_blind(&url.replace("http:", "https:"), "", "Try http://");
+    is_blind(&plain.members[0].peer_url, "", "that it is a client port");
+    for line in ["user add root:secret", "auth enable"] {
+        printed(&url, line, "");
+    }
+    is_blind(&url, "", "Log in with --user");
+    is_blind(&url, "--user=root:wrong", "Log in with --user");
+    plain.kill(0).expect("it runs");
+    is_blind(&url, "", "Nothing listens there");
+}
+
+#[test]
+fn members_that_are_only_out_of_reach_from_here() {
+    let mut cluster = prepare(3, &[]);
+    for index in 0..3 {
+        let hidden = format!("--advertise-client-urls=http://127.0.0.1:{}", index + 1);
+        cluster.spawn_with(index, &[&hidden]).expect("it starts");
+    }
+    (0..3).for_each(|index| cluster.wait_ready(index, PATIENCE).expect("it serves"));
+    let words = "But 3 of 3 voting members are in contact with each other";
+    let found = finds(&cluster.endpoints()[0], words, || {});
+    assert!(!found.contains("BROKEN") && !is_drastic(&found), "{found}");
+}
+
+#[test]
+fn the_first_member_after_a_power_cut_is_not_called_damaged() {
+    let mut cluster = start(3, &["--feature-gates=InitialCorruptCheck=true"]);
+    let (all, first) = (cluster.endpoints().join(","), cluster.endpoints().remove(0));
+    (0..3).for_each(|index| cluster.kill(index).expect("it runs"));
+    cluster.spawn(0).expect("it starts");
+    let reason = "it waits for the others to compare its data";
+    for endpoints in [&all, &first] {
+        let found = finds(endpoints, &format!("m0 serves no clients: {reason}"), || {});
+        assert!(found.contains("BROKEN   No quorum at m0"), "{found}");
+        assert!(!found.contains("damaged") && !is_drastic(&found), "{found}");
+    }
+    // Other commands give the reason too.
+    let begin = Instant::now();
+    let status = words("endpoint status --dial-timeout=200ms --command-timeout=1s");
+    while !String::from_utf8_lossy(&run(&first, &status, "").stderr).contains(reason) {
+        assert!(begin.elapsed() < PATIENCE, "endpoint status gives no reason");
+    }
+    cluster.spawn(1).expect("it starts");
+    finds(&all, "2 of 3 members answer", || {});
+}
+
+#[test]
+fn a_member_that_takes_no_calls_costs_no_write() {
+    let (cluster, mut lonely) = (start(1, &[]), prepare(3, &[]));
+    lonely.spawn(0).expect("it starts");
+    let closed = lonely.endpoints().remove(0);
+    finds(&closed, "m0 serves no clients", || {});
+    for _ in 0..5 {
+        printed(&format!("{closed},{}", cluster.endpoints()[0]), "put key value", "");
+    }
 }
 
 #[test]
@@ -135,7 +221,8 @@ fn members_that_do_not_reach_each_other() {
         let token = format!("--initial-cluster-token={index}");
         cluster.spawn_with(index, &[&token]).expect("it starts");
     }
-    finds(&cluster.endpoints().join(","), "BROKEN   No leader", || {});
+    let found = finds(&cluster.endpoints().join(","), "BROKEN   No leader", || {});
+    assert!(found.contains("belong to different clusters"), "{found}");
 }
 
 #[test]

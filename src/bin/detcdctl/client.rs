@@ -4,6 +4,7 @@
 use crate::connector::{Connector, connectors};
 use crate::failure::{BAD_CONNECTION, Failure, Result};
 use crate::options::Options;
+use crate::status_page::StatusPage;
 use detcd::pb::etcdserverpb::AuthenticateRequest;
 use detcd::pb::etcdserverpb::auth_client::AuthClient;
 use detcd::pb::etcdserverpb::cluster_client::ClusterClient;
@@ -11,13 +12,15 @@ use detcd::pb::etcdserverpb::kv_client::KvClient;
 use detcd::pb::etcdserverpb::lease_client::LeaseClient;
 use detcd::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use futures::future::select_ok;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 /// The pause before a request is sent to another member.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a member that takes no connection may take to say why.
+const EXCUSE_TIME: Duration = Duration::from_millis(500);
 /// Refusals of a request that was right when it was sent. The server has done nothing.
 const STALE: [&str; 2] =
     ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old"];
@@ -197,29 +200,45 @@ async fn reach(
 ) -> (usize, Channel) {
     let mut shown = Vec::new();
     loop {
+        let reasons = &Mutex::new(Vec::new());
         let others = connectors.iter().enumerate().filter(|(at, _)| Some(*at) != but);
         let attempts = others.map(|(at, connector)| {
             Box::pin(async move {
-                let opened = connector.channel(options).await;
+                let opened = open_or_explain(connector, options).await;
                 if options.debug {
                     let outcome = opened.as_ref().err().map_or("connected", String::as_str);
                     eprintln!("{}: {outcome}", connector.address);
                 }
-                opened.map(|channel| (at, channel)).map_err(|error| (connector, error))
+                opened.map(|channel| (at, channel)).map_err(|error| {
+                    let reason = format!("{}: {error}", connector.address);
+                    reasons.lock().expect("no holder panics").push(reason);
+                })
             })
         });
-        match select_ok(attempts).await {
-            Ok((reached, _)) => return reached,
-            Err((connector, error)) => {
-                let reason = format!("{}: {error}", connector.address);
-                if !shown.contains(&reason) {
-                    eprintln!("Warning: {reason}");
-                    shown.push(reason);
-                }
+        if let Ok((reached, _)) = select_ok(attempts).await {
+            return reached;
+        }
+        for reason in reasons.lock().expect("no holder panics").drain(..) {
+            if !shown.contains(&reason) {
+                eprintln!("Warning: {reason}");
+                shown.push(reason);
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Connects to one member. If it takes no connection, the error has its own reason if it gives one.
+async fn open_or_explain(
+    connector: &Connector,
+    options: &Options,
+) -> std::result::Result<Channel, String> {
+    let error = match connector.channel(options).await {
+        Ok(channel) => return Ok(channel),
+        Err(error) => error,
+    };
+    let page = tokio::time::timeout(EXCUSE_TIME, StatusPage::read(connector)).await;
+    Err(page.ok().flatten().filter(|page| !page.serves()).map_or(error, |page| page.excuse()))
 }
 
 /// Gives work a limit for its time.

@@ -1,6 +1,7 @@
 //! Opens connections to members: over TCP or a socket in the file system, with TLS or without.
 
 use crate::failure::{Failure, Result};
+use crate::greeting::{CLOSED, Greeted, Greeting};
 use crate::options::Options;
 use detcd::config::tls::{PortTls, Tls};
 use detcd::config::url::{Scheme, Url};
@@ -9,14 +10,19 @@ use detcd::tls::identity::Identity;
 use detcd::tls::provider;
 use detcd::tls::stream::{Socket, Stream};
 use futures::future::BoxFuture;
-use hyper::Uri;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::body::Bytes;
+use hyper::client::conn::http1;
+use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
+use std::error::Error;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::mpsc;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -113,7 +119,7 @@ impl Connector {
         }
     }
 
-    /// Connects now, so that an error shows.
+    /// Connects now and waits for the server's first bytes, so that an error shows.
     pub async fn channel(&self, options: &Options) -> std::result::Result<Channel, String> {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.host()));
         let endpoint = endpoint.map_err(|error| error.to_string())?;
@@ -121,16 +127,34 @@ impl Connector {
             .http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_MIN))
             .keep_alive_timeout(options.keepalive_timeout)
             .keep_alive_while_idle(true);
-        let connected = endpoint.connect_with_connector(self.clone());
-        match tokio::time::timeout(options.dial_timeout, connected).await {
-            Ok(Ok(channel)) => Ok(channel),
-            Ok(Err(error)) => Err(cause(&error)),
-            Err(_) => Err("no connection within the limit (--dial-timeout)".to_string()),
-        }
+        let (greeted, mut greeting) = mpsc::channel(1);
+        let connected = async {
+            let dialer = GrpcDialer { connector: self.clone(), greeted };
+            let channel = endpoint.connect_with_connector(dialer).await;
+            let channel = channel.map_err(|error| cause(&error))?;
+            greeting.recv().await.unwrap_or_else(|| Err(CLOSED.to_string())).map(|()| channel)
+        };
+        let late = |_| Err("no connection within the limit (--dial-timeout)".to_string());
+        tokio::time::timeout(options.dial_timeout, connected).await.unwrap_or_else(late)
+    }
+
+    /// Gets a page of at most `bytes_max` over HTTP/1. The caller limits the time.
+    pub async fn get(
+        &self,
+        path: &str,
+        bytes_max: usize,
+    ) -> std::result::Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
+        let stream = self.open("http/1.1").await?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let request = Request::get(path).header("host", self.host());
+        let response = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
+        let (head, body) = response.into_parts();
+        Ok(Response::from_parts(head, Limited::new(body, bytes_max).collect().await?.to_bytes()))
     }
 
     /// Opens a connection for a protocol: `h2` or `http/1.1`.
-    pub async fn open(&self, protocol: &str) -> io::Result<Stream> {
+    async fn open(&self, protocol: &str) -> io::Result<Stream> {
         let socket = match self.url.socket_path() {
             Some(path) => Socket::Unix(UnixStream::connect(path).await?),
             None => {
@@ -153,7 +177,7 @@ impl Connector {
 }
 
 /// The innermost error: the others only say that the transport failed.
-fn cause(error: &dyn std::error::Error) -> String {
+fn cause(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {
         cause = inner;
@@ -163,17 +187,25 @@ fn cause(error: &dyn std::error::Error) -> String {
     text.split(" (os error").next().unwrap_or(&text).to_string()
 }
 
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Stream>;
+/// Opens the connections of one channel.
+struct GrpcDialer {
+    connector: Connector,
+    greeted: Greeted,
+}
+
+impl Service<Uri> for GrpcDialer {
+    type Response = TokioIo<Greeting>;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<TokioIo<Stream>>>;
+    type Future = BoxFuture<'static, io::Result<TokioIo<Greeting>>>;
 
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, _uri: Uri) -> Self::Future {
-        let this = self.clone();
-        Box::pin(async move { Ok(TokioIo::new(this.open("h2").await?)) })
+        let (connector, greeted) = (self.connector.clone(), self.greeted.clone());
+        Box::pin(
+            async move { Ok(TokioIo::new(Greeting::new(connector.open("h2").await?, greeted))) },
+        )
     }
 }

@@ -1,6 +1,10 @@
-//! Decides what is wrong with a cluster, from what its members say.
+//! Decides what is wrong with a cluster, from what its members say. It advises a restore only
+//! where there is proof that no member has the data.
 
+use crate::availability;
 use crate::backups::table::size;
+use crate::finding::Severity::{Advice, Broken, Warning};
+use crate::finding::{Finding, Report};
 use crate::metrics::Metrics;
 use crate::probe::{Answers, Seen};
 use std::collections::BTreeSet;
@@ -27,45 +31,16 @@ const CERTIFICATE_DAYS_MIN: f64 = 30.0;
 /// Fewer measurements say nothing about the slowest of a hundred.
 const MEASUREMENTS_MIN: f64 = 200.0;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
-    /// Requests fail, or data is in danger.
-    Broken,
-    /// It will fail soon, or it is slow.
-    Warning,
-    /// It works, and could be better.
-    Advice,
-}
-use Severity::{Advice, Broken, Warning};
-
-/// Something that is wrong.
-#[derive(Clone, Debug)]
-pub struct Finding {
-    pub severity: Severity,
-    pub what: String,
-    pub cure: &'static str,
-    /// The page of the documentation about it.
-    pub page: &'static str,
-}
-
-#[derive(Default)]
-struct Report(Vec<Finding>);
-
-impl Report {
-    fn add(&mut self, severity: Severity, page: &'static str, what: String, cure: &'static str) {
-        self.0.push(Finding { severity, what, cure, page });
-    }
-}
-
 /// All that is wrong, the worst first. `needs_login` tells whether authentication is on, and `now`
 /// is the Unix time.
 pub fn judge(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Vec<Finding> {
     let mut report = Report::default();
-    quorum(seen, &mut report);
     errors(seen, &mut report);
+    availability::judge(seen, &mut report);
     space(seen, &mut report);
-    for (one, answers) in answering(seen) {
-        if let Some(metrics) = &answers.metrics {
+    for one in seen {
+        if let Some(metrics) = &one.metrics {
+            damaged_files(one, metrics, &mut report);
             speed(one.name(), metrics, now, &mut report);
             resources(one.name(), metrics, now, &mut report);
         }
@@ -85,34 +60,6 @@ fn is_voter(one: &&Seen) -> bool {
     one.member.as_ref().is_none_or(|member| !member.is_learner)
 }
 
-/// Whether there is a leader, and why not.
-fn quorum(seen: &[Seen], report: &mut Report) {
-    let silent = || seen.iter().filter_map(|one| Some((one, one.answers.as_ref().err()?)));
-    let reasons = silent().map(|(one, reason)| format!("{} ({reason})", one.name()));
-    let reasons = reasons.collect::<Vec<_>>().join(", ");
-    let voters = seen.iter().filter(is_voter).count();
-    let down = silent().filter(|(one, _)| is_voter(one)).count();
-    if voters - down <= voters / 2 {
-        let what =
-            format!("No quorum: {down} of {voters} voting members do not answer: {reasons}.");
-        let cure = "Start them again on their own data directories. Only if their data is lost, \
-                    restore a backup.";
-        return report.add(Broken, NO_LEADER, what, cure);
-    }
-    if answering(seen).all(|(_, answers)| answers.status.leader == 0) {
-        let what = "No leader, although a majority of the members answers.".to_string();
-        let cure = "The members do not reach each other: check the network between their peer \
-                    URLs, and their certificates.";
-        report.add(Broken, NO_LEADER, what, cure);
-    }
-    if silent().next().is_some() {
-        let spare = voters - down - (voters / 2 + 1);
-        let what = format!("No answer from {reasons}. {spare} more may fail before writes stop.");
-        let cure = "Start it again on its own data directory, or replace it.";
-        report.add(Warning, NO_LEADER, what, cure);
-    }
-}
-
 /// The errors that members report. Alarms concern the whole cluster, so all members report them.
 fn errors(seen: &[Seen], report: &mut Report) {
     let errors: BTreeSet<&str> =
@@ -124,22 +71,46 @@ fn errors(seen: &[Seen], report: &mut Report) {
         report.add(Broken, SPACE, what, cure);
     }
     if errors.iter().any(|error| error.contains("alarm:CORRUPT")) {
-        let what = "The members have different data.".to_string();
-        let cure = "Find those that are damaged: detcdctl endpoint hashkv --cluster";
+        let what = "The alarm CORRUPT is raised, so reads and writes are refused.".to_string();
+        let cure = "Compare the members: detcdctl endpoint hashkv --cluster";
         report.add(Broken, CORRUPTION, what, cure);
     }
-    for (one, answers) in answering(seen) {
-        let (name, errors) = (one.name(), &answers.status.errors);
-        if errors.iter().any(|error| error.contains("serves no data")) {
-            let what = format!("{name}: its data is damaged, and it serves none.");
-            let cure = "It repairs itself from another member. If not, replace it.";
+    for one in seen {
+        let name = one.name();
+        let mut errors = one.answers.iter().flat_map(|answers| &answers.status.errors);
+        // Earlier versions say the same in both cases.
+        if errors.clone().any(|error| error.contains("serves no data")) {
+            let what = format!(
+                "{name} serves no data: it waits for the others to compare its data, or for a \
+                 repair."
+            );
+            let cure = "Both need the other members, so start those that are down. Keep its data \
+                        directory, which may hold the only copy.";
             report.add(Broken, CORRUPTION, what, cure);
         }
-        if errors.iter().any(|error| error.contains("disk of this member is full")) {
+        let is_full = one.metrics.as_ref().and_then(|m| m.value("detcd_disk_full")) == Some(1.0);
+        if is_full || errors.any(|error| error.contains("disk of this member is full")) {
             let cure = "Make room on the file system of its data directory.";
             report.add(Broken, SPACE, format!("{name}: its disk is full."), cure);
         }
     }
+}
+
+fn damaged_files(one: &Seen, metrics: &Metrics, report: &mut Report) {
+    if metrics.value("detcd_damaged_runs").unwrap_or(0.0) == 0.0 {
+        return;
+    }
+    let (how, cure) = match one.answers.as_ref().is_ok_and(|answers| answers.members.len() == 1) {
+        true => (
+            "there is no other member to repair them",
+            "Reads of the missing values fail. Restore them from a backup.",
+        ),
+        false => (
+            "not repaired yet",
+            "It fetches the missing values from the other members. Start those that are down.",
+        ),
+    };
+    report.add(Broken, CORRUPTION, format!("{}: files are damaged, and {how}.", one.name()), cure);
 }
 
 /// All members have about the same data, so one of them speaks for all.
@@ -198,11 +169,6 @@ fn resources(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
         let cure = "Find the client that opens so many, or raise the limit (LimitNOFILE).";
         report.add(Warning, INSTALL, what, cure);
     }
-    if value("detcd_damaged_runs") > 0.0 {
-        let what = format!("{name}: files are damaged, and no other member can repair them.");
-        let cure = "Reads of the missing values fail. Restore them from a backup.";
-        report.add(Broken, CORRUPTION, what, cure);
-    }
     let end = metrics.lowest("detcd_certificate_end_timestamp_seconds");
     let days = end.map_or(f64::INFINITY, |end| (end - now) / 86_400.0);
     let cure = "Replace the file. The member reads it again by itself.";
@@ -216,11 +182,13 @@ fn resources(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
 /// Troubles that show only when members are compared.
 fn differences(seen: &[Seen], report: &mut Report) {
     let all = || answering(seen);
-    let clusters: BTreeSet<u64> =
-        all().filter_map(|(_, a)| Some(a.status.header?.cluster_id)).collect();
+    let clusters: BTreeSet<u64> = seen.iter().filter_map(Seen::cluster_id).collect();
     if clusters.len() > 1 {
-        let what = "These endpoints belong to different clusters.".to_string();
-        let cure = "Name the members of one cluster with --endpoints.";
+        let named = |one: &Seen| Some(format!("{} to {:x}", one.name(), one.cluster_id()?));
+        let named = seen.iter().filter_map(named).collect::<Vec<_>>().join(", ");
+        let what = format!("These endpoints belong to different clusters: {named}.");
+        let cure = "Name the members of one cluster with --endpoints. If these should be one, \
+                    their logs say why they refuse each other.";
         return report.add(Broken, DIAGNOSE, what, cure);
     }
     let versions: BTreeSet<&str> = all().map(|(_, a)| a.status.version.as_str()).collect();
@@ -239,7 +207,7 @@ fn differences(seen: &[Seen], report: &mut Report) {
             report.add(Warning, NO_LEADER, what, cure);
         }
     }
-    let mut clocks: Vec<_> = all().filter_map(|(one, a)| Some((a.clock_ahead?, one))).collect();
+    let mut clocks: Vec<_> = seen.iter().filter_map(|one| Some((one.clock_ahead?, one))).collect();
     clocks.sort_by(|a, b| a.0.total_cmp(&b.0));
     if let (Some((slow, behind)), Some((fast, ahead))) = (clocks.first(), clocks.last())
         && fast - slow > CLOCK_SECONDS_MAX
@@ -289,15 +257,102 @@ fn exposure(seen: &[Seen], needs_login: Option<bool>, report: &mut Report) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::finding::Severity::{self, Unknown};
+    use crate::obstacle::Obstacle;
+    use crate::status_page::StatusPage;
     use detcd::pb::etcdserverpb::{Member, ResponseHeader, StatusResponse};
 
+    /// A member without a status page, such as one of etcd.
     fn member(id: u64, metrics: &str) -> Seen {
         let header = Some(ResponseHeader { member_id: id, ..ResponseHeader::default() });
         let status = StatusResponse { header, leader: 1, ..StatusResponse::default() };
-        let metrics = Some(Metrics::parse(metrics));
-        let answers = Answers { status, metrics, is_secure: true, clock_ahead: Some(0.0) };
-        let member = Member { id, name: format!("m{id}"), ..Member::default() };
-        Seen { address: String::new(), member: Some(member), answers: Ok(answers) }
+        Seen {
+            address: String::new(),
+            member: Some(Member { id, name: format!("m{id}"), ..Member::default() }),
+            answers: Ok(Answers { status, members: Vec::new(), is_secure: true }),
+            page: None,
+            metrics: Some(Metrics::parse(metrics)),
+            clock_ahead: Some(0.0),
+        }
+    }
+
+    fn block(seen: &mut Seen, obstacle: Obstacle) {
+        *seen = Seen { member: seen.member.take(), ..Seen::unreached("", obstacle, "why") };
+    }
+
+    fn page(state: &str, leader: &str, connected_voters: usize) -> Option<StatusPage> {
+        let (state, leader, reason) = (state.into(), leader.into(), "waits".into());
+        Some(StatusPage {
+            state,
+            leader,
+            reason,
+            voters: 3,
+            connected_voters,
+            ..Default::default()
+        })
+    }
+
+    /// Puts a member into one of many conditions. Returns whether it says that it has no leader.
+    fn put_into(seen: &mut Seen, condition: usize) -> bool {
+        let states = ["verifying", "quarantined", "catching-up", "stopping"];
+        match condition {
+            0 => {}
+            1 => status(seen).leader = 0,
+            2 => status(seen).errors = vec!["this member serves no data".into()],
+            3 => seen.metrics = Some(Metrics::parse("detcd_damaged_runs 1")),
+            4 => block(seen, Obstacle::Refused),
+            5 => block(seen, Obstacle::Silence),
+            6 => block(seen, Obstacle::ClientCertificate),
+            7 => block(seen, Obstacle::Login),
+            _ => {
+                block(seen, Obstacle::NotServing);
+                seen.page = page(states[condition - 8], "0", 1);
+            }
+        }
+        [1, 8, 9, 10].contains(&condition)
+    }
+
+    #[test]
+    fn no_mix_of_conditions_leads_to_a_guess() {
+        for mix in 0..12_usize.pow(3) * 2 {
+            let conditions = [mix % 12, mix / 12 % 12, mix / 144 % 12];
+            let mut seen = [member(1, ""), member(2, ""), member(3, "")];
+            let says = seen.iter_mut().zip(conditions).map(|(one, it)| put_into(one, it));
+            let is_leaderless = says.filter(|says| *says).count() > 0;
+            // Without answers there is no list of members.
+            if mix >= 12_usize.pow(3) || seen.iter().all(|one| one.answers.is_err()) {
+                seen.iter_mut().for_each(|one| one.member = None);
+            }
+            let findings = judge(&seen, Some(true), 0.0);
+            let text = format!("{conditions:?}: {findings:?}").to_lowercase();
+            assert!(!text.contains("restore") && !text.contains("replace"), "{text}");
+            let accuses = text.contains("no quorum") || text.contains("no leader");
+            assert_eq!(accuses, is_leaderless, "{text}");
+            let has_leader = conditions.iter().any(|it| [0, 2, 3].contains(it));
+            assert!(!has_leader || !text.contains("no quorum"), "{text}");
+            assert!(conditions == [0; 3] || !findings.is_empty(), "{text}");
+            if conditions.iter().all(|it| *it > 3) {
+                assert!(findings[0].severity <= Unknown, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_members_know_better_whom_they_reach() {
+        let hidden = |connected: Option<usize>, count: usize| {
+            let (severity, what) = worst(|seen| {
+                seen[0].page = connected.and_then(|connected| page("serving", "1", connected));
+                seen[3 - count..].iter_mut().for_each(|one| block(one, Obstacle::Refused));
+            });
+            assert_eq!(severity, Warning, "{what}");
+            what
+        };
+        let spare = "No answer from m3 (why). 0 more may fail before writes stop.";
+        assert_eq!(hidden(Some(2), 1), spare);
+        assert!(
+            hidden(Some(3), 2).ends_with("3 of 3 voting members are in contact with each other.")
+        );
+        assert!(hidden(None, 2).ends_with("they may only be out of reach from here."));
     }
 
     type Change<'a> = &'a dyn Fn(&mut [Seen]);
@@ -317,12 +372,11 @@ mod tests {
     #[test]
     fn each_trouble_is_named() {
         assert_eq!(worst(|_| {}), (Advice, String::new()));
-        let down = |seen: &mut Seen| seen.answers = Err("refused".to_string());
-        let (severity, what) = worst(|seen| seen[..2].iter_mut().for_each(down));
+        let (severity, what) = worst(|seen| {
+            seen[..2].iter_mut().for_each(|one| block(one, Obstacle::Refused));
+            status(&mut seen[2]).leader = 0;
+        });
         assert_eq!((severity, &what[..9]), (Broken, "No quorum"));
-        let (severity, what) = worst(|seen| down(&mut seen[1]));
-        assert_eq!(severity, Warning);
-        assert_eq!(what, "No answer from m2 (refused). 0 more may fail before writes stop.");
         let troubles: [(Change, &str); 8] = [
             (&|seen| seen.iter_mut().for_each(|one| status(one).leader = 0), "No leader"),
             (
@@ -331,7 +385,7 @@ mod tests {
             ),
             (&|seen| status(&mut seen[0]).raft_index = 9999, "9999 entries behind"),
             (&|seen| status(&mut seen[0]).version = "3.6.0".into(), "different versions"),
-            (&|seen| seen[2].answers.as_mut().expect("it").clock_ahead = Some(9.0), "clock of m3"),
+            (&|seen| seen[2].clock_ahead = Some(9.0), "clock of m3"),
             (
                 &|seen| seen[1] = member(2, "process_open_fds 90\nprocess_max_fds 100"),
                 "m2: 90 files",

@@ -3,8 +3,9 @@
 
 use crate::args::{Args, command};
 use crate::client::{Client, auth};
-use crate::diagnosis::{Finding, Severity, judge};
-use crate::failure::{ERROR, Failure, Result};
+use crate::diagnosis::judge;
+use crate::failure::{BAD_CONNECTION, ERROR, Failure, Result};
+use crate::finding::{Finding, Severity};
 use crate::options::Options;
 use crate::output::{Format, json};
 use crate::probe::{Seen, look};
@@ -15,8 +16,9 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub fn doctor_command() -> Command {
-    command("doctor", "", "Says what is wrong with the cluster, and what to do")
-        .after_help("Exits with 1 if something needs help now.")
+    command("doctor", "", "Says what is wrong with the cluster, and what to do").after_help(
+        "Exits with 1 if something needs help now, and with 2 if it can't see the cluster.",
+    )
 }
 
 pub async fn doctor(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
@@ -25,7 +27,8 @@ pub async fn doctor(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
     options.output.refuse(&forms)?;
     let seen = look(options).await?;
     let mut needs_login = None;
-    for one in seen.iter().filter(|one| one.answers.is_ok()) {
+    // This call needs a leader.
+    for one in seen.iter().filter(|one| one.answers.is_ok() && one.has_leader() == Some(true)) {
         let Ok(mut client) = Client::attempt(&one.address, options).await else { continue };
         let send = |channel, request| async { auth(channel).auth_status(request).await };
         needs_login = client.read(AuthStatusRequest {}, send).await.ok().map(|auth| auth.enabled);
@@ -50,6 +53,7 @@ pub async fn doctor(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
     }
     match findings.first() {
         Some(worst) if worst.severity == Severity::Broken => Err(Failure::new(ERROR, "")),
+        Some(worst) if worst.severity == Severity::Unknown => Err(Failure::new(BAD_CONNECTION, "")),
         _ => Ok(()),
     }
 }
@@ -60,14 +64,17 @@ fn print(seen: &[Seen], findings: &[Finding]) {
         true => format!("\x1b[{code}m{text}\x1b[0m"),
         false => text.to_string(),
     };
-    let answering = seen.iter().filter(|one| one.answers.is_ok()).count();
-    println!("{answering} of {} members answer.", seen.len());
+    let answering = seen.iter().filter(|one| one.responds()).count();
+    let are_members = seen.iter().all(|one| one.member.is_some());
+    let noun = if are_members { "members" } else { "endpoints" };
+    println!("{answering} of {} {noun} answer.", seen.len());
     if findings.is_empty() {
         println!("{}", paint("32", "Nothing is wrong."));
     }
     for finding in findings {
         let title = match finding.severity {
             Severity::Broken => paint("1;31", "BROKEN "),
+            Severity::Unknown => paint("1;35", "UNKNOWN"),
             Severity::Warning => paint("1;33", "WARNING"),
             Severity::Advice => paint("1;36", "ADVICE "),
         };

@@ -191,7 +191,7 @@ fn listed(name: &str, answers: impl Iterator<Item = (String, String)>) -> String
     if all.is_empty() { "null".to_string() } else { json::list(all.into_iter()) }
 }
 
-pub async fn status_of(client: &mut Client) -> Result<StatusResponse> {
+async fn status_of(client: &mut Client) -> Result<StatusResponse> {
     let send = |channel, request| async { maintenance(channel).status(request).await };
     client.read(StatusRequest {}, send).await
 }

@@ -6,6 +6,7 @@
 
 mod access;
 mod args;
+mod availability;
 mod backup;
 #[path = "../backups/mod.rs"]
 mod backups;
@@ -18,18 +19,22 @@ mod doctor;
 mod endpoint;
 mod failure;
 mod files;
+mod finding;
+mod greeting;
 mod history;
 mod keys;
 mod lease;
 mod lock;
 mod metrics;
 mod mirror;
+mod obstacle;
 mod options;
 mod output;
 mod probe;
 mod progress;
 mod quoting;
 mod snapshot;
+mod status_page;
 mod top;
 mod txn;
 mod usage;

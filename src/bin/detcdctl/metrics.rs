@@ -1,11 +1,6 @@
 //! The metrics of one member, from `/metrics` on its client port.
 
 use crate::connector::Connector;
-use http_body_util::{BodyExt, Empty};
-use hyper::Request;
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use std::error::Error;
 
 pub struct Metrics {
@@ -21,15 +16,10 @@ impl Metrics {
     }
 
     pub async fn read(connector: &Connector) -> Result<Metrics, Box<dyn Error + Send + Sync>> {
-        let stream = connector.open("http/1.1").await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        let request = Request::get("/metrics").header("host", connector.host());
-        let answer = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
+        let answer = connector.get("/metrics", usize::MAX).await?;
         let date = answer.headers().get("date").and_then(|date| date.to_str().ok());
         let date = date.map(str::to_string);
-        let text = answer.into_body().collect().await?.to_bytes();
-        Ok(Metrics { text: String::from_utf8_lossy(&text).into_owned(), date })
+        Ok(Metrics { text: String::from_utf8_lossy(answer.body()).into_owned(), date })
     }
 
     /// All values of a metric, each with its labels.

@@ -5,9 +5,10 @@ use crate::backups::table::size;
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::metrics::{Histogram, Metrics};
+use crate::obstacle::Obstacle;
 use crate::options::Options;
 use crate::output::{Format, print};
-use crate::probe::{Seen, look};
+use crate::probe::{Seen, Unreached, look};
 use crate::watch::open;
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
@@ -88,12 +89,11 @@ pub async fn top(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
         let mut is_first = true;
         loop {
             let seen = look(options).await?;
+            check_login(&seen)?;
             let changed = std::mem::take(&mut *changes.lock().expect(EXPECTATION));
             let mut now = BTreeMap::new();
             for one in &seen {
-                let metrics =
-                    one.answers.as_ref().ok().and_then(|answers| answers.metrics.as_ref());
-                now.extend(metrics.map(|metrics| (one.id(), Counted::of(metrics))));
+                now.extend(one.metrics.as_ref().map(|metrics| (one.id(), Counted::of(metrics))));
             }
             if !is_first || !once {
                 let reason = refusal.lock().expect(EXPECTATION).clone();
@@ -121,6 +121,18 @@ pub async fn top(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
         print(b"\x1b[?25h\x1b[?1049l");
     }
     ended
+}
+
+/// A member that refuses this user is not down.
+fn check_login(seen: &[Seen]) -> Result<()> {
+    for one in seen {
+        if let Err(Unreached { obstacle: Obstacle::Login | Obstacle::Permission, text }) =
+            &one.answers
+        {
+            return Err(Failure::of(format!("{}: {text}; log in with --user", one.address)));
+        }
+    }
+    Ok(())
 }
 
 const EXPECTATION: &str = "no holder panics and goes on";
@@ -172,8 +184,9 @@ fn screen(
     let statuses = || seen.iter().filter_map(|one| Some((one, &one.answers.as_ref().ok()?.status)));
     let leader = statuses().map(|(_, status)| status.leader).find(|leader| *leader != 0);
     let led_by = leader.and_then(|id| seen.iter().find(|one| one.id() == id));
-    let led_by =
-        led_by.map_or(paint("1;31", "no leader".into()), |one| format!("led by {}", one.name()));
+    let says_none = seen.iter().any(|one| one.has_leader() == Some(false));
+    let unled = if says_none { "no leader" } else { "leader unknown" };
+    let led_by = led_by.map_or(paint("1;31", unled.into()), |one| format!("led by {}", one.name()));
     let newest = statuses().map(|(_, status)| status.raft_index).max().unwrap_or(0);
     let revision = statuses().filter_map(|(_, s)| Some(s.header?.revision)).max().unwrap_or(0);
     let (answering, all) = (statuses().count(), seen.len());
@@ -199,7 +212,7 @@ fn screen(
         let answers = match &one.answers {
             Ok(answers) => answers,
             Err(reason) => {
-                let line = format!("{name:<14}{}", reason.lines().next().unwrap_or_default());
+                let line = format!("{name:<14}{}", reason.text.lines().next().unwrap_or_default());
                 writeln!(text, "{}", paint("31", line)).expect(STRING);
                 continue;
             }
@@ -217,7 +230,7 @@ fn screen(
         text.push_str(&rates(
             before.get(&one.id()),
             now.get(&one.id()),
-            answers.metrics.as_ref(),
+            one.metrics.as_ref(),
             &format!("{bytes} {used:>3.0}%"),
         ));
         text.push('\n');

@@ -1,0 +1,170 @@
+//! Decides whether a cluster has a leader, and which members serve.
+//!
+//! Only the members' own words count. That this program can't reach a member says nothing about
+//! what the other members can reach, and nothing at all about its data.
+
+use crate::finding::Report;
+use crate::finding::Severity::{Broken, Unknown, Warning};
+use crate::obstacle::Obstacle;
+use crate::probe::{Seen, Unreached};
+use std::collections::BTreeMap;
+
+const NO_LEADER: &str = "docs/runbooks/no-leader.md";
+const CORRUPTION: &str = "docs/runbooks/corruption.md";
+const STATES: &str = "docs/member-states.md";
+const START_THEM: &str = "Start the members that have stopped, on their own data directories. If \
+                          they run, check the network between their peer URLs, and their logs.";
+
+/// Reports on the leader, on members that serve no clients, and on those that can't be reached.
+pub fn judge(seen: &[Seen], report: &mut Report) {
+    let has_named_the_silent = leader(seen, report);
+    seen.iter().for_each(|one| state(one, report));
+    let is_blind = seen.iter().all(|one| one.answers.is_err());
+    let mut by_obstacle: BTreeMap<Obstacle, Vec<&Seen>> = BTreeMap::new();
+    for (one, unreached) in unreached(seen) {
+        if !is_silent_member(&one) {
+            by_obstacle.entry(unreached.obstacle).or_default().push(one);
+        }
+    }
+    for (obstacle, group) in by_obstacle {
+        let ((cure, page), reasons) = (obstacle.advice(), reasons(group.into_iter()));
+        if obstacle == Obstacle::NotServing {
+            // Each of these has a finding of its own.
+            if is_blind && report.0.iter().all(|finding| finding.severity != Broken) {
+                let what = "I can't see the cluster: no endpoint serves clients.".to_string();
+                report.add(Unknown, page, what, cure);
+            }
+        } else if seen.iter().all(|one| one.answers.is_err() && !one.is_excused()) {
+            report.add(Unknown, page, format!("I can't see the cluster: {reasons}."), cure);
+        } else {
+            report.add(Warning, page, format!("I can't examine {reasons}."), cure);
+        }
+    }
+    if !has_named_the_silent {
+        silent_members(seen, report);
+    }
+}
+
+fn unreached(seen: &[Seen]) -> impl Iterator<Item = (&Seen, &Unreached)> {
+    seen.iter().filter_map(|one| Some((one, one.answers.as_ref().err()?)))
+}
+
+/// A listed member without any sign of life.
+fn is_silent_member(one: &&Seen) -> bool {
+    let may_be_down = one.answers.as_ref().is_err_and(|failed| failed.obstacle.may_be_down());
+    one.member.is_some() && may_be_down && !one.responds()
+}
+
+fn is_listed_voter(one: &&Seen) -> bool {
+    one.member.as_ref().is_some_and(|member| !member.is_learner)
+}
+
+fn reasons<'a>(group: impl Iterator<Item = &'a Seen>) -> String {
+    let reason =
+        |one: &Seen| Some(format!("{} ({})", one.name(), one.answers.as_ref().err()?.text));
+    group.filter_map(reason).collect::<Vec<_>>().join(", ")
+}
+
+fn names(group: &[&Seen]) -> String {
+    group.iter().map(|one| one.name()).collect::<Vec<_>>().join(", ")
+}
+
+/// Reports the members that say that they have no leader. Returns whether the finding names the
+/// silent members.
+fn leader(seen: &[Seen], report: &mut Report) -> bool {
+    let saying = |word| seen.iter().filter(move |one| one.has_leader() == Some(word));
+    let (with, without): (Vec<_>, Vec<_>) = (saying(true).collect(), saying(false).collect());
+    if without.is_empty() {
+        return false;
+    }
+    let witnesses = names(&without);
+    if !with.is_empty() {
+        let what = format!("No leader at {witnesses}, although there is one at {}.", names(&with));
+        let cure = "If this lasts, check the network between the peer URLs, and the logs.";
+        report.add(Broken, NO_LEADER, what, cure);
+        return false;
+    }
+    let pages = || without.iter().filter_map(|one| one.page.as_ref());
+    let listed = seen.iter().filter(is_listed_voter).count();
+    let voters = pages().map(|page| page.voters).fold(listed, usize::max);
+    let connected = pages().map(|page| page.connected_voters).max();
+    let is_no_learner = |one: &&&Seen| one.member.as_ref().is_none_or(|m| !m.is_learner);
+    let silent = || seen.iter().filter(is_listed_voter).filter(is_silent_member);
+    let down = silent().count();
+    let (what, cure) = if voters > 0 && without.iter().filter(is_no_learner).count() > voters / 2 {
+        let cure = "If this lasts, the members do not reach each other, or refuse each other. \
+                    Check their logs, the network between their peer URLs, and their certificates.";
+        ("No leader, although a majority of the members answers.".to_string(), cure)
+    } else if down > 0 && voters - down <= voters / 2 && connected.is_none_or(|n| n <= voters / 2) {
+        let what = format!(
+            "No quorum: {down} of {voters} voting members do not answer: {}. There is no leader at \
+             {witnesses}.",
+            reasons(silent())
+        );
+        report.add(Broken, NO_LEADER, what, START_THEM);
+        return true;
+    } else if let Some(connected) = connected.filter(|count| *count <= voters / 2) {
+        let what = format!(
+            "No quorum at {witnesses}: no leader, and {connected} of {voters} voting members in \
+             contact."
+        );
+        (what, START_THEM)
+    } else {
+        let cure = "An election takes a few seconds. If this lasts, the log there says why.";
+        (format!("No leader at {witnesses}."), cure)
+    };
+    report.add(Broken, NO_LEADER, what, cure);
+    false
+}
+
+/// Reports why a member serves no clients.
+fn state(one: &Seen, report: &mut Report) {
+    let Some(page) = one.page.as_ref().filter(|page| !page.serves()) else { return };
+    let (severity, help, cure) = match page.state.as_str() {
+        "quarantined" => (
+            Broken,
+            CORRUPTION,
+            "It repairs itself from the other members. Start those that are down.",
+        ),
+        "verifying" => (
+            Warning,
+            STATES,
+            "It needs a majority of the members, so start those that are down. Keep its data \
+             directory, which may hold the only copy.",
+        ),
+        "joining" | "catching-up" => (Warning, STATES, "It needs a leader, and some time."),
+        "starting" => (Warning, STATES, "Wait for it. The time grows with the number of keys."),
+        _ => (Warning, STATES, "Its log says why."),
+    };
+    report.add(
+        severity,
+        help,
+        format!("{} serves no clients: it {}.", one.name(), page.reason),
+        cure,
+    );
+}
+
+/// Reports the listed members that do not answer.
+fn silent_members(seen: &[Seen], report: &mut Report) {
+    let silent = || seen.iter().filter(is_silent_member);
+    if silent().next().is_none() {
+        return;
+    }
+    let voters = seen.iter().filter(is_listed_voter).count();
+    let answering = voters - silent().filter(is_listed_voter).count();
+    let with_leader = || seen.iter().filter(|one| one.has_leader() == Some(true));
+    let connected = with_leader().filter_map(|one| Some(one.page.as_ref()?.connected_voters)).max();
+    let mut cure = "See whether it runs, and what its log says. If it has stopped, start it again \
+                    on its own data directory.";
+    let outlook = match (connected, answering.checked_sub(voters / 2 + 1)) {
+        (Some(connected), _) if connected > answering => {
+            cure = "Check the way from here to its client URL, or name it with --endpoints.";
+            format!(" But {connected} of {voters} voting members are in contact with each other.")
+        }
+        _ if with_leader().next().is_none() => String::new(),
+        (Some(_), Some(spare)) => format!(" {spare} more may fail before writes stop."),
+        (None, Some(spare)) => format!(" If these are down, {spare} more may fail."),
+        (_, None) => " But there is a leader, so they may only be out of reach from here.".into(),
+    };
+    report.add(Warning, NO_LEADER, format!("No answer from {}.{outlook}", reasons(silent())), cure);
+}
