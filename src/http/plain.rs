@@ -133,8 +133,7 @@ fn state_json(state: MemberState, name: &str) -> serde_json::Value {
 fn status(handle: &Handle) -> String {
     let (shared, view) = (handle.shared(), handle.view());
     let voters = shared.known().map(|known| known.voters()).unwrap_or_default();
-    let is_connected =
-        |id: &&u64| **id == shared.member_id || handle.peers().connected_for(**id).is_some();
+    let is_connected = |id: &&u64| **id == shared.member_id || handle.peers().is_in_contact(**id);
     let mut status = state_json(shared.member_state(), &shared.name);
     for (name, id) in [
         ("member_id", shared.member_id),

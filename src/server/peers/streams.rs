@@ -272,6 +272,11 @@ impl Peers {
         (now - peer.heard <= self.shared.election_timeout).then(|| now - since)
     }
 
+    /// Whether a peer was heard from lately, and has not refused a connection since.
+    pub fn is_in_contact(&self, id: NodeId) -> bool {
+        self.connected_for(id).is_some() && self.lock().get(&id).is_some_and(|peer| !peer.gone)
+    }
+
     fn last_heard(&self, id: NodeId) -> Option<Mono> {
         self.lock().get(&id).map(|peer| peer.heard)
     }
