@@ -165,9 +165,10 @@ async fn drain(site: &Site, session: &Mutex<Session>, clock: &dyn Clock) {
         Calls::Drained => lock(session).begin_close(),
         Calls::Delayed | Calls::Served | Calls::Refused => lock(session).close(),
     }
-    let until = clock.now() + site.handle.shared().request_timeout();
     clock.sleep(DRAIN).await;
     lock(session).close();
+    // The last call that was accepted has got an answer by then, if only that it has timed out.
+    let until = clock.now() + site.handle.shared().request_timeout() + DRAIN / 2;
     while clock.now() < until && lock(session).open_streams() > 0 {
         clock.sleep(DRAIN / 10).await;
     }

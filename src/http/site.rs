@@ -35,6 +35,9 @@ const PROBES: &str = "probes";
 /// TLS handshakes of clients under way. Each takes some kilobytes.
 const CLIENT_HANDSHAKES_MAX: i64 = 4096;
 
+/// How much longer than the request timeout a stopping member waits for its calls.
+const DRAIN_MARGIN: Duration = Duration::from_secs(2);
+
 /// The settings of connections.
 #[derive(Clone)]
 pub struct Options {
@@ -148,14 +151,14 @@ impl Site {
         state.await.rules().calls
     }
 
-    /// Completes when no admitted connection or call is left, or after the request timeout.
+    /// Completes when no admitted connection or call is left, or all have had their time.
     pub async fn drained(&self) {
         let shared = self.handle.shared();
         tokio::select! {
             biased;
             _ = self.busy.wait_for(|busy| *busy == 0) => {}
             _ = shared.stopped() => {}
-            () = shared.env.clock.sleep(shared.request_timeout()) => {}
+            () = shared.env.clock.sleep(shared.request_timeout() + DRAIN_MARGIN) => {}
         }
     }
 
