@@ -32,9 +32,11 @@ pub async fn serve<'a>(
 ) {
     clock.sleep(DELAY).await;
     let serve_one = |accepted: std::io::Result<Accepted>| async move {
+        // Accepting fails while no file descriptor is free.
+        let Ok(accepted) = accepted else { return clock.sleep(TIME).await };
         tokio::select! {
             biased;
-            Some(()) = async { Some(answer(accepted.ok()?, name, access).await) } => {}
+            () = answer(accepted, name, access) => {}
             () = clock.sleep(TIME) => {}
         }
     };
