@@ -33,6 +33,9 @@ pub const PROTOCOL_VERSION: u32 = 1;
 /// The least time between two log lines about members that refuse each other.
 pub const REFUSALS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The error with which a member that has lost its state answers the others.
+pub const NO_STATE: &str = "this member has no state yet";
+
 /// The most messages that wait for one peer. The core's in-flight limits keep it far below this.
 const QUEUE_MESSAGES: usize = 4096;
 /// How often a peer whose stream broke is asked for its status before this member gives up.
@@ -426,6 +429,8 @@ impl Link {
                         }
                         return;
                     }
+                    // It runs, although it has nothing to tell.
+                    Err(status) if status.message() == NO_STATE => return,
                     Err(status) if status.code() == Code::Unavailable => return peers.gone(id),
                     Err(status) if status.code() == Code::FailedPrecondition => return,
                     // A process that is stopping may accept a connection and then reset it.

@@ -59,8 +59,9 @@ pub async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError
         return refuse(format!("the members of initial-cluster are of several clusters: {ids}"));
     }
     // The member that has applied the most entries is asked, because this member may have been
-    // added recently.
-    let Some(info) = answers.into_iter().max_by_key(|info| info.applied) else {
+    // added recently. One that is joining itself knows no members yet.
+    let answers = answers.into_iter().filter(|info| !info.members.is_empty());
+    let Some(info) = answers.max_by_key(|info| info.applied) else {
         return refuse(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information \
              from the given URLs"
@@ -96,7 +97,7 @@ pub async fn ask_about_members(
 ) -> Result<Option<Members>, StartError> {
     let neighbors = Neighbors::of_settings(config, env, Some(me)).await;
     let answers = neighbors.members.into_iter().map(|(_, info)| info);
-    let ours = answers.filter(|info| info.cluster_id == me.cluster_id);
+    let ours = answers.filter(|info| info.cluster_id == me.cluster_id && !info.members.is_empty());
     let Some(info) = ours.max_by_key(|info| info.applied) else { return Ok(None) };
     if info.removed.contains(&me.member_id) {
         return Err(removed(me.member_id));

@@ -26,9 +26,6 @@ use crate::storage::wal::{Wal, WalOptions, WalState};
 /// of this member that it no longer has.
 pub const RUN_IDS_LEFT_OUT: u64 = 1 << 16;
 
-/// The error that such a member returns to other members.
-pub const NO_STATE: &str = "this member has no state yet";
-
 /// The result of opening a member without a usable checkpoint.
 pub struct LostState {
     /// An empty state, which only waits to be replaced.
