@@ -53,6 +53,8 @@ macro_rules! auth_service {
                 let handle = &self.front.handle;
                 let work = async move |caller: Caller, request| {
                     handle.check_voter()?;
+                    // Before a password is hashed, which takes long.
+                    handle.check_admin(&caller).await?;
                     let op = $check(handle, request).await?;
                     let header = handle.change_access(&caller, op).await?;
                     Ok(api::$response { header: Some(header) })

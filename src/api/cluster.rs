@@ -105,6 +105,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let work = |caller: Caller, request: MemberUpdateRequest| async move {
             let handle = &self.front.handle;
+            handle.check_admin(&caller).await?;
             // etcd first checks whether the member exists.
             let is_known = || handle.shared().state().members.get(request.id).is_some();
             let urls = check_urls(&request.peer_ur_ls)

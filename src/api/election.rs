@@ -16,7 +16,7 @@ use crate::pb::v3electionpb::{
 };
 use crate::server::calls::handle::{Caller, Handle};
 use crate::server::calls::place::Place;
-use crate::server::calls::recipes::queue_prefix;
+use crate::server::calls::recipes::{prefix_end, queue_prefix};
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
 use prost::Message;
@@ -57,8 +57,9 @@ async fn campaign(
     request: CampaignRequest,
 ) -> Result<CampaignResponse, Status> {
     let CampaignRequest { name, lease, value } = request;
-    let lease = session_lease(handle, caller, lease).await.map_err(to_status)?;
     let prefix = queue_prefix(&name);
+    let lease = session_lease(handle, caller, lease, (&prefix, &prefix_end(&prefix))).await;
+    let lease = lease.map_err(to_status)?;
     let entered = handle.take_turn(caller, &prefix, lease, value).await;
     let entered = entered.map_err(to_status)?.ok_or_else(|| Status::unknown(NOT_LEADER))?;
     let (header, place) = (entered.header, entered.place);
@@ -90,7 +91,8 @@ impl Election for ElectionService {
         let handle = &self.front.handle;
         let work = async move |caller: Caller, request: ProclaimRequest| {
             let (place, lease) = place_of(request.leader)?;
-            let lease = session_lease(handle, &caller, lease).await.map_err(to_status)?;
+            let lease = session_lease(handle, &caller, lease, (&place.key, &[])).await;
+            let lease = lease.map_err(to_status)?;
             let proclaimed = handle.proclaim(&caller, &place, request.value, lease).await;
             match proclaimed.map_err(to_status)? {
                 (true, header) => Ok(ProclaimResponse { header: Some(header) }),

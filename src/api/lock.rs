@@ -8,7 +8,7 @@ use crate::pb::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest};
 use crate::pb::v3lockpb::lock_server::Lock;
 use crate::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use crate::server::calls::handle::{Caller, Handle};
-use crate::server::calls::recipes::queue_prefix;
+use crate::server::calls::recipes::{prefix_end, queue_prefix};
 use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
@@ -31,11 +31,18 @@ impl LockService {
     }
 }
 
-/// The caller's lease, or a new one if it has none.
-pub async fn session_lease(handle: &Handle, caller: &Caller, lease: i64) -> Result<i64, Error> {
+/// The caller's lease, or a new one if it has none. A caller who may not read the keys that the
+/// lease is meant for gets none.
+pub async fn session_lease(
+    handle: &Handle,
+    caller: &Caller,
+    lease: i64,
+    (key, range_end): (&[u8], &[u8]),
+) -> Result<i64, Error> {
     if lease != 0 {
         return Ok(lease);
     }
+    handle.check(caller, |judge| judge.access.may_read(judge.who, key, range_end)).await?;
     let request = LeaseGrantRequest { ttl: SESSION_TTL_SECS, id: 0 };
     Ok(handle.lease_grant(caller, request).await?.id)
 }
@@ -45,8 +52,9 @@ async fn lock(
     caller: &Caller,
     request: LockRequest,
 ) -> Result<LockResponse, Status> {
-    let lease = session_lease(handle, caller, request.lease).await.map_err(to_status)?;
     let prefix = queue_prefix(&request.name);
+    let lease = session_lease(handle, caller, request.lease, (&prefix, &prefix_end(&prefix))).await;
+    let lease = lease.map_err(to_status)?;
     let entered = handle.take_turn(caller, &prefix, lease, Bytes::new()).await;
     let entered = entered.map_err(to_status)?;
     let entered = entered.ok_or_else(|| Status::unknown(SESSION_EXPIRED))?;

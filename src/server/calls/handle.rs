@@ -171,6 +171,7 @@ impl Handle {
         let latest = request.revision <= 0;
         let open = |state: &StateMachine| {
             state.access.may_read(&caller.who, &request.key, &request.range_end)?;
+            state.check_readable()?;
             Answer::to_range(&state.store, request.clone())
         };
         match self.read(&caller.who, open, latest).await? {
@@ -183,7 +184,7 @@ impl Handle {
     }
 
     /// Reads an answer at one revision, and returns both. A read of the latest revision may start
-    /// again at a later one.
+    /// again at a later one. `open` authorizes the caller before it looks at anything else.
     async fn read(
         &self,
         who: &Identity,
@@ -193,7 +194,7 @@ impl Handle {
         loop {
             let (revision, answer) = {
                 let state = self.shared.state();
-                self.check_readable(&state)?;
+                self.shared.check_trusted()?;
                 let mut answer = open(&state)?;
                 let revision = state.store.revision();
                 match answer.read_on(&state.store, &mut CHUNK_KEYS.clone()) {
@@ -264,8 +265,9 @@ impl Handle {
     ) -> Result<(RangeCursor, ResponseHeader)> {
         self.admit_read(caller, request.serializable).await?;
         let state = self.shared.state();
-        self.check_readable(&state)?;
+        self.shared.check_trusted()?;
         state.access.may_read(&caller.who, &request.key, &request.range_end)?;
+        state.check_readable()?;
         let header = self.shared.header_at(state.store.revision());
         let mut cursor = state.store.open_range(request)?;
         // The client decides how fast it reads, so the range must not hold up compaction.
@@ -303,12 +305,6 @@ impl Handle {
         mut read: impl FnMut(&StateMachine) -> Result<T>,
     ) -> Result<T> {
         readable::when_readable(&self.shared, || read(&self.shared.state())).await
-    }
-
-    /// Needed after every wait, because the member may have been quarantined meanwhile.
-    fn check_readable(&self, state: &StateMachine) -> Result<()> {
-        self.shared.check_trusted()?;
-        state.check_readable()
     }
 
     async fn admit_read(&self, caller: &Caller, serializable: bool) -> Result<()> {
@@ -359,11 +355,12 @@ impl Handle {
         let answer = match reads_only(&request) {
             Some(serializable) => {
                 admission::check_txn(&request, self.shared.limits.max_txn_ops)?;
-                self.check_compares(&request)?;
                 self.admit_read(caller, serializable).await?;
                 let latest = ranges(&request).all(|range| range.revision <= 0);
                 let open = |state: &StateMachine| {
                     state.judge(&caller.who).check(&Needs::Txn(&request))?;
+                    state.check_readable()?;
+                    self.check_compares(state, &request)?;
                     Ok(Answer::to_txn(&state.store, request.clone()))
                 };
                 self.read(&caller.who, open, latest).await?.1
@@ -381,8 +378,8 @@ impl Handle {
 
     /// Refuses a transaction whose compares read too many keys. Every member evaluates the compares
     /// before it writes, and later writes wait for that.
-    fn check_compares(&self, request: &api::TxnRequest) -> Result<()> {
-        let compared = self.shared.state().store.compared_keys(request);
+    fn check_compares(&self, state: &StateMachine, request: &api::TxnRequest) -> Result<()> {
+        let compared = state.store.compared_keys(request);
         let is_bounded = compared <= self.shared.limits.max_compared_keys;
         if is_bounded { Ok(()) } else { Err(Error::TooManyOps) }
     }
@@ -436,19 +433,20 @@ impl Handle {
         // This check comes first, as in etcd, so that a malformed request always gets the same
         // error.
         admission::admit(&op, self.shared.limits.max_txn_ops)?;
-        if let Op::Txn(request) = &op {
-            self.check_compares(request)?;
-        }
         self.admit_write(caller)?;
         let operation = operations::of(&op);
         if operation.touches_data {
             self.shared.check_trusted()?;
         }
+        // Apply decides. This keeps strangers from the log, and from the checks below: their
+        // errors depend on the data, and the quota raises an alarm.
+        self.check(caller, |judge| judge.check(&operation.needs)).await?;
         self.next_step(&caller.who).await;
+        if let Op::Txn(request) = &op {
+            self.check_compares(&self.shared.state(), request)?;
+        }
         let live_bytes = self.shared.state().store.live_bytes();
         self.shared.space.admit(live_bytes, operation.cost.bytes())?;
-        // Apply decides; this only keeps strangers from filling the log.
-        self.check(caller, |judge| judge.check(&operation.needs)).await?;
         self.propose_checked(&caller.who, op).await
     }
 

@@ -303,7 +303,7 @@ pub fn queue_prefix(name: &Bytes) -> Bytes {
 }
 
 /// The first key after all keys with a prefix.
-fn prefix_end(prefix: &[u8]) -> Bytes {
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let kept = prefix.iter().rposition(|&byte| byte < u8::MAX);
     let Some(last) = kept else { return Bytes::from_static(&[0]) };
     let mut end = prefix[..=last].to_vec();

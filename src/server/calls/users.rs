@@ -66,6 +66,8 @@ impl Handle {
     pub async fn authenticate(&self, name: &str, password: String) -> Result<String> {
         self.linearizable_barrier().await?;
         let shared = self.shared();
+        // Counted from here, so that the time for bcrypt does not tell whether the user exists.
+        let refuse_at = shared.env.clock.now() + WRONG_PASSWORD_PAUSE;
         loop {
             let (hash, revision) = {
                 let state = shared.state();
@@ -73,13 +75,13 @@ impl Handle {
             };
             let is_right = match &hash {
                 Ok(hash) => shared.sign_in.passwords.is_right(password.clone(), hash).await,
-                Err(Error::AuthFailed) => false,
+                Err(Error::AuthFailed | Error::NoPasswordUser) => false,
                 Err(error) => return Err(error.clone()),
             };
             if !is_right {
                 tracing::warn!(user = name, "a wrong password was given");
-                shared.env.clock.sleep(WRONG_PASSWORD_PAUSE).await;
-                return Err(Error::AuthFailed);
+                shared.env.clock.sleep_until(refuse_at).await;
+                return Err(hash.err().unwrap_or(Error::AuthFailed));
             }
             if let Some(signer) = &shared.sign_in.signer {
                 let token = signer.sign(name, revision, shared.env.clock.wall());

@@ -1,0 +1,146 @@
+//! A gRPC client that calls any RPC by its name, with messages written as JSON.
+
+#[path = "../compat/raw.rs"]
+mod raw;
+
+use base64::Engine;
+use bytes::Bytes;
+use futures::StreamExt;
+use prost::Message;
+use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+use tonic::transport::Channel;
+use tonic::{Request, Status, Streaming};
+
+/// Each step takes less time, unless it hangs.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const PASSWORD: &str = "hunter2";
+
+/// Bytes as JSON has them.
+pub fn b(text: &str) -> String {
+    base64::engine::general_purpose::STANDARD.encode(text)
+}
+
+/// Repeats a check until it holds.
+pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let begin = Instant::now();
+    while !holds().await {
+        assert!(begin.elapsed() < TIMEOUT, "it never happened that {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[derive(Clone)]
+pub struct Client {
+    channel: Channel,
+    pub token: Option<String>,
+    /// All RPCs of the client port.
+    pub methods: Vec<MethodDescriptor>,
+}
+
+/// The responses of one call.
+pub struct Responses(MethodDescriptor, Streaming<Bytes>);
+
+impl Responses {
+    /// The next response, or the text of the error. `Null` at the end.
+    pub async fn next(&mut self) -> Result<Value, String> {
+        let next = tokio::time::timeout(TIMEOUT, self.1.message()).await.expect("no hang");
+        let Some(bytes) = next.map_err(text)? else { return Ok(Value::Null) };
+        let message = DynamicMessage::decode(self.0.output(), bytes).expect("a response");
+        let value = serde_json::to_value(message).expect("JSON");
+        // A watcher is refused within its stream.
+        match value["cancelReason"].as_str() {
+            Some(reason) => Err(reason.to_string()),
+            None => Ok(value),
+        }
+    }
+}
+
+fn text(status: Status) -> String {
+    format!("{:?}: {}", status.code(), status.message())
+}
+
+impl Client {
+    pub fn new(url: &str) -> Client {
+        let pool = DescriptorPool::decode(detcd::pb::DESCRIPTORS).expect("descriptors");
+        let services = pool.services().filter(|service| service.name() != "Peer");
+        let methods = services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
+        let channel = Channel::from_shared(url.to_string()).expect("a URL").connect_lazy();
+        Client { channel, token: None, methods }
+    }
+
+    pub fn with_token(&self, token: &str) -> Client {
+        Client { token: Some(token.to_string()), ..self.clone() }
+    }
+
+    /// Begins a call. Of two RPCs with this name, such as `Watch`, etcd's is taken.
+    pub async fn open(&self, name: &str, request: Value) -> Result<Responses, String> {
+        let method = self.methods.iter().find(|method| method.name() == name).expect(name);
+        let message = DynamicMessage::deserialize(method.input(), request).expect("a request");
+        self.send(method, &message).await
+    }
+
+    pub async fn send(
+        &self,
+        method: &MethodDescriptor,
+        message: &DynamicMessage,
+    ) -> Result<Responses, String> {
+        let first = futures::stream::iter([Bytes::from(message.encode_to_vec())]);
+        // etcd ends a stream whose client has closed its side.
+        let rest = futures::stream::pending().take(usize::from(method.is_client_streaming()));
+        let mut request = Request::new(first.chain(rest));
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+        }
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
+        grpc.ready().await.map_err(|error| error.to_string())?;
+        let call = grpc.streaming(request, path.parse().expect("a path"), raw::Raw);
+        let opened = tokio::time::timeout(TIMEOUT, call).await.expect("no hang");
+        Ok(Responses(method.clone(), opened.map_err(text)?.into_inner()))
+    }
+
+    /// The first response of a call.
+    pub async fn call(&self, name: &str, request: Value) -> Result<Value, String> {
+        self.open(name, request).await?.next().await
+    }
+
+    /// A call that must succeed.
+    pub async fn ok(&self, name: &str, request: Value) -> Value {
+        self.call(name, request).await.unwrap_or_else(|error| panic!("{name}: {error}"))
+    }
+
+    pub async fn put(&self, key: &str, value: &str) {
+        self.ok("Put", json!({"key": b(key), "value": b(value)})).await;
+    }
+
+    pub async fn sign_in(&self, name: &str) -> Client {
+        let anonymous = Client { token: None, ..self.clone() };
+        let signed =
+            anonymous.ok("Authenticate", json!({"name": name, "password": PASSWORD})).await;
+        self.with_token(signed["token"].as_str().expect("a token"))
+    }
+
+    /// Adds a user, with a role that exists or is `root`.
+    pub async fn add_user(&self, name: &str, role: &str) {
+        self.ok("UserAdd", json!({"name": name, "password": PASSWORD})).await;
+        self.ok("UserGrantRole", json!({"user": name, "role": role})).await;
+    }
+
+    /// Gives the role `own` a permission for the keys below `/own/`.
+    pub async fn grant_own(&self, kind: &str) {
+        let perm = json!({"permType": kind, "key": b("/own/"), "rangeEnd": b("/own0")});
+        self.ok("RoleGrantPermission", json!({"name": "own", "perm": perm})).await;
+    }
+
+    /// Turns authentication on, with `root`, and `ann` who has the role `own`. Returns root.
+    pub async fn enable(&self) -> Client {
+        self.ok("RoleAdd", json!({"name": "own"})).await;
+        self.grant_own("READWRITE").await;
+        self.add_user("root", "root").await;
+        self.add_user("ann", "own").await;
+        self.ok("AuthEnable", json!({})).await;
+        self.sign_in("root").await
+    }
+}

@@ -1,0 +1,173 @@
+//! A caller without the right learns nothing of the data, and changes nothing.
+
+use crate::client::{Client, b};
+use crate::start;
+use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value as Field};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use serde_json::json;
+
+const REQUESTS_PER_RPC: usize = 24;
+const LEASE: i64 = 77;
+/// Anybody may make these calls.
+const PUBLIC: [&str; 3] = ["Authenticate", "AuthStatus", "Check"];
+/// Any user may make these calls, or may as far as the keys of a lease allow it.
+const OF_USERS: [&str; 8] = [
+    "LeaseGrant",
+    "LeaseRevoke",
+    "LeaseKeepAlive",
+    "LeaseTimeToLive",
+    "LeaseLeases",
+    "MemberList",
+    "Status",
+    "Alarm",
+];
+
+/// The RPCs that need a right, from the descriptors: a new one is tested without a line here.
+pub fn guarded(client: &Client) -> impl Iterator<Item = &MethodDescriptor> {
+    let is_public = |method: &&MethodDescriptor| {
+        PUBLIC.contains(&method.name()) || method.parent_service().name() == "Health"
+    };
+    client.methods.iter().filter(move |method| !is_public(method))
+}
+
+/// Draws requests whose fields name things that only one of two servers has.
+pub struct Generator {
+    rng: StdRng,
+    member: u64,
+}
+
+impl Generator {
+    pub fn new(member: u64) -> Generator {
+        Generator { rng: StdRng::seed_from_u64(40), member }
+    }
+
+    pub fn message(&mut self, kind: &MessageDescriptor) -> DynamicMessage {
+        let mut message = DynamicMessage::new(kind.clone());
+        for field in kind.fields() {
+            // A stream answers nothing else, and a transaction without operations needs no right.
+            let skipped = ["cancel_request", "progress_request", "request_txn"];
+            if skipped.contains(&field.name()) {
+                continue;
+            }
+            let is_needed = matches!(field.kind(), Kind::Message(_)) || field.name() == "key";
+            let is_rare = field.containing_oneof().is_some() && field.name() != "create_request";
+            let is_set = is_needed && (!is_rare || field.name() == "request_range");
+            if is_set || self.rng.random_bool(0.4) {
+                let value = self.value(&field.kind());
+                let value = if field.is_list() { Field::List(vec![value]) } else { value };
+                for other in field.containing_oneof().iter().flat_map(|oneof| oneof.fields()) {
+                    message.clear_field(&other);
+                }
+                message.set_field(&field, value);
+            }
+        }
+        message
+    }
+
+    fn value(&mut self, kind: &Kind) -> Field {
+        let rng = &mut self.rng;
+        match kind {
+            Kind::Message(kind) => Field::Message(self.message(kind)),
+            Kind::Bytes => {
+                let keys = ["/secret", "/secret/", "/secret/1", "/secret0", "\0"];
+                Field::Bytes((*keys.choose(rng).expect("some")).into())
+            }
+            Kind::String => {
+                let names = ["bob", "hidden", "http://127.0.0.1:1", "3.4"];
+                Field::String(names.choose(rng).expect("some").to_string())
+            }
+            Kind::Int64 => Field::I64(*[1, 3, LEASE, 1 << 40].choose(rng).expect("some")),
+            Kind::Uint64 => Field::U64(self.member),
+            Kind::Bool => Field::Bool(true),
+            Kind::Enum(_) => Field::EnumNumber(rng.random_range(0..3)),
+            other => panic!("no values of the type {other:?} are drawn yet"),
+        }
+    }
+}
+
+/// Adds keys, a lease, a user, a role and a member, and compacts. Returns the member's id.
+async fn fill(root: &Client) -> u64 {
+    root.ok("LeaseGrant", json!({"ID": LEASE, "TTL": 3600})).await;
+    for batch in 0..3 {
+        let key = |number| b(&format!("/secret/{}", batch * 100 + number));
+        let put = |number| json!({"requestPut": {"key": key(number), "lease": LEASE}});
+        root.ok("Txn", json!({"success": (0..100).map(put).collect::<Vec<_>>()})).await;
+    }
+    root.ok("Compact", json!({"revision": 4})).await;
+    root.ok("RoleAdd", json!({"name": "hidden"})).await;
+    root.add_user("bob", "hidden").await;
+    let learner = json!({"peerURLs": ["http://127.0.0.1:1"], "isLearner": true});
+    let added = root.ok("MemberAdd", learner).await;
+    added["member"]["ID"].as_str().and_then(|id| id.parse().ok()).expect("an id")
+}
+
+/// The callers without the right, each with whether it is a user.
+async fn callers(url: &str) -> [(Client, bool); 3] {
+    let nobody = Client::new(url);
+    [(nobody.sign_in("ann").await, true), (nobody.with_token("made-up.1"), false), (nobody, false)]
+}
+
+#[tokio::test]
+async fn each_rpc_refuses_alike_whatever_the_data_is() {
+    let (empty, full) = (start(1, &[]), start(1, &[]));
+    let (empty, full) = (empty.endpoints().remove(0), &full.endpoints().remove(0));
+    Client::new(&empty).enable().await;
+    let root = Client::new(full).enable().await;
+    let mut generator = Generator::new(fill(&root).await);
+    let index = async || root.ok("Status", json!({})).await["raftIndex"].clone();
+    let pairs: Vec<_> = callers(&empty).await.into_iter().zip(callers(full).await).collect();
+    let before = index().await;
+    let mut differences = Vec::new();
+    for method in guarded(&root) {
+        let mut denied = 0;
+        for _ in 0..REQUESTS_PER_RPC {
+            let request = generator.message(&method.input());
+            for ((on_empty, is_user), (on_full, _)) in &pairs {
+                if *is_user && OF_USERS.contains(&method.name()) {
+                    continue;
+                }
+                let ask = async |by: &Client| by.send(method, &request).await?.next().await;
+                let (one, other) = (ask(on_empty).await, ask(on_full).await);
+                denied += usize::from(one.as_ref().is_err_and(|e| e.contains("name is empty")));
+                if one != other || one.is_ok() {
+                    differences.push(format!("{} {request}: {one:?}, {other:?}", method.name()));
+                }
+            }
+        }
+        assert!(denied > 0, "no request of {} got as far as authorization", method.name());
+    }
+    assert!(differences.is_empty(), "{differences:#?}");
+    assert_eq!(index().await, before, "a refused call has put something into the log");
+}
+
+#[tokio::test]
+async fn the_limit_on_compared_keys_tells_a_stranger_nothing() {
+    let cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+    let root = Client::new(url).enable().await;
+    fill(&root).await;
+    let compares = vec![json!({"key": b("\0"), "rangeEnd": b("\0")}); 122];
+    let inner = json!({"requestTxn": {"compare": compares}});
+    let txn = json!({"success": vec![inner; 4]});
+    let refusal = root.call("Txn", txn.clone()).await.expect_err("it is over the limit");
+    assert!(refusal.contains("too many operations"), "{refusal}");
+    for (caller, _) in callers(url).await {
+        let small = caller.call("Txn", json!({"compare": compares[..1]})).await;
+        assert_eq!(caller.call("Txn", txn.clone()).await, small);
+    }
+}
+
+#[tokio::test]
+async fn a_stranger_neither_measures_the_quota_nor_raises_its_alarm() {
+    let cluster = start(1, &["--quota-backend-bytes=100000"]);
+    let url = &cluster.endpoints()[0];
+    let root = Client::new(url).enable().await;
+    let put = |bytes| json!({"key": b("/secret"), "value": b(&"x".repeat(bytes))});
+    for (caller, _) in callers(url).await {
+        assert_eq!(caller.call("Put", put(200_000)).await, caller.call("Put", put(1)).await);
+    }
+    root.ok("Put", put(1)).await;
+    assert!(root.ok("Alarm", json!({})).await["alarms"].is_null());
+}
