@@ -9,6 +9,7 @@ use crate::metrics::Call;
 use crate::pb::etcdserverpb as api;
 use crate::pb::etcdserverpb::auth_server::Auth;
 use crate::server::calls::handle::{Caller, Handle};
+use base64::Engine;
 use tonic::{Request, Response, Status};
 
 const SERVICE: &str = "etcdserverpb.Auth";
@@ -118,10 +119,12 @@ async fn disable(_: &Handle, request: api::AuthDisableRequest) -> Result<Op, Err
 
 /// The log gets the hash of the password alone.
 async fn add_user(handle: &Handle, request: api::AuthUserAddRequest) -> Result<Op, Error> {
-    let api::AuthUserAddRequest { name, password, options, .. } = request;
+    let api::AuthUserAddRequest { name, password, options, hashed_password } = request;
     check_name(&name)?;
     let hashed_password = match options {
         Some(options) if options.no_password => String::new(),
+        // etcd drops this hash, and gives the user the empty password.
+        _ if password.is_empty() && !hashed_password.is_empty() => decode_hash(&hashed_password)?,
         _ => handle.hash_password(password).await?,
     };
     let password = String::new();
@@ -136,8 +139,12 @@ async fn change_password(
     handle: &Handle,
     request: api::AuthUserChangePasswordRequest,
 ) -> Result<Op, Error> {
-    let api::AuthUserChangePasswordRequest { name, password, .. } = request;
-    let hashed_password = handle.hash_password(password).await?;
+    let api::AuthUserChangePasswordRequest { name, password, hashed_password } = request;
+    // With neither, the hash is empty, and no password fits it (etcd, `selectPassword`).
+    let hashed_password = match password.is_empty() {
+        true => decode_hash(&hashed_password)?,
+        false => handle.hash_password(password).await?,
+    };
     let password = String::new();
     let request = api::AuthUserChangePasswordRequest { name, password, hashed_password };
     Ok(Op::AuthUserChangePassword(request))
@@ -172,6 +179,15 @@ async fn revoke_permission(
     request: api::AuthRoleRevokePermissionRequest,
 ) -> Result<Op, Error> {
     Ok(Op::AuthRoleRevokePermission(request))
+}
+
+/// A bcrypt hash that a client has made and sent in base64. Bytes that are no text become the
+/// empty hash: no password fits either.
+fn decode_hash(sent: &str) -> Result<String, Error> {
+    // Go skips line breaks, which the command `base64` puts into a hash.
+    let decoded = base64::engine::general_purpose::STANDARD.decode(sent.replace(['\r', '\n'], ""));
+    let hash = String::from_utf8(decoded.map_err(|_| Error::NoPasswordUser)?);
+    Ok(hash.ok().filter(|hash| hash.is_ascii()).unwrap_or_default())
 }
 
 fn check_name(name: &str) -> Result<(), Error> {

@@ -15,6 +15,7 @@
 use super::request::Op;
 use crate::access::ranges::Ranges;
 use crate::error::{Error, Result};
+use crate::pb::authpb::permission::Type;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget};
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -43,6 +44,15 @@ pub fn admit(op: &Op, max_txn_ops: usize) -> Result<()> {
         Op::DeleteRange(request) => check_delete_range(request),
         Op::Txn(request) => check_txn(request, max_txn_ops),
         Op::Alarm(request) => check_alarm(request),
+        // Apply would take an unknown type for the right to read and write.
+        Op::AuthRoleGrantPermission(request)
+            if request
+                .perm
+                .as_ref()
+                .is_some_and(|perm| Type::try_from(perm.perm_type).is_err()) =>
+        {
+            Err(Error::UnknownEnum("permission type"))
+        }
         // Apply handles every value of these requests.
         _ => Ok(()),
     }

@@ -3,6 +3,7 @@
 //! `DETCD_PROGRAM` tests another server for comparison.
 
 mod client;
+mod passwords;
 mod strangers;
 
 use process::Cluster;
