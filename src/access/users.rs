@@ -2,7 +2,7 @@
 //!
 //! The rules, the order of the checks and the errors are those of etcd (`server/auth/store.go`).
 
-use super::identity::{Identity, User as Asker};
+use super::identity::{ANY_REVISION, Fingerprint, Identity, User as Asker};
 use super::kept::{KeptAuth, KeptItem};
 use super::ranges::Ranges;
 use crate::error::{Error, Result};
@@ -39,6 +39,7 @@ pub struct Access {
 /// What one user may do with keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Allowed {
+    password: Fingerprint,
     everything: bool,
     read: Ranges,
     write: Ranges,
@@ -106,8 +107,19 @@ impl Access {
             _ if !self.is_enabled() => Ok(None),
             Identity::Anonymous => Err(Error::UserEmpty),
             Identity::BadToken => Err(Error::InvalidAuthToken),
-            Identity::User(user) => Ok(Some(user)),
+            Identity::User(user) => self.check_password(user).map(|()| Some(user)),
             Identity::Member(_) | Identity::Server => Ok(None),
+        }
+    }
+
+    /// Refuses a token whose user is gone, or has another password by now.
+    fn check_password(&self, user: &Asker) -> Result<()> {
+        let Some(shown) = user.password else { return Ok(()) };
+        match self.fingerprint_of(&user.name) {
+            Some(present) if present == shown => Ok(()),
+            _ if user.revision != ANY_REVISION => Err(Error::AuthOldRevision),
+            Some(_) => Err(Error::InvalidAuthToken),
+            None => Err(Error::PermissionDenied),
         }
     }
 
@@ -121,8 +133,14 @@ impl Access {
         self.roles.keys().cloned().collect()
     }
 
+    /// The fingerprint of a user's present password; `None` if there is no such user.
+    pub fn fingerprint_of(&self, name: &str) -> Option<Fingerprint> {
+        self.allowed.get(name).map(|allowed| allowed.password)
+    }
+
     /// The roles of a user. A user may ask for their own.
     pub fn roles_of(&self, who: &Identity, name: &str) -> Result<Vec<String>> {
+        self.is_user(who)?;
         if !matches!(who, Identity::User(user) if *user.name == *name) {
             self.is_admin(who)?;
         }
@@ -131,6 +149,7 @@ impl Access {
 
     /// The permissions of a role. Those who have the role may ask, too.
     pub fn permissions_of(&self, who: &Identity, name: &str) -> Result<Vec<Permission>> {
+        self.is_user(who)?;
         let has_role = |user: &Asker| {
             self.users.get(&*user.name).is_some_and(|user| user.roles.iter().any(|r| r == name))
         };
@@ -338,7 +357,8 @@ impl Access {
 
     /// The union of what a user's roles permit.
     fn allow(&self, user: &User) -> Allowed {
-        let mut allowed = Allowed::default();
+        let mut allowed =
+            Allowed { password: Fingerprint::of(&user.password), ..Allowed::default() };
         for role in &user.roles {
             allowed.everything |= role == ROOT;
             let permissions = self.roles.get(role).map_or(&[][..], |role| &role.key_permission);

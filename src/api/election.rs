@@ -4,6 +4,7 @@ use super::lock::session_lease;
 use crate::api::audit::Origin;
 use crate::api::front::{Front, proof};
 use crate::api::status::to_codeless_status as to_status;
+use crate::apply::permission::Judge;
 use crate::error::Error;
 use crate::metrics::Call;
 use crate::pb::etcdserverpb::ResponseHeader;
@@ -124,18 +125,22 @@ impl Election for ElectionService {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let caller = self.front.admit("stream", request.metadata(), &proof(&request)).await?;
         let record = self.front.record(&self.observe, request.get_ref(), || Origin::of(&request));
+        let prefix = queue_prefix(&request.into_inner().name);
+        let checked = self.front.handle.check(&caller, |judge| may_observe(judge, &prefix)).await;
+        let checked = checked.map_err(to_status);
         if let Some(mut record) = record {
             record.by(&caller.who);
-            record.end(None);
+            record.end(checked.as_ref().err());
         }
-        let prefix = queue_prefix(&request.into_inner().name);
+        checked?;
+        let caller = caller.for_long();
         let handle = self.front.handle.clone();
         let ended = Ended(self.observe.clone());
         ended.0.begin();
         let observer = Observer { handle, caller, prefix, leader: None, ended };
         let states = futures::stream::unfold(Some(observer), |observer| async {
             let mut observer = observer?;
-            match observer.next().await {
+            match observer.next_if_permitted().await {
                 Ok(response) => {
                     observer.ended.0.sent(response.encoded_len());
                     Some((Ok(response), Some(observer)))
@@ -179,7 +184,21 @@ struct Observer {
     ended: Ended,
 }
 
+fn may_observe(judge: &Judge, prefix: &[u8]) -> Result<(), Error> {
+    judge.access.may_read(judge.who, prefix, &prefix_end(prefix))
+}
+
 impl Observer {
+    async fn next_if_permitted(&mut self) -> Result<LeaderResponse, Error> {
+        let (handle, who) = (self.handle.clone(), self.caller.who.clone());
+        let prefix = self.prefix.clone();
+        tokio::select! {
+            biased;
+            refusal = handle.refused(&who, |judge| may_observe(judge, &prefix)) => Err(refusal),
+            next = self.next() => next,
+        }
+    }
+
     /// The next value of a leader.
     async fn next(&mut self) -> Result<LeaderResponse, Error> {
         if let Some((place, seen)) = self.leader.take()

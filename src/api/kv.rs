@@ -81,6 +81,7 @@ impl KvService {
         Ok(Chunks {
             handle,
             caller,
+            request,
             cursor,
             header,
             call: self.range_stream.clone(),
@@ -166,6 +167,7 @@ fn count(
 struct Chunks {
     handle: Handle,
     caller: Caller,
+    request: RangeRequest,
     cursor: RangeCursor,
     /// The header of the whole answer.
     header: ResponseHeader,
@@ -195,7 +197,7 @@ impl Chunks {
             crate::env::yield_now().await;
             let bytes = self.handle.limits().max_request_bytes;
             let (caller, cursor) = (&self.caller, &mut self.cursor);
-            let chunk = self.handle.next_chunk(caller, cursor, self.keys, bytes);
+            let chunk = self.handle.next_chunk(caller, &self.request, cursor, self.keys, bytes);
             match chunk.await {
                 Ok(Some(chunk)) => {
                     self.keys = (self.keys * 2).min(CHUNK_KEYS_MAX);

@@ -55,6 +55,9 @@ impl MaintenanceService {
 
 /// A backup that is being sent to a client.
 struct SnapshotSession {
+    handle: Handle,
+    /// Must have the role `root` for each piece.
+    caller: Caller,
     pieces: Pieces,
     call: Call,
     code: i32,
@@ -62,7 +65,9 @@ struct SnapshotSession {
 
 impl SnapshotSession {
     async fn next(mut self) -> Option<(Result<SnapshotResponse, Status>, SnapshotSession)> {
-        let response = match self.pieces.recv().await? {
+        let piece = self.pieces.recv().await.filter(|_| self.code == 0)?;
+        let is_permitted = self.handle.shared().state().access.is_admin(&self.caller.who);
+        let response = match is_permitted.and(piece) {
             Ok(Piece { remaining, bytes }) => {
                 // Without a header, as in etcd.
                 let response = SnapshotResponse {
@@ -211,7 +216,9 @@ impl Maintenance for MaintenanceService {
         let pieces = pieces?;
         self.snapshot.begin();
         self.snapshot.received(request.get_ref().encoded_len());
-        let session = SnapshotSession { pieces, call: self.snapshot.clone(), code: 0 };
+        let (handle, caller) = (self.front.handle.clone(), caller.for_long());
+        let session =
+            SnapshotSession { handle, caller, pieces, call: self.snapshot.clone(), code: 0 };
         Ok(Response::new(futures::stream::unfold(session, SnapshotSession::next).boxed()))
     }
 

@@ -54,7 +54,8 @@ impl<'a> Metadata<'a> {
     /// The caller's proofs of identity. The token comes from a gRPC client or from the header of a
     /// JSON call.
     pub fn proof(&self, extensions: &Extensions) -> Proof {
-        let token = self.token.or(self.authorization).and_then(ascii);
+        // A token that is no text is a wrong one, and is not taken for none.
+        let token = self.token.or(self.authorization).map(|token| ascii(token).unwrap_or("?"));
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_string());
         Proof { token, certificate: extensions.get::<CertificateName>().cloned() }
     }
@@ -89,5 +90,6 @@ mod tests {
         assert_eq!(token(0), None);
         assert_eq!(token(1).as_deref(), Some("abc.7"));
         assert_eq!(token(3).as_deref(), Some("def.8"));
+        assert!(metadata(&[("token", "\u{e9}")]).proof(&Extensions::new()).token.is_some());
     }
 }

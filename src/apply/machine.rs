@@ -357,8 +357,8 @@ impl StateMachine {
     fn sign_in(&mut self, asked: raftpb::AuthToken, outcome: &mut Outcome) -> Result<Response> {
         self.access.password_of(&asked.username)?;
         let token = format!("{}.{}", asked.token, self.applied.index);
-        let user = asked.username;
-        outcome.access = Some(AccessFact::SignedIn { user, token: token.clone() });
+        let (user, issued_at_ms) = (asked.username, asked.issued_at_ms);
+        outcome.access = Some(AccessFact::SignedIn { user, token: token.clone(), issued_at_ms });
         Ok(Response::Token(token))
     }
 

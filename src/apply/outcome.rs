@@ -56,6 +56,8 @@ pub enum AccessFact {
     SignedIn {
         user: String,
         token: String,
+        /// Milliseconds since 1970; 0 if that is not known.
+        issued_at_ms: u64,
     },
     /// A user is gone or has another password, and their tokens end.
     SignedOut(String),

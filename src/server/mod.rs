@@ -264,6 +264,7 @@ impl Server {
             tokens: Tokens::new(config.token_ttl),
             signer: config.signer.clone(),
             passwords: Passwords::new(config.bcrypt_cost),
+            changes: Default::default(),
         };
         let shared = Arc::new(Shared::new(Parts {
             env,

@@ -1,5 +1,6 @@
 //! Signed tokens in the form of JSON Web Tokens (JWT), with all the signing methods of etcd.
 
+use crate::access::identity::{Fingerprint, User};
 use crate::access::signer::Signer;
 use crate::tls::p521::read_key;
 use base64::Engine;
@@ -25,12 +26,18 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 const ES512: &str = "ES512";
 
 /// The claims of a token, named as etcd names them.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Claims {
     username: String,
     revision: u64,
     /// When it ends, in seconds since 1970.
     exp: u64,
+    /// When it begins. Only other issuers set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nbf: Option<f64>,
+    /// The fingerprint of the user's password, in hexadecimal. etcd ignores it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    credential: Option<String>,
 }
 
 /// Signs and checks tokens with the keys of `--auth-token=jwt,...`.
@@ -164,9 +171,14 @@ fn name_curve(curve: &str, sec1: &[u8]) -> p521::pkcs8::Result<SecretDocument> {
 }
 
 impl Signer for Jwt {
-    fn sign(&self, user: &str, revision: u64, now: Duration) -> Option<String> {
-        let exp = (now + self.ttl).as_secs();
-        let claims = Claims { username: user.to_string(), revision, exp };
+    fn sign(&self, user: &User, now: Duration) -> Option<String> {
+        let claims = Claims {
+            username: user.name.to_string(),
+            revision: user.revision,
+            exp: (now + self.ttl).as_secs(),
+            nbf: None,
+            credential: user.password.map(|password| format!("{:x}", password.0)),
+        };
         match &self.keys {
             Keys::Library { algorithm, private, .. } => {
                 let header = Header::new(*algorithm);
@@ -182,7 +194,7 @@ impl Signer for Jwt {
         }
     }
 
-    fn user(&self, token: &str, now: Duration) -> Option<(String, u64)> {
+    fn user(&self, token: &str, now: Duration) -> Option<User> {
         let claims = match &self.keys {
             Keys::Library { algorithm, public, .. } => {
                 // The library would ask the system for the time.
@@ -202,7 +214,18 @@ impl Signer for Jwt {
                 serde_json::from_slice::<Claims>(&decode(claims)?).ok()?
             }
         };
-        (claims.exp > now.as_secs()).then_some((claims.username, claims.revision))
+        let password = match &claims.credential {
+            Some(hex) => Some(Fingerprint(u64::from_str_radix(hex, 16).ok()?)),
+            None => None,
+        };
+        let has_begun = claims.nbf.is_none_or(|begin| begin <= now.as_secs_f64());
+        let user = User { name: claims.username.into(), revision: claims.revision, password };
+        (has_begun && claims.exp > now.as_secs()).then_some(user)
+    }
+
+    fn claimed_revision(&self, token: &str) -> Option<u64> {
+        let claims = BASE64.decode(token.split('.').nth(1)?).ok()?;
+        Some(serde_json::from_slice::<Claims>(&claims).ok()?.revision)
     }
 }
 
@@ -224,11 +247,15 @@ mod tests {
         Duration::from_secs(secs)
     }
 
+    fn ann() -> User {
+        User { name: "ann".into(), revision: 7, password: Some(Fingerprint::of(b"hash")) }
+    }
+
     #[test]
     fn a_token_is_good_until_it_ends_and_with_one_key_alone() {
         let signer = |key: &[u8]| Jwt::new("HS256", None, Some(key), secs(10)).expect("a key");
-        let token = signer(b"one").sign("ann", 7, secs(100)).expect("it has a private key");
-        assert_eq!(signer(b"one").user(&token, secs(109)), Some(("ann".into(), 7)));
+        let token = signer(b"one").sign(&ann(), secs(100)).expect("it has a private key");
+        assert_eq!(signer(b"one").user(&token, secs(109)), Some(ann()));
         assert_eq!(signer(b"one").user(&token, secs(110)), None);
         assert_eq!(signer(b"two").user(&token, secs(100)), None);
         assert_eq!(signer(b"one").user("ann.7", secs(100)), None);
@@ -251,19 +278,24 @@ mod tests {
                     let (public, private) = (public.map(str::as_bytes), private.map(str::as_bytes));
                     Jwt::new(method, public, private, secs(10)).expect(method)
                 };
-                let token = jwt(None, Some(private)).sign("ann", 7, secs(100)).expect(method);
+                let token = jwt(None, Some(private)).sign(&ann(), secs(100)).expect(method);
                 for checks in [jwt(None, Some(private)), jwt(Some(&public), None)] {
                     let user = checks.user(&token, secs(105));
-                    assert_eq!(user, Some(("ann".into(), 7)), "{method}");
+                    assert_eq!(user, Some(ann()), "{method}");
                     let (signed, signature) = token.rsplit_once('.').expect("three parts");
-                    let other = Claims { username: "root".into(), revision: 7, exp: 200 };
+                    let other = Claims {
+                        username: "root".into(),
+                        revision: 7,
+                        exp: 200,
+                        ..Claims::default()
+                    };
                     let other = BASE64.encode(serde_json::to_vec(&other).expect("claims"));
                     let header = signed.split_once('.').expect("three parts").0;
                     let forged = format!("{header}.{other}.{signature}");
                     assert_eq!(checks.user(&forged, secs(105)), None, "{method}");
                     assert!(tokens.iter().all(|t| checks.user(t, secs(105)).is_none()), "{method}");
                 }
-                assert_eq!(jwt(Some(&public), None).sign("ann", 7, secs(100)), None, "{method}");
+                assert_eq!(jwt(Some(&public), None).sign(&ann(), secs(100)), None, "{method}");
                 tokens.push(token);
             }
         }

@@ -15,11 +15,14 @@ pub struct Owner {
 }
 
 impl Owner {
-    pub fn of(who: &Identity, request: &WatchCreateRequest) -> Owner {
+    /// # Errors
+    /// When `who` may not read these keys, or has signed in before the last change of permissions.
+    pub fn of(who: &Identity, request: &WatchCreateRequest, access: &Access) -> Result<Owner> {
         // As in etcd, a watcher without a key begins with the first one.
         let first = Bytes::from_static(&[0]);
         let key = if request.key.is_empty() { first } else { request.key.clone() };
-        Owner { who: who.for_long(), key, range_end: request.range_end.clone() }
+        access.may_read(who, &key, &request.range_end)?;
+        Ok(Owner { who: who.for_long(), key, range_end: request.range_end.clone() })
     }
 
     pub fn may_read(&self, access: &Access) -> Result<()> {

@@ -5,6 +5,7 @@
 mod client;
 mod passwords;
 mod strangers;
+mod tokens;
 
 use process::Cluster;
 use std::path::PathBuf;

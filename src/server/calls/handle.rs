@@ -45,6 +45,11 @@ impl Caller {
         Caller { who: Identity::Server, require_leader: false }
     }
 
+    /// The same caller in a long call; see `Identity::for_long`.
+    pub fn for_long(&self) -> Caller {
+        Caller { who: self.who.for_long(), ..*self }
+    }
+
     /// Somebody who does not say who they are.
     pub fn anonymous() -> Caller {
         Caller { who: Identity::Anonymous, require_leader: false }
@@ -278,18 +283,19 @@ impl Handle {
     /// The next keys of a range; `None` at the end.
     ///
     /// # Errors
-    /// `Compacted` when the revision of the range was compacted meanwhile; `AuthOldRevision` when
-    /// permissions have changed.
+    /// `Compacted` when the revision of the range was compacted meanwhile; a refusal when the
+    /// caller may no longer read the keys of `request`.
     pub async fn next_chunk(
         &self,
         caller: &Caller,
+        request: &api::RangeRequest,
         cursor: &mut RangeCursor,
         max_keys: usize,
         max_bytes: usize,
     ) -> Result<Option<Vec<mvccpb::KeyValue>>> {
         self.when_readable(|state| {
             self.shared.check_trusted()?;
-            state.access.is_unchanged(&caller.who)?;
+            state.access.may_read(&caller.who.for_long(), &request.key, &request.range_end)?;
             state.store.next_chunk(cursor, max_keys, max_bytes)
         })
         .await
@@ -438,6 +444,11 @@ impl Handle {
         if operation.touches_data {
             self.shared.check_trusted()?;
         }
+        // Apply can tell an ended token only where it checks the revision: for keys.
+        let is_of_keys = matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_));
+        if caller.who.has_token() && !is_of_keys {
+            Box::pin(self.linearizable_barrier()).await?;
+        }
         // Apply decides. This keeps strangers from the log, and from the checks below: their
         // errors depend on the data, and the quota raises an alarm.
         self.check(caller, |judge| judge.check(&operation.needs)).await?;
@@ -468,7 +479,14 @@ impl Handle {
     }
 
     /// Checks that the caller has the role `root`. Passes if authentication is off.
+    ///
+    /// A member that lags behind may not know that a token has ended, so it catches up first.
+    /// Without a leader it decides by what it knows: a backup must be possible then.
     pub async fn check_admin(&self, caller: &Caller) -> Result<()> {
+        if caller.who.has_token() && self.has_leader() {
+            let caught_up = Box::pin(self.linearizable_barrier()).await;
+            caught_up.or_else(|error| if self.has_leader() { Err(error) } else { Ok(()) })?;
+        }
         self.check(caller, |judge| judge.check(&Needs::Admin)).await
     }
 

@@ -75,10 +75,10 @@ impl Handle {
         caller: &Caller,
         linearizable: bool,
     ) -> Result<(ResponseHeader, Vec<raftpb::Member>)> {
-        self.check_user(caller).await?;
         if linearizable {
             self.linearizable_barrier().await?;
         }
+        self.check_user(caller).await?;
         let members = self.shared().state().members.iter().cloned().collect();
         Ok((self.cluster_header(), members))
     }

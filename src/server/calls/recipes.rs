@@ -9,6 +9,7 @@
 use super::handle::{Caller, Handle};
 use super::queues::Queues;
 use super::watch_stream::WatchSession;
+use crate::apply::permission::Judge;
 use crate::error::{Error, Result};
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -145,8 +146,17 @@ impl Handle {
         });
         let (mut entered, guard) = answer.await.map_err(|_| Error::Stopped)??;
         if entered.waits {
-            let turn = self.wait_turn(caller, prefix, &entered.place).await;
-            match turn.map_err(after_write)? {
+            let (caller, place) = (&caller.for_long(), &entered.place);
+            let may_wait = |judge: &Judge| {
+                judge.access.may_write(judge.who, &place.key, &[])?;
+                judge.access.may_read(judge.who, prefix, &prefix_end(prefix))
+            };
+            let turn = tokio::select! {
+                biased;
+                refusal = self.refused(&caller.who, may_wait) => return Err(refusal),
+                turn = self.wait_turn(caller, prefix, place) => turn.map_err(after_write)?,
+            };
+            match turn {
                 Some(header) => entered.header = header,
                 None => return Ok(None),
             }

@@ -1,9 +1,10 @@
 //! Users and roles: who a client is, how they get a token, and the calls that change permissions.
 
 use super::handle::{Caller, Handle};
-use crate::access::identity::{Identity, Proof};
+use crate::access::identity::{Fingerprint, Identity, Proof, User};
 use crate::access::users::Access;
 use crate::apply::outcome::Response;
+use crate::apply::permission::Judge;
 use crate::apply::request::Op;
 use crate::env::passwords::PASSWORD_BYTES_MAX;
 use crate::error::{Error, Result};
@@ -17,45 +18,63 @@ const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(1);
 const TOKEN_LETTERS: usize = 16;
 
 impl Handle {
-    /// Waits until this member can know the token of a client. The number in a token is the index
-    /// of the log entry that made it.
+    /// Waits until this member can know the token of a client. The number in a simple token is the
+    /// index of the log entry that made it; a signed one has the revision of users and roles.
     pub async fn await_token(&self, proof: &Proof) {
-        let shared = self.shared();
-        let made_at = proof.token.as_ref().and_then(|token| token.rsplit_once('.')?.1.parse().ok());
-        let Some(made_at) = made_at.filter(|made_at: &u64| *made_at > shared.view().applied) else {
-            return;
+        let (shared, Some(token)) = (self.shared(), &proof.token) else { return };
+        let is_ahead = match &shared.sign_in.signer {
+            Some(signer) => {
+                let signed_at = signer.claimed_revision(token);
+                signed_at.is_some_and(|signed_at| signed_at > shared.state().access.revision())
+            }
+            None => {
+                let made_at = token.rsplit_once('.').and_then(|(_, index)| index.parse().ok());
+                made_at.is_some_and(|made_at: u64| made_at > shared.view().applied)
+            }
         };
         // The number may be invented, so only what is committed is waited for.
-        if shared.state().access.is_enabled() && self.linearizable_barrier().await.is_ok() {
-            tracing::debug!(made_at, "waited for the entry of a token");
+        let is_awaited = is_ahead && shared.state().access.is_enabled();
+        if is_awaited && self.linearizable_barrier().await.is_ok() {
+            tracing::debug!("waited for the entry of a token");
         }
     }
 
     /// The user that a token or a certificate belongs to; nobody while authentication is off.
     pub fn identify(&self, proof: &Proof) -> Identity {
         let shared = self.shared();
-        let revision = {
-            let state = shared.state();
-            if !state.access.is_enabled() {
-                return Identity::Anonymous;
+        // A signature takes too long to be checked while the state is locked.
+        let signed = shared.sign_in.signer.as_ref().zip(proof.token.as_ref());
+        let signed = signed.map(|(signer, token)| signer.user(token, shared.env.clock.wall()));
+        let state = shared.state();
+        let (access, revision) = (&state.access, state.access.revision());
+        if !access.is_enabled() {
+            return Identity::Anonymous;
+        }
+        let user = match (signed, &proof.token, &proof.certificate) {
+            (Some(user), ..) => user.and_then(|user| with_password(user, access)),
+            (None, Some(token), _) => {
+                let name = shared.sign_in.tokens.user(token, shared.env.clock.now());
+                name.map(|name| User { password: access.fingerprint_of(&name), name, revision })
             }
-            state.access.revision()
+            (None, None, Some(names)) if !names.common_name.is_empty() => {
+                return Identity::user(&names.common_name, revision);
+            }
+            (None, None, _) => return Identity::Anonymous,
         };
-        match (&proof.token, &proof.certificate) {
-            (Some(token), _) => match &shared.sign_in.signer {
-                Some(signer) => match signer.user(token, shared.env.clock.wall()) {
-                    Some((name, signed_at)) => Identity::user(&name, signed_at),
-                    None => Identity::BadToken,
-                },
-                None => match shared.sign_in.tokens.user(token, shared.env.clock.now()) {
-                    Some(name) => Identity::user(&name, revision),
-                    None => Identity::BadToken,
-                },
-            },
-            (None, Some(names)) if !names.common_name.is_empty() => {
-                Identity::user(&names.common_name, revision)
+        user.map_or(Identity::BadToken, Identity::User)
+    }
+
+    /// Completes with the refusal as soon as a long call is no longer permitted. `who` comes from
+    /// `Identity::for_long`.
+    pub async fn refused(&self, who: &Identity, check: impl Fn(&Judge) -> Result<()>) -> Error {
+        let changes = &self.shared().sign_in.changes;
+        loop {
+            let seen = changes.get();
+            let checked = check(&self.shared().state().judge(who));
+            if let Err(refusal) = checked {
+                return refusal;
             }
-            (None, _) => Identity::Anonymous,
+            changes.wait_for(|changes| *changes != seen).await;
         }
     }
 
@@ -84,10 +103,16 @@ impl Handle {
                 return Err(hash.err().unwrap_or(Error::AuthFailed));
             }
             if let Some(signer) = &shared.sign_in.signer {
-                let token = signer.sign(name, revision, shared.env.clock.wall());
+                let password = Some(Fingerprint::of(&hash?));
+                let user = User { name: name.into(), revision, password };
+                let token = signer.sign(&user, shared.env.clock.wall());
                 return token.ok_or(Error::AuthNotEnabled);
             }
-            let asked = AuthToken { username: name.to_string(), token: self.draw_letters() };
+            let asked = AuthToken {
+                username: name.to_string(),
+                token: self.draw_letters(),
+                issued_at_ms: u64::try_from(shared.env.clock.wall().as_millis()).unwrap_or(0),
+            };
             let token = match self.propose(&Caller::server(), Op::AuthToken(asked)).await? {
                 Response::Token(token) => token,
                 other => unreachable!("a request for a token was answered with {other:?}"),
@@ -133,4 +158,17 @@ impl Handle {
         self.linearizable_barrier().await?;
         read(&self.shared().state().access)
     }
+}
+
+/// The user of a signed token, with the password that it stands for. `None` if its revision is
+/// yet to come: the token is of another cluster, or of the time before a restore.
+fn with_password(user: User, access: &Access) -> Option<User> {
+    let password = match user.password {
+        _ if user.revision > access.revision() => return None,
+        Some(password) => Some(password),
+        None if user.revision == access.revision() => access.fingerprint_of(&user.name),
+        // Any of the changes since may have been one of this password.
+        None => Some(Fingerprint::UNKNOWN),
+    };
+    Some(User { password, ..user })
 }

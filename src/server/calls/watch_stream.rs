@@ -80,11 +80,11 @@ impl WatchSession {
             // Permissions can't change between their check and the creation.
             let state = self.shared.state();
             let mut hub = self.hub()?;
-            let owner = Owner::of(who, request);
-            let refused = owner.may_read(&state.access).err();
-            match &refused {
-                None => hub.create_for(self.stream, Some(Box::new(owner)), request, now),
-                Some(error) => hub.refuse(self.stream, refusal(error)),
+            let owner = Owner::of(who, request, &state.access);
+            let refused = owner.as_ref().err().cloned();
+            match owner {
+                Ok(owner) => hub.create_for(self.stream, Some(Box::new(owner)), request, now),
+                Err(error) => hub.refuse(self.stream, refusal(&error)),
             }
             (hub.is_behind(), refused)
         };

@@ -4,6 +4,7 @@
 use super::tokens::Tokens;
 use crate::access::signer::Signer;
 use crate::env::passwords::Passwords;
+use crate::env::signal::Signal;
 use std::sync::Arc;
 
 pub struct SignIn {
@@ -12,4 +13,6 @@ pub struct SignIn {
     /// Signs tokens, if the members do not remember them.
     pub signer: Option<Arc<dyn Signer>>,
     pub passwords: Passwords,
+    /// Grows whenever users or roles may have changed. Long calls wait on it.
+    pub changes: Signal<u64>,
 }

@@ -31,7 +31,9 @@ impl Tokens {
         self.held.lock().expect("no holder of the tokens panics and goes on")
     }
 
-    pub fn add(&self, user: &str, token: String, now: Mono) {
+    /// Adds a token that was issued `age` ago: its entry may be applied long after that.
+    pub fn add(&self, user: &str, token: String, age: Duration, now: Mono) {
+        let Some(left) = self.ttl.checked_sub(age) else { return };
         let mut held = self.lock();
         if held.len() >= TOKENS_MAX {
             held.retain(|_, token| token.until > now);
@@ -41,7 +43,7 @@ impl Tokens {
             let first = first.map(|(token, _)| token.clone()).expect("there are many");
             held.remove(&first);
         }
-        held.insert(token, Token { user: user.into(), until: now + self.ttl });
+        held.insert(token, Token { user: user.into(), until: now + left });
     }
 
     /// The user of a token, which is valid for its full time again.
@@ -77,9 +79,9 @@ mod tests {
     #[test]
     fn a_token_lives_as_long_as_it_is_used_and_its_user_signed_in() {
         let tokens = Tokens::new(Duration::from_secs(10));
-        tokens.add("ann", "a.1".into(), at(0));
-        tokens.add("ann", "b.2".into(), at(0));
-        tokens.add("bob", "c.3".into(), at(0));
+        tokens.add("ann", "a.1".into(), Duration::ZERO, at(0));
+        tokens.add("ann", "b.2".into(), Duration::ZERO, at(0));
+        tokens.add("bob", "c.3".into(), Duration::ZERO, at(0));
         assert_eq!(tokens.user("a.1", at(9)).as_deref(), Some("ann"));
         assert_eq!(tokens.user("a.1", at(18)).as_deref(), Some("ann"));
         assert_eq!(tokens.user("b.2", at(10)), None, "it was not used");

@@ -170,6 +170,7 @@ fn install(swap: Swap, shared: &Shared) -> Installed {
         let before = std::mem::replace(&mut *state, new);
         // Nobody knows which passwords have changed meanwhile.
         shared.sign_in.tokens.end_all();
+        shared.sign_in.changes.update(|changes| *changes += 1);
         shared.env.recorder.record(&recorder::Event::Installed {
             index: applied.index,
             term: applied.term,
@@ -374,13 +375,18 @@ fn deliver(
 /// Notes a change of users or permissions, before anybody gets another answer or event.
 fn note_access(fact: &AccessFact, state: &StateMachine, shared: &Shared) {
     match fact {
-        AccessFact::SignedIn { user, token } => {
-            return shared.sign_in.tokens.add(user, token.clone(), shared.env.clock.now());
+        AccessFact::SignedIn { user, token, issued_at_ms } => {
+            let age = match Duration::from_millis(*issued_at_ms) {
+                Duration::ZERO => Duration::ZERO,
+                issued_at => shared.env.clock.wall().saturating_sub(issued_at),
+            };
+            return shared.sign_in.tokens.add(user, token.clone(), age, shared.env.clock.now());
         }
         AccessFact::SignedOut(user) => shared.sign_in.tokens.end(user),
         AccessFact::Disabled => shared.sign_in.tokens.end_all(),
         AccessFact::Changed => {}
     }
+    shared.sign_in.changes.update(|changes| *changes += 1);
     shared.watchers.hub().judge_all(&state.access);
 }
 
