@@ -3,9 +3,11 @@
 
 use crate::access::certificate::CertificateName;
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::IpAddr;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName};
+use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
@@ -24,7 +26,19 @@ pub struct Certificate<'a>(X509Certificate<'a>);
 impl<'a> Certificate<'a> {
     pub fn parse(der: &'a CertificateDer<'_>) -> Result<Certificate<'a>, String> {
         let parsed = X509Certificate::from_der(der.as_ref());
-        parsed.map(|(_, parsed)| Certificate(parsed)).map_err(|error| error.to_string())
+        match parsed.map_err(|error| error.to_string())? {
+            ([], parsed) => Ok(Certificate(parsed)),
+            _ => Err("there are more bytes after the certificate".to_string()),
+        }
+    }
+
+    pub fn fields(&self) -> &X509Certificate<'a> {
+        &self.0
+    }
+
+    /// The public key with its algorithm: a `SubjectPublicKeyInfo` in DER.
+    pub fn key(&self) -> &[u8] {
+        self.0.public_key().raw
     }
 
     pub fn serial(&self) -> Vec<u8> {
@@ -37,22 +51,35 @@ impl<'a> Certificate<'a> {
         (validity.not_before.timestamp(), validity.not_after.timestamp())
     }
 
-    /// Whether it is valid at this time, and for this usage.
-    pub fn is_valid(&self, unix_seconds: u64, usage: Usage) -> bool {
+    /// Whether it is valid at this time.
+    pub fn is_current(&self, unix_seconds: u64) -> bool {
         let (from, to) = self.validity();
-        let is_current = i64::try_from(unix_seconds).is_ok_and(|now| (from..=to).contains(&now));
-        let fits = match self.0.extended_key_usage() {
-            Ok(None) => true,
-            Ok(Some(usages)) => {
-                let for_it = match usage {
-                    Usage::Client => usages.value.client_auth,
-                    Usage::Server => usages.value.server_auth,
-                };
-                for_it || usages.value.any
-            }
-            Err(_) => false,
-        };
-        is_current && fits
+        i64::try_from(unix_seconds).is_ok_and(|now| (from..=to).contains(&now))
+    }
+
+    /// Whether its extended key usage, if it has one, includes this.
+    pub fn allows(&self, usage: Usage) -> bool {
+        match (self.0.extended_key_usage(), usage) {
+            (Ok(None), _) => true,
+            (Ok(Some(usages)), Usage::Client) => usages.value.client_auth || usages.value.any,
+            (Ok(Some(usages)), Usage::Server) => usages.value.server_auth || usages.value.any,
+            (Err(_), _) => false,
+        }
+    }
+
+    /// Whether its alternative names include a host (Go, `VerifyHostname`). A star stands for the
+    /// first label, and the common name does not count.
+    pub fn is_valid_for(&self, host: &ServerName<'_>) -> bool {
+        let (addresses, names) = self.hosts();
+        let host = host.to_str();
+        if let Ok(address) = host.parse::<IpAddr>() {
+            return addresses.iter().any(|one| one.to_canonical() == address.to_canonical());
+        }
+        let host = host.strip_suffix('.').unwrap_or(&host);
+        names.iter().any(|name| match name.strip_prefix("*.").zip(host.split_once('.')) {
+            Some((parent, (_, of_host))) => parent.eq_ignore_ascii_case(of_host),
+            None => name.eq_ignore_ascii_case(host),
+        })
     }
 
     /// The common name of the subject, and the URIs among the alternative names. Of several common
@@ -64,7 +91,7 @@ impl<'a> Certificate<'a> {
             _ => None,
         });
         CertificateName {
-            common_name: common.and_then(|name| name.as_str().ok()).unwrap_or("").to_string(),
+            common_name: common.and_then(|name| text(name.attr_value())).unwrap_or_default(),
             uris: uris.collect(),
         }
     }
@@ -86,10 +113,43 @@ impl<'a> Certificate<'a> {
         (addresses, names)
     }
 
-    fn alternative_names(&self) -> impl Iterator<Item = &GeneralName<'a>> {
+    pub fn alternative_names(&self) -> impl Iterator<Item = &GeneralName<'a>> {
         let names = self.0.subject_alternative_name().ok().flatten();
         names.into_iter().flat_map(|names| names.value.general_names.iter())
     }
+}
+
+impl fmt::Display for Certificate<'_> {
+    /// Names it for the log. A stranger may have chosen the name.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name: String = self.name().common_name.chars().take(64).collect();
+        let serial: String = self.0.raw_serial_as_string().chars().take(64).collect();
+        write!(f, "the certificate {name:?} (serial {serial})")
+    }
+}
+
+/// A text in a name, in each of the encodings that Go reads.
+fn text(value: &Any<'_>) -> Option<String> {
+    match value.tag() {
+        Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::NumericString => {
+            String::from_utf8(value.data.to_vec()).ok()
+        }
+        Tag::T61String => Some(value.data.iter().copied().map(char::from).collect()),
+        Tag::BmpString => {
+            let (pairs, []) = value.data.as_chunks() else { return None };
+            pairs.iter().map(|pair| char::from_u32(u16::from_be_bytes(*pair).into())).collect()
+        }
+        _ => None,
+    }
+}
+
+/// The contents of one element of a sequence in DER, counted from 0.
+pub fn der_contents(sequence: &[u8], position: usize) -> Option<&[u8]> {
+    let mut rest = Any::from_der(sequence).ok()?.1.data;
+    for _ in 0..position {
+        rest = Any::from_der(rest).ok()?.0;
+    }
+    Some(Any::from_der(rest).ok()?.1.data)
 }
 
 /// The certificates in a PEM file. There must be at least one.
@@ -142,8 +202,19 @@ mod tests {
         let hosts = (vec![IpAddr::from([10, 0, 0, 1])], vec!["a.example".to_string()]);
         assert_eq!(read.hosts(), hosts);
         assert_eq!(read.validity().1, 2_524_608_000);
-        assert!(read.is_valid(2_524_608_000, Usage::Client));
-        assert!(!read.is_valid(2_524_608_001, Usage::Client));
+        assert!(read.is_current(2_524_608_000));
+        assert!(!read.is_current(2_524_608_001));
+    }
+
+    #[test]
+    fn a_star_stands_for_one_label() {
+        let params = CertificateParams::new(["*.a.example", "B.example", "::1"].map(String::from));
+        let made = params.expect("good names").self_signed(&KeyPair::generate().expect("a key"));
+        let made = made.expect("a certificate");
+        let read = Certificate::parse(made.der()).expect("it is one");
+        let is_valid = |host: &str| read.is_valid_for(&ServerName::try_from(host).expect("a host"));
+        assert!(["x.a.example", "X.A.example.", "b.example", "::1"].into_iter().all(is_valid));
+        assert!(!["a.example", "x.y.a.example", "x.b.example", "::2"].into_iter().any(is_valid));
     }
 
     proptest! {

@@ -7,75 +7,41 @@
 use crate::access::certificate::CertificateName;
 use crate::config::tls::PortTls;
 use crate::tls::certificate::{self, Certificate, Usage};
-use crate::tls::provider;
+use crate::tls::chain::{Refusal, Roots};
 use crate::tls::reloaded::Reloaded;
+use crate::tls::{provider, signature};
 use std::collections::BTreeSet;
-use std::io;
+use std::fmt;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
-use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
-use tokio_rustls::rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
 
 /// The authorities in a file.
 #[derive(Debug)]
-pub struct Trusted {
-    /// Some use one certificate for everything: it signs itself and is its own authority. Go
-    /// accepts a certificate that is in the file itself, and rustls does not.
-    certificates: Vec<CertificateDer<'static>>,
-    clients: Arc<dyn ClientCertVerifier>,
-    servers: Arc<WebPkiServerVerifier>,
-}
+pub struct Trusted(Roots);
 
 impl Trusted {
     fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Trusted, String> {
-        let mut roots = RootCertStore::empty();
-        for certificate in &certificates {
-            roots.add(certificate.clone()).map_err(|error| error.to_string())?;
-        }
-        Trusted::of(roots, certificates)
+        Roots::new(certificates).map(Trusted)
     }
 
     /// The authorities that the system trusts.
     fn of_system() -> Result<Trusted, String> {
-        let mut roots = RootCertStore::empty();
-        let found = rustls_native_certs::load_native_certs();
-        roots.add_parsable_certificates(found.certs);
-        Trusted::of(roots, Vec::new())
-    }
-
-    fn of(
-        roots: RootCertStore,
-        certificates: Vec<CertificateDer<'static>>,
-    ) -> Result<Trusted, String> {
-        let (roots, provider) = (Arc::new(roots), Arc::new(provider::all()));
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider);
-        Ok(Trusted {
-            certificates,
-            clients: clients.build().map_err(|error| error.to_string())?,
-            servers: servers.build().map_err(|error| error.to_string())?,
-        })
+        let mut found = rustls_native_certs::load_native_certs().certs;
+        found.retain(|one| Certificate::parse(one).is_ok());
+        Trusted::new(found)
     }
 
     /// The validity of the certificate that ends first.
     pub fn validity(&self) -> Option<(i64, i64)> {
-        let read = self.certificates.iter().filter_map(|one| Certificate::parse(one).ok());
-        read.map(|one| one.validity()).min_by_key(|(_, end)| *end)
-    }
-
-    fn has(&self, certificate: &CertificateDer<'_>, now: UnixTime, usage: Usage) -> bool {
-        let valid = |read: Certificate<'_>| read.is_valid(now.as_secs(), usage);
-        self.certificates.iter().any(|one| one == certificate)
-            && Certificate::parse(certificate).is_ok_and(valid)
+        self.0.all().map(|one| one.validity()).min_by_key(|(_, end)| *end)
     }
 }
 
@@ -157,41 +123,69 @@ impl Checks {
         }
     }
 
-    /// Checks that hold for clients and servers, after the signature.
-    fn check(
+    /// Checks that hold for clients and servers. Returns the certificate.
+    fn check<'a>(
         &self,
-        certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-    ) -> Result<(), Error> {
+        trusted: &Trusted,
+        (certificate, others): (&'a CertificateDer<'_>, &'a [CertificateDer<'_>]),
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<Certificate<'a>, Error> {
         let read = |der| Certificate::parse(der).map_err(|_| CertificateError::BadEncoding);
+        let certificate = read(certificate)?;
+        let others: Vec<Certificate<'_>> = others.iter().map(read).collect::<Result<_, _>>()?;
+        let end = u64::try_from(certificate.validity().1).unwrap_or(0);
+        if end < now.as_secs() {
+            // The other side is told this reason.
+            let not_after = UnixTime::since_unix_epoch(Duration::from_secs(end));
+            return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
+        }
+        match trusted.0.verify(&certificate, &others, usage, now.as_secs()) {
+            Ok(()) => {}
+            Err(Refusal::UnknownIssuer) => return Err(CertificateError::UnknownIssuer.into()),
+            Err(Refusal::Invalid(text)) => return Err(refusal(text)),
+        }
         if let Some(revoked) = &self.revoked {
             let revoked = revoked.current();
-            for one in [certificate].into_iter().chain(others) {
-                if revoked.contains(&read(one)?.serial()) {
-                    return Err(CertificateError::Revoked.into());
-                }
+            if [&certificate].into_iter().chain(&others).any(|one| revoked.contains(&one.serial()))
+            {
+                return Err(CertificateError::Revoked.into());
             }
         }
         let (names, hosts) = (&self.allowed_names, &self.allowed_hostnames);
         if !names.is_empty() {
-            let CertificateName { common_name, uris } = read(certificate)?.name();
+            let CertificateName { common_name, uris } = certificate.name();
             if !names.contains(&common_name) && !uris.iter().any(|uri| names.contains(uri)) {
                 tracing::info!(common_name, ?uris, "a certificate has no allowed name");
                 return Err(CertificateError::NotValidForName.into());
             }
         }
-        if !hosts.is_empty() {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            if !hosts.iter().any(|host| verify_server_name(&parsed, host).is_ok()) {
-                return Err(CertificateError::NotValidForName.into());
-            }
+        if !hosts.is_empty() && !hosts.iter().any(|host| certificate.is_valid_for(host)) {
+            return Err(CertificateError::NotValidForName.into());
         }
-        Ok(())
+        Ok(certificate)
     }
 }
 
+/// Why a certificate is refused. rustls shows it with `Debug`.
+struct Reason(String);
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl fmt::Debug for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Reason {}
+
 fn refusal(text: String) -> Error {
-    CertificateError::Other(OtherError(Arc::new(io::Error::other(text)))).into()
+    CertificateError::Other(OtherError(Arc::new(Reason(text)))).into()
 }
 
 impl ClientCertVerifier for Checks {
@@ -210,10 +204,7 @@ impl ClientCertVerifier for Checks {
         let Some(trusted) = self.trusted()? else {
             return Err(CertificateError::UnknownIssuer.into());
         };
-        if !trusted.has(certificate, now, Usage::Client) {
-            trusted.clients.verify_client_cert(certificate, others, now)?;
-        }
-        self.check(certificate, others)?;
+        self.check(&trusted, (certificate, others), Usage::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -223,8 +214,7 @@ impl ClientCertVerifier for Checks {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = provider::all().signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, &algorithms)
+        signature::verify_tls12(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -233,8 +223,7 @@ impl ClientCertVerifier for Checks {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = provider::all().signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, &algorithms)
+        signature::verify_tls13(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -248,16 +237,17 @@ impl ServerCertVerifier for Checks {
         certificate: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = self.trusted()? else { return Ok(ServerCertVerified::assertion()) };
-        if trusted.has(certificate, now, Usage::Server) {
-            verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
-        } else {
-            trusted.servers.verify_server_cert(certificate, others, name, ocsp, now)?;
+        let certificate = self.check(&trusted, (certificate, others), Usage::Server, now)?;
+        if !certificate.is_valid_for(name) {
+            let (addresses, mut presented) = certificate.hosts();
+            presented.extend(addresses.iter().map(ToString::to_string));
+            let expected = name.to_owned();
+            return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
         }
-        self.check(certificate, others)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -38,8 +38,13 @@ impl Identity {
 fn read(files: &[Vec<u8>]) -> Result<CertifiedKey, String> {
     let certificates = certificate::read_all(&files[0])?;
     let key = PrivateKeyDer::from_pem_slice(&files[1]).map_err(|error| error.to_string())?;
-    let provider = provider::all();
-    CertifiedKey::from_der(certificates, key, &provider).map_err(|error| error.to_string())
+    let key = provider::all().key_provider.load_private_key(key).map_err(|e| e.to_string())?;
+    // rustls would compare them too, but it refuses certificates of version 1.
+    let certificate = Certificate::parse(&certificates[0])?;
+    if key.public_key().is_some_and(|public| public.as_ref() != certificate.key()) {
+        return Err(format!("the key does not belong to {certificate}"));
+    }
+    Ok(CertifiedKey::new(certificates, key))
 }
 
 impl ResolvesServerCert for Identity {

@@ -133,12 +133,6 @@ pub fn reason(error: &io::Error) -> String {
             expected,
             presented,
         })) => {
-            // Each name comes with its kind: `IpAddress(10.0.0.1)`, `DnsName("a")`.
-            let bare = |name: &String| {
-                let name = name.split_once('(').map_or(name.as_str(), |(_, name)| name);
-                name.trim_end_matches(')').trim_matches('"').to_string()
-            };
-            let presented: Vec<String> = presented.iter().map(bare).collect();
             let (valid, name) = (presented.join(", "), expected.to_str());
             format!("x509: certificate is valid for {valid}, not {name}")
         }

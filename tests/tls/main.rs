@@ -1,6 +1,8 @@
 //! Tests of TLS and of unix sockets, with real processes on loopback and certificates made here.
 
 mod authority;
+mod chains;
+mod issuer;
 
 use authority::{Authority, Client, LIMIT, Pair};
 use detcd::config::settings::{self, Config, Start};

@@ -1,0 +1,139 @@
+//! Writes certificates byte by byte, so that tests can make those that no library would.
+
+use base64::Engine;
+use rcgen::{KeyPair, PublicKeyData, SigningKey};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+pub const SERVER_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 1];
+pub const CLIENT_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 2];
+pub const ANY_USAGE: &[u8] = &[85, 29, 37, 0];
+/// The tags of alternative names.
+pub const EMAIL: u8 = 0x81;
+pub const DNS: u8 = 0x82;
+pub const URI: u8 = 0x86;
+pub const IP: u8 = 0x87;
+pub const DIRECTORY: u8 = 0xa4;
+const SEQUENCE: u8 = 0x30;
+const ECDSA_SHA256: &[u8] = &[42, 134, 72, 206, 61, 4, 3, 2];
+
+static SERIALS: AtomicU32 = AtomicU32::new(0x0100_0000);
+
+pub fn der(tag: u8, contents: &[u8]) -> Vec<u8> {
+    let length = match u16::try_from(contents.len()).expect("it is short").to_be_bytes() {
+        [0, short @ 0..128] => vec![short],
+        [0, low] => vec![0x81, low],
+        [high, low] => vec![0x82, high, low],
+    };
+    [&[tag], &length[..], contents].concat()
+}
+
+/// A distinguished name that has only a common name.
+pub fn distinguished(name: &str) -> Vec<u8> {
+    let common = [der(6, &[85, 4, 3]), der(12, name.as_bytes())].concat();
+    der(SEQUENCE, &der(0x31, &der(SEQUENCE, &common)))
+}
+
+/// A certificate that is not signed yet.
+#[derive(Clone)]
+pub struct Subject {
+    pub name: String,
+    pub key: Rc<KeyPair>,
+    pub serial: u32,
+    version: u8,
+    /// The last two digits of the first and the last year.
+    years: (u8, u8),
+    extensions: Vec<u8>,
+}
+
+impl Subject {
+    /// Version 3, valid from 2001 to 2049, without extensions, and with a name of its own.
+    pub fn new() -> Subject {
+        let serial = SERIALS.fetch_add(1, Ordering::Relaxed);
+        let (name, key) = (
+            format!("n{serial:x}"),
+            Rc::new(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")),
+        );
+        Subject { name, key, serial, version: 3, years: (1, 49), extensions: Vec::new() }
+    }
+
+    pub fn version_1(self) -> Subject {
+        Subject { version: 1, ..self }
+    }
+
+    pub fn expired(self) -> Subject {
+        Subject { years: (1, 2), ..self }
+    }
+
+    pub fn not_yet_valid(self) -> Subject {
+        Subject { years: (48, 49), ..self }
+    }
+
+    /// Adds the extension 2.5.29.`id`, whose value is a sequence unless it is the key usage.
+    pub fn with(mut self, id: u8, is_critical: bool, contents: &[u8]) -> Subject {
+        let critical = if is_critical { der(1, &[255]) } else { Vec::new() };
+        let value = der(if id == 15 { 3 } else { SEQUENCE }, contents);
+        self.extensions
+            .extend(der(SEQUENCE, &[der(6, &[85, 29, id]), critical, der(4, &value)].concat()));
+        self
+    }
+
+    pub fn ca(self) -> Subject {
+        self.with(19, true, &der(1, &[255]))
+    }
+
+    pub fn ca_of_depth(self, depth: u8) -> Subject {
+        self.with(19, true, &[der(1, &[255]), der(2, &[depth])].concat())
+    }
+
+    pub fn no_ca(self) -> Subject {
+        self.with(19, true, &[])
+    }
+
+    /// The key usage `digitalSignature` alone.
+    pub fn only_signing(self) -> Subject {
+        self.with(15, true, &[7, 0x80])
+    }
+
+    pub fn usage(self, usage: &[u8]) -> Subject {
+        self.with(37, false, &der(6, usage))
+    }
+
+    pub fn named(self, tag: u8, name: &[u8]) -> Subject {
+        self.with(17, false, &der(tag, name))
+    }
+
+    pub fn permits(self, tag: u8, base: &[u8]) -> Subject {
+        self.with(30, true, &der(0xa0, &der(SEQUENCE, &der(tag, base))))
+    }
+
+    pub fn excludes(self, tag: u8, base: &[u8]) -> Subject {
+        self.with(30, true, &der(0xa1, &der(SEQUENCE, &der(tag, base))))
+    }
+
+    /// The certificate in PEM.
+    pub fn signed_by(&self, issuer: &Subject) -> String {
+        let algorithm = der(SEQUENCE, &der(6, ECDSA_SHA256));
+        let time = |year: u8| der(0x17, format!("{year:02}0101000000Z").as_bytes());
+        let mut fields = Vec::new();
+        if self.version == 3 {
+            fields.push(der(0xa0, &der(2, &[2])));
+        }
+        fields.extend([
+            der(2, &self.serial.to_be_bytes()),
+            algorithm.clone(),
+            distinguished(&issuer.name),
+            der(SEQUENCE, &[time(self.years.0), time(self.years.1)].concat()),
+            distinguished(&self.name),
+            self.key.subject_public_key_info(),
+        ]);
+        if !self.extensions.is_empty() {
+            fields.push(der(0xa3, &der(SEQUENCE, &self.extensions)));
+        }
+        let signed = der(SEQUENCE, &fields.concat());
+        let signature = [vec![0], issuer.key.sign(&signed).expect("a signature")].concat();
+        let whole = der(SEQUENCE, &[signed, algorithm, der(3, &signature)].concat());
+        let text = base64::engine::general_purpose::STANDARD.encode(whole);
+        format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
+    }
+}
