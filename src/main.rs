@@ -38,7 +38,7 @@ use detcd::storage::wal::FIRST_SEGMENT_BYTES;
 use detcd::tls::expiry::{self, Dated};
 use detcd::tls::jwt::Jwt;
 use detcd::tls::listener::Listener;
-use detcd::tls::ports::Ports;
+use detcd::tls::ports::{Ports, shares_ca};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -452,7 +452,9 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
 fn tell_who_may_enter(handle: &Handle, config: &Config) {
     let checks = handle.shared().state().access.is_enabled();
     tracing::info!(authentication = if checks { "on" } else { "off" }, "users and roles");
-    for opening in openings(config, Some(checks)) {
+    // The files were read at the start. If one is being replaced, the next start looks again.
+    let shares_ca = shares_ca(&config.tls, handle.shared().env.clock.wall()).unwrap_or(false);
+    for opening in openings(config, Some(checks), shares_ca) {
         tracing::warn!("{opening}");
     }
 }

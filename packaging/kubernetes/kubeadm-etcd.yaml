@@ -1,5 +1,6 @@
 # The static pod that kubeadm writes to /etc/kubernetes/manifests/etcd.yaml, with detcd in the place
-# of etcd. All flags, paths and probes are kubeadm's own; NODE and IP are those of the machine.
+# of etcd. The paths, the probes and all flags but one are kubeadm's own; NODE and IP are those of
+# the machine.
 # The data of an existing cluster must be imported, on all nodes from one file: docs/migration.md.
 apiVersion: v1
 kind: Pod
@@ -27,6 +28,9 @@ spec:
         - --listen-metrics-urls=http://127.0.0.1:2381
         - --listen-peer-urls=https://IP:2380
         - --name=NODE
+        # Not kubeadm's. Its one CA signs for members and clients, but only the certificates of
+        # members name hosts, and all of them name this one.
+        - --peer-cert-allowed-hostname=localhost
         - --peer-cert-file=/etc/kubernetes/pki/etcd/peer.crt
         - --peer-client-cert-auth=true
         - --peer-key-file=/etc/kubernetes/pki/etcd/peer.key

@@ -2,8 +2,25 @@
 #
 # kubectl apply -f statefulset.yaml
 #
-# Anything in the cluster can reach these members. Before you keep secrets in them, give them
-# certificates (docs/tls.md) or a NetworkPolicy.
+# Anything in the cluster can reach the client ports. Before you keep secrets in these members, give
+# them certificates (docs/secure.md).
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: detcd
+spec:
+  podSelector:
+    matchLabels: {app: detcd}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 2379}]
+    # Whoever reaches a peer port may do everything. This holds only if the network of the cluster
+    # enforces policies.
+    - ports: [{port: 2380}]
+      from:
+        - podSelector:
+            matchLabels: {app: detcd}
+---
 apiVersion: v1
 kind: Service
 metadata:

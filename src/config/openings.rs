@@ -5,50 +5,71 @@ use super::settings::Config;
 use super::tls::PortTls;
 use super::url::Url;
 
-/// A sentence for each opening, with its cure. `checks_users` is whether the members check users
-/// and roles; `None` if that is not known.
-pub fn openings(config: &Config, checks_users: Option<bool>) -> Vec<String> {
-    let mut found = Vec::new();
+/// A sentence for each opening, with its cure. Each listener is judged by itself: the flags for
+/// certificates do nothing for one without TLS.
+///
+/// `checks_users` is whether the members check users and roles; `None` if that is not known.
+/// `shares_ca` is whether the CAs of members accept the certificates of clients.
+pub fn openings(config: &Config, checks_users: Option<bool>, shares_ca: bool) -> Vec<String> {
+    let mut found = of_clients(config, checks_users);
     let (clients, members) = (&config.tls.clients, &config.tls.members);
-    let client_urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
-    if let Some(url) = client_urls.clone().find(|url| is_reachable(url)) {
-        if checks_users != Some(true) && !clients.client_cert_auth {
-            let unless = if checks_users.is_none() { ", unless users have to sign in" } else { "" };
-            found.push(format!(
-                "anybody who reaches {} may read and change everything{unless}: set \
-                 --client-cert-auth (docs/tls.md), or turn on users (docs/users.md)",
-                url.text
-            ));
-        }
-        found.extend(all_authorities(clients));
-    }
-    if let Some(url) = client_urls.clone().find(|url| is_reachable(url) && !url.is_secure()) {
+    // Whoever keeps some clients out does not trust everybody on this machine either.
+    let is_guarded = clients.asks_for_certificates()
+        || members.asks_for_certificates()
+        || checks_users == Some(true);
+    for url in config.listen_peer_urls.iter().filter(|url| is_exposed(url, is_guarded)) {
+        let cure = match url.is_secure() {
+            true if members.asks_for_certificates() => continue,
+            true => "set",
+            false => "listen only on https, with",
+        };
         found.push(format!(
-            "data and passwords on {} can be read on the way: use https (docs/tls.md)",
-            url.text
-        ));
-    }
-    let Some(url) = config.listen_peer_urls.iter().find(|url| is_reachable(url)) else {
-        return found;
-    };
-    if !members.asks_for_certificates() {
-        found.push(format!(
-            "anybody who reaches {} may act as a member: set --peer-client-cert-auth and \
+            "anybody who reaches {} may act as a member: {cure} --peer-client-cert-auth and \
              --peer-trusted-ca-file (docs/tls.md)",
             url.text
         ));
+    }
+    if !config.listen_peer_urls.iter().any(Url::is_secure) {
         return found;
     }
     found.extend(all_authorities(members));
-    let is_limited = !members.allowed_names.is_empty() || !members.allowed_hostnames.is_empty();
-    let ca = &members.trusted_ca_file;
-    if !ca.is_empty() && *ca == clients.trusted_ca_file && !is_limited {
+    if shares_ca && members.allowed_names.is_empty() && members.allowed_hostnames.is_empty() {
         found.push(format!(
-            "a client with a certificate of {ca} may act as a member: use another authority for \
-             members, or set --peer-cert-allowed-cn or --peer-cert-allowed-hostname"
+            "a client with a certificate of {} may act as a member: use another CA for members, \
+             or set --peer-cert-allowed-cn or --peer-cert-allowed-hostname (docs/secure.md)",
+            clients.trusted_ca_file
         ));
     }
     found
+}
+
+fn of_clients(config: &Config, checks_users: Option<bool>) -> Vec<String> {
+    let (mut found, port) = (Vec::new(), &config.tls.clients);
+    let urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
+    for url in urls.clone().filter(|url| is_exposed(url, port.asks_for_certificates())) {
+        if checks_users != Some(true) && !(url.is_secure() && port.asks_for_certificates()) {
+            let unless = if checks_users.is_none() { ", unless users have to sign in" } else { "" };
+            found.push(format!(
+                "anybody who reaches {} may read and change everything{unless}: listen only on \
+                 https, with --client-cert-auth (docs/tls.md), or turn on users (docs/users.md)",
+                url.text
+            ));
+        }
+        if is_reachable(url) && !url.is_secure() {
+            found.push(format!(
+                "data and passwords on {} can be read on the way: use https (docs/tls.md)",
+                url.text
+            ));
+        }
+    }
+    found.extend(all_authorities(port).filter(|_| urls.clone().any(Url::is_secure)));
+    found
+}
+
+/// Whether strangers can connect: other machines, or the other users of this one if `is_guarded`.
+/// A unix socket has the permissions of its file.
+fn is_exposed(url: &Url, is_guarded: bool) -> bool {
+    is_reachable(url) || (is_guarded && url.ip().is_some())
 }
 
 /// Whether other machines can connect to an address.
@@ -75,7 +96,11 @@ mod tests {
     fn found(args: &[&str], checks_users: Option<bool>) -> Vec<String> {
         let args: Vec<String> = args.iter().map(|arg| arg.to_string()).collect();
         match load(&args, &[], |_| unreachable!("there is no file")) {
-            Ok(Start::Run(config)) => openings(&config, checks_users),
+            Ok(Start::Run(config)) => {
+                let (clients, members) = (&config.tls.clients, &config.tls.members);
+                let ca = &members.trusted_ca_file;
+                openings(&config, checks_users, !ca.is_empty() && *ca == clients.trusted_ca_file)
+            }
             other => panic!("{args:?} gives {other:?}"),
         }
     }

@@ -44,6 +44,16 @@ impl Roots {
         self.0.iter().filter_map(|(_, der)| Certificate::parse(der).ok())
     }
 
+    /// Whether these roots accept the clients of one of the `others`: it is among them, or below
+    /// one of them.
+    pub fn cover(&self, others: &Roots, now: u64) -> bool {
+        let others: Vec<Certificate<'_>> = others.all().collect();
+        others.iter().any(|other| {
+            self.all().any(|own| own.key() == other.key())
+                || self.verify(other, &others, Usage::Client, now).is_ok()
+        })
+    }
+
     /// Verifies a certificate, with the others that its owner has sent. `now` is in seconds since
     /// 1970.
     pub fn verify(

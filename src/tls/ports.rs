@@ -5,6 +5,8 @@ use crate::config::tls::{PortTls, Tls};
 use crate::config::url::Url;
 use crate::env::clock::Clock;
 use crate::server::peers::dialer::Dialer;
+use crate::tls::certificate;
+use crate::tls::chain::Roots;
 use crate::tls::checks::Checks;
 use crate::tls::dialer::{self, MemberDialer};
 use crate::tls::expiry::Dated;
@@ -49,6 +51,24 @@ impl Ports {
             dated,
         })
     }
+}
+
+/// Whether the CAs of members accept certificates that are meant for clients, whatever the two
+/// files are called. `now` is the time since 1970.
+///
+/// # Errors
+/// When a file can't be read.
+pub fn shares_ca(tls: &Tls, now: Duration) -> Result<bool, String> {
+    let (members, clients) = (&tls.members.trusted_ca_file, &tls.clients.trusted_ca_file);
+    if members.is_empty() || clients.is_empty() {
+        return Ok(false);
+    }
+    let read = |path: &String| {
+        let pem = std::fs::read(path).map_err(|error| error.to_string());
+        let roots = pem.and_then(|pem| Roots::new(certificate::read_all(&pem)?));
+        roots.map_err(|error| format!("cannot read {path}: {error}"))
+    };
+    Ok(read(members)?.cover(&read(clients)?, now.as_secs()))
 }
 
 fn server(

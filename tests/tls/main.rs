@@ -3,6 +3,7 @@
 mod authority;
 mod chains;
 mod issuer;
+mod peer_port;
 
 use authority::{Authority, Client, LIMIT, Pair};
 use detcd::config::settings::{self, Config, Start};

@@ -47,13 +47,13 @@ pub fn connectors(addresses: &[String], options: &Options) -> Result<Vec<Connect
     if addresses.is_empty() {
         return Err(Failure::misuse("no endpoint: name the members with --endpoints"));
     }
-    let tls = Arc::new(client_config(options)?);
+    let tls = Arc::new(client_config(options, options.skips_verification)?);
     let has_files = !options.cacert.is_empty() || !options.cert.is_empty();
     let prefers_tls = has_files || !options.insecure_transport;
     addresses.iter().map(|address| Connector::new(address, prefers_tls, &tls)).collect()
 }
 
-fn client_config(options: &Options) -> Result<ClientConfig> {
+fn client_config(options: &Options, trusts_any: bool) -> Result<ClientConfig> {
     for (flag, file) in
         [("cacert", &options.cacert), ("cert", &options.cert), ("key", &options.key)]
     {
@@ -67,7 +67,7 @@ fn client_config(options: &Options) -> Result<ClientConfig> {
         return Err(Failure::misuse(format!("{text}[key: {key}, cert: {cert}]")));
     }
     let mut trust = PortTls { trusted_ca_file: options.cacert.clone(), ..PortTls::default() };
-    if options.skips_verification {
+    if trusts_any {
         // The settings of a port that trusts everybody.
         trust = PortTls { prefix: "peer-", auto: true, ..PortTls::default() };
     }
@@ -103,6 +103,11 @@ impl Connector {
             None
         };
         Ok(Connector { address: address.to_string(), url, tls })
+    }
+
+    /// Does not verify the server, so nothing secret may be sent.
+    pub fn trusting_any(url: &str, options: &Options) -> Result<Connector> {
+        Connector::new(url, true, &Arc::new(client_config(options, true)?))
     }
 
     pub fn is_secure(&self) -> bool {

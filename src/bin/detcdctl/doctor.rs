@@ -8,6 +8,7 @@ use crate::failure::{BAD_CONNECTION, ERROR, Failure, Result};
 use crate::finding::{Finding, Severity};
 use crate::options::Options;
 use crate::output::{Format, json};
+use crate::peer_port::open_to_clients;
 use crate::probe::{Seen, look};
 use clap::{ArgMatches, Command};
 use detcd::pb::etcdserverpb::AuthStatusRequest;
@@ -37,7 +38,10 @@ pub async fn doctor(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
     // This connection shows a certificate, so others may need one too.
     let needs_login = needs_login.filter(|needs| *needs || options.cert.is_empty());
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |now| now.as_secs_f64());
-    let findings = judge(&seen, needs_login, now);
+    let mut findings = judge(&seen, needs_login, now);
+    let is_guarded = needs_login == Some(true) || !options.cert.is_empty();
+    findings.extend(open_to_clients(&seen, options, is_guarded).await);
+    findings.sort_by_key(|finding| finding.severity);
     if options.output.format == Format::Json {
         let all = findings.iter().map(|finding| {
             json::object(&[

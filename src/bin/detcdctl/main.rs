@@ -30,6 +30,7 @@ mod mirror;
 mod obstacle;
 mod options;
 mod output;
+mod peer_port;
 mod probe;
 mod progress;
 mod quoting;

@@ -3,6 +3,8 @@
 use clap::{Arg, ArgMatches, Command};
 use detcd::config::openings::openings;
 use detcd::config::settings::{ConfigError, Start, load};
+use detcd::env::clock::{Clock, RealClock};
+use detcd::tls::ports::shares_ca;
 
 pub fn command() -> Command {
     Command::new("check")
@@ -33,7 +35,7 @@ pub fn check(args: &ArgMatches) -> Result<(), String> {
     };
     config.warnings.iter().for_each(|warning| println!("warning  {warning}"));
     // Users are part of the data, which is not looked at here.
-    let open = openings(&config, None);
+    let open = openings(&config, None, shares_ca(&config.tls, RealClock::new().wall())?);
     open.iter().for_each(|opening| println!("open     {opening}"));
     match open.len() {
         0 => {

@@ -1,0 +1,72 @@
+//! Clients must not be able to act as members, and both tools say so if they can.
+
+use crate::authority::Authority;
+use crate::issuer::Subject;
+use crate::{Files, secure, start};
+use std::fs;
+use std::process::Command;
+
+const FINDING: &str = "may act as a member";
+
+fn printed(program: &str, args: &[String]) -> String {
+    let output = Command::new(program).args(args).output().expect("it runs");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+fn check(flags: &[String]) -> String {
+    printed(env!("CARGO_BIN_EXE_detcdutl"), &[&["check".to_string()], flags].concat())
+}
+
+#[test]
+fn doctor_and_check_and_the_log_find_a_peer_port_that_accepts_clients() {
+    let (files, of_members) = (Files::new(), Files::new());
+    files.authority.sign(2, "alice").write(&files.dir, "alice");
+    let finds = |peer_flags: Vec<String>| {
+        let has_tls = !peer_flags.is_empty();
+        let cluster = start(1, &[files.flags("", 1), peer_flags].concat(), |member| {
+            secure(&mut member.client_url);
+            has_tls.then(|| secure(&mut member.peer_url));
+        });
+        let shown = [("cacert", "ca.crt"), ("cert", "alice.crt"), ("key", "alice.key")];
+        let mut args = shown.map(|(flag, name)| files.flag(flag, name)).to_vec();
+        args.extend([format!("--endpoints={}", cluster.endpoints()[0]), "doctor".to_string()]);
+        let doctor = printed(env!("CARGO_BIN_EXE_detcdctl"), &args);
+        assert!(doctor.contains("1 of 1 members answer"), "{doctor}");
+        [doctor, check(&cluster.flags(0)), cluster.log(0).expect("a log")]
+            .map(|text| text.contains(FINDING))
+    };
+    assert_eq!(finds(files.flags("peer-", 3)), [true; 3], "one CA");
+    assert_eq!(finds(Vec::new()), [true; 3], "no TLS");
+    assert_eq!(finds(of_members.flags("peer-", 3)), [false; 3], "two CAs");
+    let named = [files.flags("peer-", 3), vec!["--peer-cert-allowed-cn=server".into()]].concat();
+    assert_eq!(finds(named), [false; 3], "members are named");
+    let both = of_members.authority.pem() + &files.authority.pem();
+    fs::write(of_members.path("ca.crt"), both).expect("written");
+    assert_eq!(finds(of_members.flags("peer-", 3)), [true; 3], "a copy in another file");
+}
+
+#[test]
+fn check_judges_each_listener_and_follows_an_intermediate() {
+    let (files, of_members) = (Files::new(), Files::new());
+    let found = |clients: &str, peers: &str| {
+        let urls = [
+            format!("--listen-client-urls={clients}"),
+            format!("--advertise-client-urls={clients}"),
+            format!("--listen-peer-urls={peers}"),
+        ];
+        check(&[files.flags("", 1), of_members.flags("peer-", 2), urls.to_vec()].concat())
+    };
+    let (client, peer) = ("https://10.0.0.1:2379", "https://10.0.0.1:2380");
+    assert!(found(client, peer).contains("strangers find nothing open"));
+    for plain in ["http://10.0.0.1:1", "http://127.0.0.1:1"] {
+        let text = found(client, &format!("{peer},{plain}"));
+        assert!(text.contains(&format!("{plain} {FINDING}")), "{text}");
+        let text = found(&format!("{client},{plain}"), peer);
+        assert!(text.contains(&format!("{plain} may read and change everything")), "{text}");
+    }
+    let (root, below) = (Subject::new().ca(), Subject::new().ca());
+    fs::write(of_members.path("ca.crt"), root.signed_by(&root)).expect("written");
+    fs::write(files.path("ca.crt"), Authority::new("other").pem() + &below.signed_by(&root))
+        .expect("written");
+    assert!(found(client, peer).contains(FINDING));
+}
