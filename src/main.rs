@@ -39,7 +39,7 @@ use detcd::tls::expiry::{self, Dated};
 use detcd::tls::jwt::Jwt;
 use detcd::tls::listener::Listener;
 use detcd::tls::ports::{Ports, shares_ca};
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -91,13 +91,17 @@ fn main() -> ExitCode {
 }
 
 fn fail(text: &str) -> ExitCode {
-    eprintln!("detcd: {text}");
+    // On a full disk, the exit status alone tells of the failure.
+    drop(writeln!(std::io::stderr(), "detcd: {text}"));
     ExitCode::FAILURE
 }
 
 fn run(config: Config) -> ExitCode {
     memory::use_small_pages();
-    log_to_stderr(&config);
+    let log = match log_to_stderr(&config) {
+        Ok(log) => log,
+        Err(error) => return fail(&format!("cannot start the log: {error}")),
+    };
     abort_on_panic();
     for warning in &config.warnings {
         tracing::warn!("{warning}");
@@ -110,25 +114,35 @@ fn run(config: Config) -> ExitCode {
     };
     let outcome = runtime.block_on(serve(config));
     runtime.shutdown_timeout(RUNTIME_STOP);
+    if !log.finish(RUNTIME_STOP) && outcome.is_err() {
+        // The reason could not be written either.
+        return ExitCode::FAILURE;
+    }
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(text) => fail(&text),
     }
 }
 
-fn log_to_stderr(config: &Config) {
+/// Starts the log. If the standard error is full or blocks, lines are lost and nothing else.
+fn log_to_stderr(config: &Config) -> std::io::Result<Arc<LineFile>> {
     let level = match config.log_level {
         LogLevel::Debug => tracing::Level::DEBUG,
         LogLevel::Info => tracing::Level::INFO,
         LogLevel::Warn => tracing::Level::WARN,
         LogLevel::Error => tracing::Level::ERROR,
     };
-    let log = tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(level);
+    let lines = Arc::new(LineFile::stderr(match config.log_is_json {
+        true => |lost| format!(r#"{{"level":"warn","msg":"log lines were lost","lost":{lost}}}"#),
+        false => |lost| format!("{lost} log lines were lost"),
+    })?);
+    let log = tracing_subscriber::fmt().with_writer(lines.clone()).with_max_level(level);
     if config.log_is_json {
         log.event_format(json_log::JsonLines).init();
     } else {
         log.compact().with_ansi(std::io::stderr().is_terminal()).init();
     }
+    Ok(lines)
 }
 
 /// Writes down the settings that explain most incidents, with the names of their flags.

@@ -6,10 +6,11 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
@@ -19,6 +20,8 @@ const QUEUE_LINES: usize = 16_384;
 const QUEUE_BYTES: usize = 16 << 20;
 /// The bytes that are written at once, if so many wait.
 const BATCH_BYTES: usize = 256 << 10;
+/// How long the writer of a log waits for a line. It is well below a heartbeat.
+const LOG_LINE_TIMEOUT: Duration = Duration::from_millis(20);
 
 enum Job {
     Line(String),
@@ -31,20 +34,29 @@ pub struct LineFile {
     /// Bytes of the lines that wait.
     waiting: Arc<AtomicUsize>,
     lost: Arc<AtomicU64>,
+    /// The last line of a log took too long.
+    is_stalled: AtomicBool,
 }
 
 impl LineFile {
     /// Opens the file, or makes it, readable by its owner only. `tell_lost` makes the line that
     /// says how many were lost.
     pub fn open(path: &Path, tell_lost: fn(u64) -> String) -> io::Result<LineFile> {
+        LineFile::start(Some(path.to_path_buf()), append_to(path)?, tell_lost)
+    }
+
+    /// Writes to the standard error of this process.
+    pub fn stderr(tell_lost: fn(u64) -> String) -> io::Result<LineFile> {
+        LineFile::start(None, io::stderr().as_fd().try_clone_to_owned()?.into(), tell_lost)
+    }
+
+    fn start(path: Option<PathBuf>, file: File, tell_lost: fn(u64) -> String) -> io::Result<Self> {
         let (jobs, inbox) = sync_channel(QUEUE_LINES);
         let (lost, waiting) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicUsize::new(0)));
-        let file = Some(append_to(path)?);
-        let path = path.to_path_buf();
         let (counted, read) = (lost.clone(), waiting.clone());
         let pen = Pen { path, file, waiting: read, lost: counted, told: 0, torn: false, tell_lost };
         thread::Builder::new().name("lines".to_string()).spawn(move || pen.write(&inbox))?;
-        Ok(LineFile { jobs, waiting, lost })
+        Ok(LineFile { jobs, waiting, lost, is_stalled: AtomicBool::new(false) })
     }
 
     /// Queues a line, without the character that ends it.
@@ -62,21 +74,37 @@ impl LineFile {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// Waits until all lines are written, but not longer than `limit`.
-    pub fn finish(&self, limit: Duration) {
+    /// Waits until all lines are written, but not longer than `limit`. Returns whether they are.
+    pub fn finish(&self, limit: Duration) -> bool {
         let (done, finished) = sync_channel(1);
-        if self.jobs.try_send(Job::Finish(done)).is_ok() {
-            // After the limit, the disk is stuck, and nobody waits for it any more.
-            let _stuck = finished.recv_timeout(limit);
+        self.jobs.try_send(Job::Finish(done)).is_ok() && finished.recv_timeout(limit).is_ok()
+    }
+}
+
+/// The output of a log, which never fails. Each call takes one whole line.
+impl Write for &LineFile {
+    /// Waits a moment for the line, so that it is there if the process dies next. While earlier
+    /// lines are stuck, it does not wait at all.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let is_stuck =
+            self.is_stalled.load(Ordering::Relaxed) && self.waiting.load(Ordering::Relaxed) > 0;
+        LineFile::write(self, String::from_utf8_lossy(line).trim_end().to_string());
+        if !is_stuck {
+            self.is_stalled.store(!self.finish(LOG_LINE_TIMEOUT), Ordering::Relaxed);
         }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
 /// The part that the thread owns.
 struct Pen {
-    path: PathBuf,
-    /// `None` after a failure.
-    file: Option<File>,
+    /// `None` for the standard error.
+    path: Option<PathBuf>,
+    file: File,
     waiting: Arc<AtomicUsize>,
     lost: Arc<AtomicU64>,
     /// How many lost lines the file tells of.
@@ -93,7 +121,6 @@ impl Pen {
             for job in std::iter::once(first).chain(jobs.try_iter()) {
                 match job {
                     Job::Line(line) => {
-                        self.waiting.fetch_sub(line.len(), Ordering::Relaxed);
                         text.push_str(&line);
                         text.push('\n');
                         lines += 1;
@@ -105,12 +132,14 @@ impl Pen {
                 }
             }
             if let Err(error) = self.append(&text) {
-                if !std::mem::replace(&mut self.torn, true) {
-                    tracing::error!(%error, path = %self.path.display(), "lines are lost");
+                if !std::mem::replace(&mut self.torn, true)
+                    && let Some(path) = &self.path
+                {
+                    tracing::error!(%error, path = %path.display(), "lines are lost");
                 }
-                self.file = None;
                 self.lost.fetch_add(lines, Ordering::Relaxed);
             }
+            self.waiting.fetch_sub(text.len() - lines as usize, Ordering::Relaxed);
             // A receiver that is gone has waited long enough.
             for done in waiting {
                 let _gone = done.try_send(());
@@ -119,10 +148,11 @@ impl Pen {
     }
 
     fn append(&mut self, text: &str) -> io::Result<()> {
-        if !self.file.as_ref().is_some_and(|file| is_at(file, &self.path)) {
-            self.file = Some(append_to(&self.path)?);
+        if let Some(path) = self.path.as_ref().filter(|path| self.torn || !is_at(&self.file, path))
+        {
+            self.file = append_to(path)?;
         }
-        let file = self.file.as_mut().expect("it was just opened");
+        let file = &mut self.file;
         let lost = self.lost.load(Ordering::Relaxed);
         let mut before = String::new();
         if self.torn {

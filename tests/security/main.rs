@@ -4,6 +4,7 @@
 
 mod client;
 mod passwords;
+mod process_log;
 mod strangers;
 mod tokens;
 
