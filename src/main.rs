@@ -501,10 +501,8 @@ fn absolute(path: &str) -> Option<PathBuf> {
 /// What signs the tokens of users, if that was chosen.
 fn signer(config: &Config) -> Result<Option<Arc<dyn Signer>>, String> {
     let AuthToken::Jwt(jwt) = &config.auth_token else { return Ok(None) };
-    let read = |path: &String| std::fs::read(path).map_err(|e| format!("cannot read {path}: {e}"));
-    let public = jwt.public_key.as_ref().map(read).transpose()?;
-    let private = jwt.private_key.as_ref().map(read).transpose()?;
-    let signer = Jwt::new(&jwt.sign_method, public.as_deref(), private.as_deref(), jwt.ttl)?;
+    let (signer, warning) = Jwt::open(jwt)?;
+    warning.iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(Some(Arc::new(signer)))
 }
 

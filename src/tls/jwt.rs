@@ -2,6 +2,7 @@
 
 use crate::access::identity::{Fingerprint, User};
 use crate::access::signer::Signer;
+use crate::config::auth_token;
 use crate::tls::p521::read_key;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -24,6 +25,9 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 
 /// The one method that the library does not know.
 const ES512: &str = "ES512";
+
+/// The shortest key for HMAC that RFC 7518, section 3.2, allows.
+const SECRET_BYTES_MIN: usize = 32;
 
 /// The claims of a token, named as etcd names them.
 #[derive(Default, Serialize, Deserialize)]
@@ -53,6 +57,27 @@ enum Keys {
 }
 
 impl Jwt {
+    /// Reads the key files. Also returns a warning, if the key can be guessed.
+    ///
+    /// # Errors
+    /// A text for the operator.
+    pub fn open(settings: &auth_token::Jwt) -> Result<(Jwt, Option<String>), String> {
+        let read =
+            |path: &String| std::fs::read(path).map_err(|e| format!("cannot read {path}: {e}"));
+        let public = settings.public_key.as_ref().map(read).transpose()?;
+        let private = settings.private_key.as_ref().map(read).transpose()?;
+        let method = &settings.sign_method;
+        let jwt = Jwt::new(method, public.as_deref(), private.as_deref(), settings.ttl)?;
+        let bytes = private.map_or(0, |key| key.trim_ascii().len());
+        let warning = (method.starts_with("HS") && bytes < SECRET_BYTES_MIN).then(|| {
+            format!(
+                "--auth-token: priv-key has only {bytes} bytes, and whoever guesses it can be \
+                 root: use at least {SECRET_BYTES_MIN} random ones"
+            )
+        });
+        Ok((jwt, warning))
+    }
+
     /// `method` is the name of the algorithm, such as `RS256`. The keys are PEM files, or for the
     /// algorithms `HS...` any bytes as the private key. A public key that is not given is taken
     /// from the private one.
@@ -109,6 +134,10 @@ fn library(
     use Algorithm::{ES256, ES384, EdDSA, HS256, HS384, HS512};
     if matches!(algorithm, HS256 | HS384 | HS512) {
         let key = private.ok_or("--auth-token: this sign-method needs priv-key")?;
+        // HMAC fills a key up with zeros, and an editor ends an empty file with a line break.
+        if key.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()) {
+            return Err("--auth-token: priv-key is empty, so anybody could sign tokens".into());
+        }
         let (private, public) = (EncodingKey::from_secret(key), DecodingKey::from_secret(key));
         return Ok(Keys::Library { algorithm, private: Some(private), public });
     }

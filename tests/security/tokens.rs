@@ -277,3 +277,19 @@ async fn a_wait_for_a_lock_ends_with_the_right_to_write() {
     let refusal = waiting.await.expect("no panic").expect_err("it ends");
     assert!(refusal.contains("permission denied"), "{refusal}");
 }
+
+#[test]
+fn an_empty_key_is_refused_and_a_short_one_gets_a_warning() {
+    let mut cluster = Cluster::prepare(&program(), 1, &[]).expect("a directory");
+    let file = cluster.members[0].dir.with_extension("key");
+    let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", file.display());
+    for (key, starts, words) in
+        [("", false, "is empty"), ("\n", false, "is empty"), ("short", true, "only 5 bytes")]
+    {
+        std::fs::write(&file, key).expect("written");
+        cluster.spawn_with(0, &[&flag]).expect("a process");
+        assert_eq!(cluster.wait_ready(0, TIMEOUT).is_ok(), starts, "{key:?}");
+        assert!(cluster.log(0).expect("a log").contains(words), "{key:?}");
+        cluster.kill(0).expect("it ends");
+    }
+}

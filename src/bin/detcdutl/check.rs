@@ -1,9 +1,11 @@
 //! `detcdutl check`: whether a server would start with these settings, and what they leave open.
 
 use clap::{Arg, ArgMatches, Command};
+use detcd::config::auth_token::AuthToken;
 use detcd::config::openings::openings;
 use detcd::config::settings::{ConfigError, Start, load};
 use detcd::env::clock::{Clock, RealClock};
+use detcd::tls::jwt::Jwt;
 use detcd::tls::ports::shares_ca;
 
 pub fn command() -> Command {
@@ -34,6 +36,9 @@ pub fn check(args: &ArgMatches) -> Result<(), String> {
         Err(ConfigError::Usage(text) | ConfigError::Invalid(text)) => return Err(text),
     };
     config.warnings.iter().for_each(|warning| println!("warning  {warning}"));
+    if let AuthToken::Jwt(jwt) = &config.auth_token {
+        Jwt::open(jwt)?.1.iter().for_each(|warning| println!("warning  {warning}"));
+    }
     // Users are part of the data, which is not looked at here.
     let open = openings(&config, None, shares_ca(&config.tls, RealClock::new().wall())?);
     open.iter().for_each(|opening| println!("open     {opening}"));
