@@ -7,6 +7,7 @@ use hyper::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     HeaderMap, HeaderValue,
 };
+use std::net::IpAddr;
 
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
@@ -38,6 +39,13 @@ impl Access {
              To let it, start it with that name in its list: --host-whitelist {host:?}\n\
              The list keeps pages from reaching it by DNS rebinding (CVE-2018-5702).\n"
         ))
+    }
+
+    /// Like `refusal`, for the ports of members and of metrics. Probes call these by an address or
+    /// as `localhost`, which no attacker's page has as its host.
+    pub fn refusal_of_name<B>(&self, request: &Request<B>) -> Option<String> {
+        let host = host(request);
+        self.refusal(request).filter(|_| host != "localhost" && host.parse::<IpAddr>().is_err())
     }
 
     /// Adds the CORS headers to an answer, if a page of the origin `from` may read it.

@@ -21,7 +21,7 @@ use crate::server::member::state::Calls;
 use crate::server::peer_service::PeerService;
 use crate::server::peers::dialer::MESSAGE_BYTES_MAX;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, ORIGIN};
-use hyper::{Request, Response};
+use hyper::{Request, Response, Version};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
@@ -186,14 +186,19 @@ impl Site {
     /// Answers a request of a connection with TLS or without. The boxes keep the future of a gRPC
     /// call small.
     pub async fn answer(&self, request: Request<Body>, is_secure: bool) -> Response<Body> {
+        // A web page can send any content type in HTTP/1, but no HTTP/2 without TLS.
+        let is_call = is_grpc(request.headers()) && request.version() == Version::HTTP_2;
         match &self.role {
-            Role::Clients(services, _) if is_grpc(request.headers()) => {
+            Role::Clients(services, _) if is_call => {
                 let budget = self.handle.shared().arriving_requests.clone();
                 let request = request.map(|body| Body::new(Arriving::new(body, budget)));
                 self.counted(grpc::answer(services, request).await)
             }
-            Role::Peers(service) if is_grpc(request.headers()) => {
-                Box::pin(self.answer_member(service, request)).await
+            Role::Peers(service) if is_call => Box::pin(self.answer_member(service, request)).await,
+            Role::Peers(_) | Role::Probes
+                if !is_secure && let Some(text) = self.options.access.refusal_of_name(&request) =>
+            {
+                plain::misdirected(text)
             }
             Role::Peers(_) => plain::answer_peer(&self.handle, &request),
             Role::Clients(services, gateway) => {
@@ -253,8 +258,8 @@ impl Site {
     fn expects_name_to_count(&self, request: &Request<Body>) -> bool {
         let (name, path) = (request.extensions().get::<CertificateName>(), request.uri().path());
         name.is_some_and(|name| !name.common_name.is_empty())
-            && path.starts_with("/v3/")
-            && path != "/v3/auth/authenticate"
+            && path.starts_with("/v3")
+            && !path.ends_with("/auth/authenticate")
             && !request.headers().contains_key(AUTHORIZATION)
             && self.handle.shared().state().access.is_enabled()
     }

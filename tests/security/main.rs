@@ -5,6 +5,7 @@
 mod client;
 mod passwords;
 mod process_log;
+mod routes;
 mod strangers;
 mod tokens;
 

@@ -2,7 +2,7 @@
 
 use super::hpack::{Field, Name};
 use hyper::header::{HOST, HeaderName, HeaderValue};
-use hyper::{Method, Request};
+use hyper::{Method, Request, Version};
 use std::borrow::Cow;
 
 /// The most bytes of the decoded fields of a request. It is plenty for the name of a call and a
@@ -49,6 +49,7 @@ impl Head {
     /// Takes everything out to make a request; `None` if the method or the path is not valid.
     pub fn take_request<B>(&mut self, body: B) -> Option<Request<B>> {
         let mut request = Request::new(body);
+        *request.version_mut() = Version::HTTP_2;
         *request.method_mut() = Method::from_bytes(self.method.as_ref()?.as_bytes()).ok()?;
         *request.uri_mut() = self.path().try_into().ok()?;
         *request.headers_mut() = self.headers.drain(..).collect();
