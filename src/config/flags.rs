@@ -522,7 +522,8 @@ pub fn add_environment(given: &mut Given, variables: impl Iterator<Item = (Strin
             continue;
         }
         if !given.set(&name, &value) {
-            given.warnings.push(format!("unrecognized environment variable {variable}={value}"));
+            // Not its value: images of etcd take passwords in such variables.
+            given.warnings.push(format!("unrecognized environment variable {variable}"));
         }
     }
 }
@@ -664,7 +665,7 @@ mod tests {
         add_environment(&mut given, variables);
         assert_eq!(given.values["name"], "a");
         assert_eq!(given.values["pre-vote"], "false");
-        assert_eq!(given.warnings, ["unrecognized environment variable ETCD_NONSENSE=1"]);
+        assert_eq!(given.warnings, ["unrecognized environment variable ETCD_NONSENSE"]);
     }
 
     #[test]

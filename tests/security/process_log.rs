@@ -1,4 +1,4 @@
-//! The log of the process stops no member.
+//! The log of the process stops no member, and holds no secrets.
 
 use crate::client::{Client, until};
 use crate::program;
@@ -33,4 +33,12 @@ async fn a_member_serves_on_with_its_log_in_a_pipe_that_nobody_reads() {
     let script = format!(r#"mkfifo "$0"; exec 3<>"$0"; {fill}; exec "$@" 2>&3"#);
     let (_cluster, client) = launched(&script).await;
     client.put("a", "b").await;
+}
+
+#[tokio::test]
+async fn only_the_name_of_an_unknown_variable_is_logged() {
+    let (cluster, _) = launched(r#"ETCD_ROOT_PASSWORD=made-up exec "$@""#).await;
+    let log = || cluster.log(0).expect("a log");
+    until("it warns", async || log().contains("ETCD_ROOT_PASSWORD")).await;
+    assert!(!log().contains("made-up"), "{}", log());
 }
