@@ -22,6 +22,7 @@ use detcd::env::flight::line::Writer;
 use detcd::env::line_file::LineFile;
 use detcd::env::real_disk::RealDisk;
 use detcd::env::recorder::{NoRecorder, Recorder};
+use detcd::env::secrets::SystemSecrets;
 use detcd::env::wakes;
 use detcd::http::site::{Options, Site};
 use detcd::http::threads::Threads;
@@ -229,7 +230,7 @@ async fn serve(config: Config) -> Result<(), String> {
     let tls = Ports::open(&config, clock.clone())?;
     let listeners = Listeners::bind(&config, &tls).await?;
     let audit = open_audit_log(&config)?;
-    // The only random value from outside: all random numbers of the server depend on this seed.
+    // All random numbers of the server but its secrets depend on this seed.
     #[expect(clippy::disallowed_methods)]
     let seed = rand::random();
     let flight = record_flight(&config, &clock);
@@ -238,7 +239,8 @@ async fn serve(config: Config) -> Result<(), String> {
         None => Arc::new(NoRecorder),
     };
     tokio::spawn(memory::give_back_freed(clock.clone()));
-    let env = Env { clock: clock.clone(), disk: Arc::new(RealDisk::default()), seed, recorder };
+    let (disk, secrets) = (Arc::new(RealDisk::default()), Arc::new(SystemSecrets));
+    let env = Env { clock: clock.clone(), disk, seed, secrets, recorder };
     let server_config = ServerConfig { dialer: tls.dialer.clone(), ..server_config(&config)? };
     let access = Access::new(&config.cors, &config.host_whitelist);
     let early = listeners.clients.iter().chain(&listeners.probes);

@@ -6,6 +6,7 @@ use detcd::env::Env;
 use detcd::env::clock::RealClock;
 use detcd::env::mem_disk::MemDisk;
 use detcd::env::recorder::NoRecorder;
+use detcd::env::secrets::SystemSecrets;
 use detcd::http::site::{Options, Site};
 use detcd::http::threads::Threads;
 use detcd::http::{self, access::Access};
@@ -59,6 +60,7 @@ async fn start_within(limits: Limits, options: Options) -> Port {
         clock: Arc::new(RealClock::new()),
         disk: Arc::new(MemDisk::new()),
         seed: 1,
+        secrets: Arc::new(SystemSecrets),
         recorder: Arc::new(NoRecorder),
     };
     let config = ServerConfig { segment_bytes: 1 << 20, limits, ..ServerConfig::default() };

@@ -4,6 +4,7 @@ use detcd::env::Env;
 use detcd::env::clock::RealClock;
 use detcd::env::mem_disk::MemDisk;
 use detcd::env::recorder::NoRecorder;
+use detcd::env::secrets::SystemSecrets;
 use detcd::pb::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use detcd::pb::etcdserverpb::request_op::Request;
 use detcd::pb::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -59,6 +60,7 @@ async fn start(name: &str, cluster: &[(String, Vec<String>)], disk: MemDisk, see
         clock: Arc::new(RealClock::new()),
         disk: Arc::new(disk),
         seed,
+        secrets: Arc::new(SystemSecrets),
         recorder: Arc::new(NoRecorder),
     };
     Server::start(config, env).await.expect("an empty disk is fine to start from")

@@ -7,6 +7,7 @@ use detcd::env::Env;
 use detcd::env::clock::{Clock, ManualClock};
 use detcd::env::mem_disk::MemDisk;
 use detcd::env::recorder::NoRecorder;
+use detcd::env::secrets::SystemSecrets;
 use detcd::error::Error;
 use detcd::pb::etcdserverpb::{
     AlarmRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
@@ -38,7 +39,13 @@ impl World {
 
     async fn start(config: ServerConfig, disk: Arc<MemDisk>) -> World {
         let clock = Arc::new(ManualClock::new());
-        let env = Env { clock: clock.clone(), disk, seed: 7, recorder: Arc::new(NoRecorder) };
+        let env = Env {
+            clock: clock.clone(),
+            disk,
+            seed: 7,
+            secrets: Arc::new(SystemSecrets),
+            recorder: Arc::new(NoRecorder),
+        };
         let server = Server::start(config, env).await.expect("a sound disk");
         let world = World { clock, server };
         world.run(world.server.ready()).await;
@@ -369,4 +376,35 @@ async fn streams_end_when_the_server_stops() {
     assert_eq!(session.next().await, Some(Err(Error::Stopped)));
     assert_eq!(session.next().await, None);
     assert_eq!(handle.lease_renew(&Caller::anonymous(), 1).await, Err(Error::Stopped));
+}
+
+#[tokio::test]
+async fn salts_and_tokens_do_not_follow_from_the_seed() {
+    use detcd::apply::request::Op;
+    use detcd::pb::etcdserverpb::{
+        AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    };
+    let mut drawn = Vec::new();
+    for _ in 0..2 {
+        let config = ServerConfig { bcrypt_cost: 4, ..ServerConfig::default() };
+        let world = World::start(config, Arc::new(MemDisk::new())).await;
+        let (handle, root) = (world.handle(), || "root".to_string());
+        let hash = handle.hash_password("a".into()).await.expect("it is short");
+        let user = AuthUserAddRequest {
+            name: root(),
+            hashed_password: hash.clone(),
+            ..Default::default()
+        };
+        for op in [
+            Op::AuthUserAdd(user),
+            Op::AuthUserGrantRole(AuthUserGrantRoleRequest { user: root(), role: root() }),
+            Op::AuthEnable(AuthEnableRequest {}),
+        ] {
+            world.run(handle.change_access(&Caller::anonymous(), op)).await.expect("a leader");
+        }
+        // bcrypt takes real time, so the clock stays where it is.
+        let token = handle.authenticate("root", "a".into()).await.expect("the right password");
+        drawn.push((hash, token.split_once('.').expect("two parts").0.to_string()));
+    }
+    assert!(drawn[0].0 != drawn[1].0 && drawn[0].1 != drawn[1].1, "{drawn:?}");
 }

@@ -1,4 +1,4 @@
-//! The interfaces to the outside world: clock, disk and random seed.
+//! The interfaces to the outside world: clock, disk, random seed and secrets.
 //!
 //! Apart from the network, a server gets all its input through an `Env`. The real server uses a
 //! `clock::RealClock` and a `real_disk::RealDisk`. The simulator gives each node a clock with
@@ -23,6 +23,7 @@ pub mod passwords;
 pub mod rarely;
 pub mod real_disk;
 pub mod recorder;
+pub mod secrets;
 pub mod signal;
 pub mod sync_thread;
 mod uncached;
@@ -31,6 +32,7 @@ pub mod wakes;
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;
 use crate::env::recorder::Recorder;
+use crate::env::secrets::Secrets;
 use std::sync::Arc;
 
 /// The outside world of one server.
@@ -38,8 +40,10 @@ use std::sync::Arc;
 pub struct Env {
     pub clock: Arc<dyn Clock>,
     pub disk: Arc<dyn Disk>,
-    /// The seed of all random numbers of this server: election timeouts, ids and sampling.
+    /// The seed of the random numbers that are no secret: election timeouts, ids and sampling.
     pub seed: u64,
+    /// The source of tokens and salts.
+    pub secrets: Arc<dyn Secrets>,
     /// Receives the events of this server, without keys and values.
     pub recorder: Arc<dyn Recorder>,
 }

@@ -13,6 +13,7 @@ use crate::env::Env;
 use crate::env::clock::ManualClock;
 use crate::env::mem_disk::MemDisk;
 use crate::env::recorder::{NoRecorder, Standing};
+use crate::env::secrets::SeededSecrets;
 use crate::error::Error;
 use crate::pb::authpb::{Permission, permission::Type};
 use crate::pb::etcdserverpb as api;
@@ -78,7 +79,13 @@ fn in_many_orders(begin: impl Fn(&World) + Send + Sync + 'static) {
 async fn serve(begin: &impl Fn(&World)) {
     let clock = Arc::new(ManualClock::new());
     let disk = Arc::new(MemDisk::new());
-    let env = Env { clock: clock.clone(), disk, seed: 7, recorder: Arc::new(NoRecorder) };
+    let env = Env {
+        clock: clock.clone(),
+        disk,
+        seed: 7,
+        secrets: Arc::new(SeededSecrets::new(7)),
+        recorder: Arc::new(NoRecorder),
+    };
     let limits = Limits { max_txn_ops: 1000, ..Limits::default() };
     // New segments are filled with zeros, so small ones save most of the time.
     let (segment_bytes, first_segment_bytes) = (1 << 16, 1 << 16);

@@ -7,6 +7,7 @@ use detcd::env::clock::{Clock, ManualClock};
 use detcd::env::disk::Disk;
 use detcd::env::mem_disk::MemDisk;
 use detcd::env::recorder::NoRecorder;
+use detcd::env::secrets::SeededSecrets;
 use detcd::http::grpc::{self, Services};
 use detcd::pb::etcdserverpb::{AlarmRequest, HashKvResponse};
 use detcd::server::Server;
@@ -114,6 +115,7 @@ impl Machine {
             clock: Arc::new(self.clock.clone()),
             disk: Arc::new(self.disk.clone()),
             seed: 7,
+            secrets: Arc::new(SeededSecrets::new(7)),
             recorder: Arc::new(NoRecorder),
         };
         let started = self.soon("a start", Server::start(config, env)).await;

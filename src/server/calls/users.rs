@@ -126,9 +126,11 @@ impl Handle {
 
     fn draw_letters(&self) -> String {
         const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-        let letter =
-            |_| char::from(LETTERS[(self.shared().draw() % LETTERS.len() as u64) as usize]);
-        (0..TOKEN_LETTERS).map(letter).collect()
+        let mut bytes = [0; 4 * TOKEN_LETTERS];
+        self.shared().env.secrets.fill(&mut bytes);
+        // With four bytes for each, all letters are as good as equally likely.
+        let letter = |four| char::from(LETTERS[u32::from_le_bytes(four) as usize % LETTERS.len()]);
+        bytes.as_chunks().0.iter().copied().map(letter).collect()
     }
 
     /// The hash of a new password.
@@ -140,8 +142,8 @@ impl Handle {
             return Err(Error::PasswordTooLong);
         }
         let shared = self.shared();
-        let salt = [shared.draw(), shared.draw()].map(u64::to_le_bytes);
-        let salt = salt.concat().try_into().expect("twice eight bytes");
+        let mut salt = [0; 16];
+        shared.env.secrets.fill(&mut salt);
         Ok(shared.sign_in.passwords.hash(password, salt).await)
     }
 

@@ -19,6 +19,7 @@ use crate::world::book::{Book, SharedBook};
 use detcd::api::serve_clients;
 use detcd::config::settings::AutoCompaction;
 use detcd::env::Env;
+use detcd::env::secrets::SeededSecrets;
 use detcd::membership::member_id;
 use detcd::server::calls::handle::Handle as ServerHandle;
 use detcd::server::member::shared::Limits;
@@ -753,6 +754,7 @@ impl Seat {
             clock: Arc::new(self.clock.clone()),
             disk: Arc::new(self.disk.clone()),
             seed,
+            secrets: Arc::new(SeededSecrets::new(!seed)),
             recorder: self.book.recorder(self.member, self.disk.clone()),
         };
         let stop = |reason, at_start| Stop { member: self.member, boot, reason, at_start };
