@@ -11,19 +11,21 @@ pub mod subject;
 
 use crate::access::certificate::CertificateName;
 use crate::access::identity::Identity;
-use crate::api::status::denies_access;
+use crate::api::status::{denies_access, to_status};
 use crate::env::clock::{Clock, Mono};
 use crate::env::line_file::LineFile;
+use crate::error::Error;
 use crate::metrics::{CODES, Call, Metrics};
 use crate::server::calls::handle::Handle;
 use crate::timeline::utc::utc;
+use bytes::Bytes;
 use rules::Rules;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use subject::{Shown, Subject};
+use subject::{Keys, Shown, Subject};
 use tonic::{Code, Request, Status};
 
 /// The address that a request came from. It is in the extensions of the requests of clients if
@@ -74,6 +76,7 @@ impl Audit {
             call: call.path(),
             subject,
             user: None,
+            is_unknown_user: false,
             origin,
             begun: self.clock.now(),
             outcome: None,
@@ -92,6 +95,8 @@ pub struct Record {
     call: String,
     subject: Subject,
     user: Option<Arc<str>>,
+    /// A certificate names a user who does not exist.
+    is_unknown_user: bool,
     origin: Origin,
     begun: Mono,
     /// `None` while the call is under way. A client may give it up; a write may be done all the
@@ -107,6 +112,23 @@ impl Record {
         }
     }
 
+    /// Names the caller, and adds what only the state tells: the keys that are attached to the
+    /// lease in the request.
+    pub async fn complete(&mut self, who: &Identity, handle: &Handle) {
+        self.by(who);
+        let shared = handle.shared();
+        let is_unknown = |name: &Arc<str>| shared.state().access.fingerprint_of(name).is_none();
+        self.is_unknown_user = self.user.as_ref().is_some_and(is_unknown);
+        let Some((id, written)) = self.subject.lease else { return };
+        if !self.audit.rules.are_about_keys() || shared.state().access.is_user(who).is_err() {
+            return;
+        }
+        // Keys may have been attached through another member. If this fails, so does the call.
+        drop(handle.linearizable_barrier().await);
+        let keys = |key: &Bytes| Keys { key: key.clone(), range_end: Bytes::new(), written };
+        self.subject.keys.extend(shared.state().lessor.keys(id).map(keys));
+    }
+
     /// Ends the record of a call that was answered, or refused with this status.
     pub fn end(mut self, refusal: Option<&Status>) {
         self.outcome = Some(refusal.cloned().unwrap_or_else(|| Status::new(Code::Ok, "")));
@@ -116,9 +138,14 @@ impl Record {
 impl Drop for Record {
     fn drop(&mut self) {
         let outcome = self.outcome.take().unwrap_or_else(|| Status::new(Code::Cancelled, ""));
-        if !self.audit.rules.name(&self.subject, denies_access(&outcome)) {
+        let is_denied = denies_access(&outcome)
+            || self.is_unknown_user
+                && outcome.message() == to_status(Error::UserNotFound).message();
+        if !self.audit.rules.name(&self.subject, is_denied) {
             return;
         }
+        // A line shows only the first keys, and others must not hide those that a rule is about.
+        self.subject.keys.sort_by_key(|keys| !self.audit.rules.name_keys(keys));
         let Audit { file, clock, metrics, .. } = &*self.audit;
         let took = clock.now() - self.begun;
         let line = Line {

@@ -1,8 +1,7 @@
 //! The Election service: the first key in the queue of a name is the leader.
 
 use super::lock::session_lease;
-use crate::api::audit::Origin;
-use crate::api::front::{Front, proof};
+use crate::api::front::Front;
 use crate::api::status::to_codeless_status as to_status;
 use crate::apply::permission::Judge;
 use crate::error::Error;
@@ -123,17 +122,13 @@ impl Election for ElectionService {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let caller = self.front.admit("stream", request.metadata(), &proof(&request)).await?;
-        let record = self.front.record(&self.observe, request.get_ref(), || Origin::of(&request));
-        let prefix = queue_prefix(&request.into_inner().name);
-        let checked = self.front.handle.check(&caller, |judge| may_observe(judge, &prefix)).await;
-        let checked = checked.map_err(to_status);
-        if let Some(mut record) = record {
-            record.by(&caller.who);
-            record.end(checked.as_ref().err());
-        }
-        checked?;
-        let caller = caller.for_long();
+        let open = |caller: Caller, request: LeaderRequest| async move {
+            let prefix = queue_prefix(&request.name);
+            let checked = self.front.handle.check(&caller, |judge| may_observe(judge, &prefix));
+            checked.await.map_err(to_status)?;
+            Ok((caller.for_long(), prefix))
+        };
+        let (caller, prefix) = self.front.open_stream(&self.observe, request, open).await?;
         let handle = self.front.handle.clone();
         let ended = Ended(self.observe.clone());
         ended.0.begin();

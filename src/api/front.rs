@@ -82,6 +82,29 @@ impl Front {
         Ok(Caller { who: self.handle.identify(proof), require_leader })
     }
 
+    /// Opens a stream with `open`, and records who has asked for it and whether it is refused.
+    pub async fn open_stream<T: Audited, S, F: Future<Output = Result<S, Status>>>(
+        &self,
+        call: &Call,
+        request: Request<T>,
+        open: impl FnOnce(Caller, T) -> F,
+    ) -> Result<S, Status> {
+        let mut record = self.record(call, request.get_ref(), || Origin::of(&request));
+        let (proof, (metadata, _, message)) = (proof(&request), request.into_parts());
+        let admitted = self.admit("stream", &metadata, &proof).await;
+        if let (Some(record), Ok(caller)) = (&mut record, &admitted) {
+            record.complete(&caller.who, &self.handle).await;
+        }
+        let opened = match admitted {
+            Ok(caller) => open(caller, message).await,
+            Err(refusal) => Err(refusal),
+        };
+        if let Some(record) = record {
+            record.end(opened.as_ref().err());
+        }
+        opened
+    }
+
     /// Counts a request, and refuses it if this member serves no clients. Returns whether its
     /// caller requires a leader.
     fn count(&self, kind: &str, metadata: &Metadata<'_>) -> Result<bool, Status> {
@@ -165,7 +188,9 @@ impl Front {
         let require_leader = begun.require_leader.clone()?;
         self.handle.await_token(&begun.proof).await;
         let who = self.handle.identify(&begun.proof);
-        begun.record.iter_mut().for_each(|record| record.by(&who));
+        if let Some(record) = &mut begun.record {
+            Box::pin(record.complete(&who, &self.handle)).await;
+        }
         Ok(Caller { who, require_leader })
     }
 
@@ -200,4 +225,10 @@ impl Front {
 /// What a request shows to prove who its caller is.
 pub fn proof<T>(request: &Request<T>) -> Proof {
     Metadata::of(request.metadata()).proof(request.extensions())
+}
+
+/// Separates the requests of a stream from its headers, which `Front::open_stream` takes.
+pub fn split<T>(request: Request<T>) -> (Request<()>, T) {
+    let (metadata, extensions, requests) = request.into_parts();
+    (Request::from_parts(metadata, extensions, ()), requests)
 }

@@ -1,8 +1,7 @@
 //! The KV service: reads, writes, transactions and compaction.
 
-use crate::api::audit::Origin;
 use crate::api::audit::subject::Audited;
-use crate::api::front::{Front, proof};
+use crate::api::front::Front;
 use crate::api::status::to_status;
 use crate::apply::admission::{self, StreamLimit};
 use crate::error::Error;
@@ -16,7 +15,7 @@ use crate::pb::etcdserverpb::{
 };
 use crate::pb::mvccpb::KeyValue;
 use crate::server::calls::handle::{Caller, Handle};
-use futures::stream::{self, BoxStream, Stream, StreamExt};
+use futures::stream::{self, BoxStream, StreamExt};
 use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
@@ -60,10 +59,9 @@ impl KvService {
 
     async fn open_stream(
         &self,
-        request: Request<RangeRequest>,
+        caller: Caller,
+        request: RangeRequest,
     ) -> Result<BoxStream<'static, Result<RangeStreamResponse, Status>>, Status> {
-        let caller = self.front.admit("stream", request.metadata(), &proof(&request)).await?;
-        let request = request.into_inner();
         if let Some(limit) = admission::check_range_stream(&request).map_err(to_status)? {
             return Err(Status::new(
                 Code::Unimplemented,
@@ -75,7 +73,9 @@ impl KvService {
         }
         let handle = self.front.handle.clone();
         if request.count_only {
-            return Ok(count(handle, caller, request).boxed());
+            // A stream with a single answer, which holds only the number of keys.
+            let count = handle.range(&caller, request).await.map_err(to_status)?;
+            return Ok(stream::iter([answer(count)]).boxed());
         }
         let (cursor, header) = handle.open_range(&caller, &request).await.map_err(to_status)?;
         Ok(Chunks {
@@ -148,18 +148,6 @@ impl Frequent for TxnRequest {
     ) -> impl Future<Output = Result<TxnResponse, Error>> {
         handle.txn(caller, self)
     }
-}
-
-/// A stream with a single answer, which holds only the number of keys.
-fn count(
-    handle: Handle,
-    caller: Caller,
-    request: RangeRequest,
-) -> impl Stream<Item = Result<RangeStreamResponse, Status>> + Send {
-    stream::once(async move {
-        let answer = handle.range(&caller, request).await.map_err(to_status)?;
-        Ok(RangeStreamResponse { range_response: Some(answer) })
-    })
 }
 
 /// A range that is sent to a client in chunks, at one revision. Together the chunks contain the
@@ -255,12 +243,8 @@ impl Kv for KvService {
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         self.range_stream.begin();
         self.range_stream.received(request.get_ref().encoded_len());
-        let call = &self.range_stream;
-        let record = self.front.record(call, request.get_ref(), || Origin::of(&request));
-        let opened = self.open_stream(request).await;
-        if let Some(record) = record {
-            record.end(opened.as_ref().err());
-        }
+        let open = |caller, request| self.open_stream(caller, request);
+        let opened = self.front.open_stream(&self.range_stream, request, open).await;
         if let Err(status) = &opened {
             self.range_stream.end(status.code() as i32);
         }

@@ -1,7 +1,8 @@
 //! The Lease service.
 
 use crate::access::identity::Proof;
-use crate::api::front::{Front, proof};
+use crate::api::audit::Origin;
+use crate::api::front::{Front, proof, split};
 use crate::api::status::to_status;
 use crate::metrics::Call;
 use crate::pb::etcdserverpb::lease_server::Lease;
@@ -69,17 +70,19 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let proof = Arc::new(proof(&request));
-        let caller = self.front.admit("stream", request.metadata(), &proof).await?;
+        let (front, call) = (self.front.clone(), self.keep_alive.clone());
+        let (proof, origin) = (proof(&request), Origin::of(&request));
+        let (head, requests) = split(request);
+        let caller = self.front.open_stream(&call, head, |caller, ()| async { Ok(caller) }).await?;
+        let stream = Arc::new(KeepAlives { front, call, caller, proof, origin });
         let handle = self.front.handle.clone();
         let stopping = handle.clone();
         let ended = Ended(self.keep_alive.clone());
         ended.0.begin();
         let failures = &handle.metrics().server_stream_failures_total;
         let failures = failures.with_label_values(&["receive", "lease-keepalive"]);
-        let requests = request.into_inner();
         let answers = until_closing(requests, stopping)
-            .map(move |request| keep_alive(handle.clone(), caller.clone(), proof.clone(), request))
+            .map(move |request| keep_alive(stream.clone(), request))
             .buffered(KEEP_ALIVES_UNDER_WAY)
             .inspect(move |answer| match answer {
                 Ok(answer) => {
@@ -136,18 +139,34 @@ impl Drop for Ended {
     }
 }
 
+/// What the keep-alives of one stream share.
+struct KeepAlives {
+    front: Front,
+    call: Call,
+    caller: Caller,
+    proof: Proof,
+    origin: Origin,
+}
+
 /// Answers one keep-alive. As in etcd, the header is taken before the renewal, so its revision is
 /// never later than the state that the answer describes.
 async fn keep_alive(
-    handle: Handle,
-    caller: Caller,
-    proof: Arc<Proof>,
+    stream: Arc<KeepAlives>,
     request: Result<LeaseKeepAliveRequest, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
-    let id = request?.id;
-    let header = Some(handle.header());
+    let (request, handle) = (request?, &stream.front.handle);
+    let (id, header) = (request.id, Some(handle.header()));
     // The stream may be older than the newest permissions.
-    let caller = Caller { who: handle.identify(&proof), ..caller };
-    let ttl = handle.lease_renew(&caller, id).await.map_err(to_status)?;
+    let caller = Caller { who: handle.identify(&stream.proof), ..stream.caller };
+    let renewed = handle.lease_renew(&caller, id).await.map_err(to_status);
+    // Renewals are too frequent to be recorded, unless they fail.
+    if let Err(refusal) = &renewed
+        && let Some(mut record) =
+            stream.front.record(&stream.call, &request, || stream.origin.clone())
+    {
+        record.by(&caller.who);
+        record.end(Some(refusal));
+    }
+    let ttl = renewed?;
     Ok(LeaseKeepAliveResponse { header, id, ttl })
 }

@@ -1,7 +1,6 @@
 //! The Maintenance service: status, alarms, hashes, backups, leadership transfers and downgrades.
 
-use crate::api::audit::Origin;
-use crate::api::front::{Front, proof};
+use crate::api::front::Front;
 use crate::api::status::to_status;
 use crate::error::Error;
 use crate::metrics::Call;
@@ -206,17 +205,13 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let caller = self.front.admit("stream", request.metadata(), &proof(&request)).await?;
-        let record = self.front.record(&self.snapshot, request.get_ref(), || Origin::of(&request));
-        let pieces = self.front.handle.backup(&caller).await.map_err(to_status);
-        if let Some(mut record) = record {
-            record.by(&caller.who);
-            record.end(pieces.as_ref().err());
-        }
-        let pieces = pieces?;
+        let open = |caller: Caller, _| async move {
+            Ok((self.front.handle.backup(&caller).await.map_err(to_status)?, caller.for_long()))
+        };
+        let (pieces, caller) = self.front.open_stream(&self.snapshot, request, open).await?;
         self.snapshot.begin();
-        self.snapshot.received(request.get_ref().encoded_len());
-        let (handle, caller) = (self.front.handle.clone(), caller.for_long());
+        self.snapshot.received(0);
+        let handle = self.front.handle.clone();
         let session =
             SnapshotSession { handle, caller, pieces, call: self.snapshot.clone(), code: 0 };
         Ok(Response::new(futures::stream::unfold(session, SnapshotSession::next).boxed()))

@@ -127,7 +127,8 @@ pub fn to_status(error: Error) -> Status {
 }
 
 /// The errors of a client that does not prove who it is, or may not do what it asks for.
-const DENIALS: [Error; 5] = [
+const DENIALS: [Error; 6] = [
+    Error::AuthOldRevision,
     Error::PermissionDenied,
     Error::UserEmpty,
     Error::InvalidAuthToken,

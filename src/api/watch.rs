@@ -2,12 +2,13 @@
 
 use crate::access::identity::Proof;
 use crate::api::audit::Origin;
-use crate::api::front::{Front, proof};
+use crate::api::front::{Front, proof, split};
 use crate::api::status::to_status;
 use crate::metrics::Call;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::watch_server::Watch;
 use crate::pb::etcdserverpb::{WatchRequest, WatchResponse};
+use crate::server::calls::handle::Caller;
 use crate::server::calls::watch_stream::WatchSession;
 use futures::Stream;
 use prometheus::IntCounter;
@@ -37,10 +38,13 @@ impl Watch for WatchService {
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Responses>, Status> {
         let (front, proof, origin) = (self.front.clone(), proof(&request), Origin::of(&request));
-        let caller = self.front.admit("stream", request.metadata(), &proof).await?;
-        let session = self.front.handle.watch(caller.require_leader).map_err(to_status)?;
+        let (head, requests) = split(request);
+        let open = |caller: Caller, ()| async move {
+            self.front.handle.watch(caller.require_leader).map_err(to_status)
+        };
+        let session = self.front.open_stream(&self.watch, head, open).await?;
         self.watch.begin();
-        let requests = Some(request.into_inner());
+        let requests = Some(requests);
         let failures = &self.front.handle.metrics().server_stream_failures_total;
         let failures = failures.with_label_values(&["receive", "watch"]);
         let call = self.watch.clone();

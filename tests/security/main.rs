@@ -2,6 +2,7 @@
 //!
 //! `DETCD_PROGRAM` tests another server for comparison.
 
+mod audit;
 mod client;
 mod passwords;
 mod process_log;

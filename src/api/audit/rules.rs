@@ -33,14 +33,29 @@ impl Rules {
         self.0.iter().any(|rule| match rule {
             Rule::All => true,
             Rule::Denied => is_denied,
-            Rule::Reads(prefix) => {
-                subject.keys.iter().any(|keys| !keys.written && keys.meet(prefix))
-            }
-            Rule::Writes(prefix) => {
-                subject.keys.iter().any(|keys| keys.written && keys.meet(prefix))
-            }
+            Rule::Reads(_) | Rule::Writes(_) => subject.keys.iter().any(|keys| rule.names(keys)),
             Rule::Area(area) => subject.area == *area,
         })
+    }
+
+    /// Whether it matters to any rule which keys a call touches.
+    pub fn are_about_keys(&self) -> bool {
+        self.0.iter().any(|rule| matches!(rule, Rule::All | Rule::Reads(_) | Rule::Writes(_)))
+    }
+
+    /// Whether a rule for reads or writes names these keys.
+    pub fn name_keys(&self, keys: &Keys) -> bool {
+        self.0.iter().any(|rule| rule.names(keys))
+    }
+}
+
+impl Rule {
+    fn names(&self, keys: &Keys) -> bool {
+        match self {
+            Rule::Reads(prefix) => !keys.written && keys.meet(prefix),
+            Rule::Writes(prefix) => keys.written && keys.meet(prefix),
+            Rule::All | Rule::Denied | Rule::Area(_) => false,
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{self as api, RequestOp, TxnRequest};
 use crate::pb::health::HealthCheckRequest;
 use crate::pb::{v3electionpb as election, v3lockpb as lock};
+use crate::server::calls::recipes::{prefix_end, queue_prefix};
 use bytes::Bytes;
 use serde::Serialize;
 
@@ -42,6 +43,8 @@ pub struct Subject {
     pub keys: Vec<Keys>,
     /// Other names and numbers in the request.
     pub names: Vec<(&'static str, String)>,
+    /// A lease whose keys the request touches without naming them, and whether it deletes them.
+    pub lease: Option<(i64, bool)>,
 }
 
 /// A request that can be recorded.
@@ -53,7 +56,7 @@ impl Subject {
     fn of<const N: usize>(area: Area, names: [(&'static str, String); N]) -> Subject {
         // Strangers choose these names, and may make them as long as a request.
         let names = names.into_iter().map(|(name, value)| (name, text(value.as_bytes())));
-        Subject { area, keys: Vec::new(), names: names.collect() }
+        Subject { area, keys: Vec::new(), names: names.collect(), lease: None }
     }
 
     fn looks() -> Subject {
@@ -61,7 +64,18 @@ impl Subject {
     }
 
     fn keys(keys: Vec<Keys>) -> Subject {
-        Subject { area: Area::Keys, keys, names: Vec::new() }
+        Subject { area: Area::Keys, keys, ..Subject::looks() }
+    }
+
+    /// A request about one lease. `deletes` is set if it touches the keys of the lease.
+    fn of_lease(area: Area, id: i64, deletes: Option<bool>) -> Subject {
+        let lease = deletes.map(|deletes| (id, deletes));
+        Subject { lease, ..Subject::of(area, [("lease", hex(id as u64))]) }
+    }
+
+    /// A call of Lock or Election, which grants a lease if it is given none.
+    fn of_session(keys: Vec<Keys>, lease: i64) -> Subject {
+        Subject { area: if lease == 0 { Area::Leases } else { Area::Keys }, ..Subject::keys(keys) }
     }
 
     pub fn reads(&self) -> Vec<Shown> {
@@ -91,15 +105,34 @@ fn write(key: &Bytes, range_end: &Bytes) -> Keys {
     Keys { written: true, ..read(key, range_end) }
 }
 
+/// A write, which is also a read if it returns the previous values.
+fn change(key: &Bytes, range_end: &Bytes, prev_kv: bool) -> Vec<Keys> {
+    let previous = prev_kv.then(|| read(key, range_end));
+    [write(key, range_end)].into_iter().chain(previous).collect()
+}
+
+/// The keys of a lock or an election.
+fn queue(name: &Bytes) -> Keys {
+    let prefix = queue_prefix(name);
+    read(&prefix, &prefix_end(&prefix))
+}
+
+/// Entering a queue reads it, and writes a key in it whose name depends on the lease.
+fn enter(name: &Bytes, lease: i64) -> Subject {
+    Subject::of_session(vec![Keys { written: true, ..queue(name) }, queue(name)], lease)
+}
+
 /// All keys of a transaction and of those in it.
 fn collect(txn: &TxnRequest, keys: &mut Vec<Keys>) {
     keys.extend(txn.compare.iter().map(|compare| read(&compare.key, &compare.range_end)));
     for RequestOp { request } in txn.success.iter().chain(&txn.failure) {
         match request {
             Some(Request::RequestRange(range)) => keys.push(read(&range.key, &range.range_end)),
-            Some(Request::RequestPut(put)) => keys.push(write(&put.key, &Bytes::new())),
+            Some(Request::RequestPut(put)) => {
+                keys.extend(change(&put.key, &Bytes::new(), put.prev_kv))
+            }
             Some(Request::RequestDeleteRange(delete)) => {
-                keys.push(write(&delete.key, &delete.range_end));
+                keys.extend(change(&delete.key, &delete.range_end, delete.prev_kv));
             }
             Some(Request::RequestTxn(txn)) => collect(txn, keys),
             None => {}
@@ -107,9 +140,9 @@ fn collect(txn: &TxnRequest, keys: &mut Vec<Keys>) {
     }
 }
 
-/// The key that belongs to a leader of an election.
+/// The key that belongs to a leader of an election. It is compared, and then written.
 fn leader_key(leader: &Option<election::LeaderKey>) -> Vec<Keys> {
-    leader.iter().map(|leader| write(&leader.key, &Bytes::new())).collect()
+    leader.iter().flat_map(|leader| change(&leader.key, &Bytes::new(), true)).collect()
 }
 
 fn permission(kind: i32, key: &Bytes, range_end: &Bytes) -> String {
@@ -136,26 +169,29 @@ macro_rules! subjects {
 
 subjects! {
     api::RangeRequest: |r| Subject::keys(vec![read(&r.key, &r.range_end)]);
-    api::PutRequest: |r| Subject::keys(vec![write(&r.key, &Bytes::new())]);
-    api::DeleteRangeRequest: |r| Subject::keys(vec![write(&r.key, &r.range_end)]);
+    api::PutRequest: |r| Subject::keys(change(&r.key, &Bytes::new(), r.prev_kv));
+    api::DeleteRangeRequest: |r| Subject::keys(change(&r.key, &r.range_end, r.prev_kv));
     api::TxnRequest: |r| {
         let mut keys = Vec::new();
         collect(r, &mut keys);
         Subject::keys(keys)
     };
     api::WatchCreateRequest: |r| Subject::keys(vec![read(&r.key, &r.range_end)]);
-    lock::LockRequest: |r| Subject::keys(vec![write(&r.name, &Bytes::new())]);
+    lock::LockRequest: |r| enter(&r.name, r.lease);
     lock::UnlockRequest: |r| Subject::keys(vec![write(&r.key, &Bytes::new())]);
-    election::CampaignRequest: |r| Subject::keys(vec![write(&r.name, &Bytes::new())]);
-    election::ProclaimRequest: |r| Subject::keys(leader_key(&r.leader));
+    election::CampaignRequest: |r| enter(&r.name, r.lease);
+    election::ProclaimRequest: |r| {
+        Subject::of_session(leader_key(&r.leader), r.leader.as_ref().map_or(-1, |key| key.lease))
+    };
     election::ResignRequest: |r| Subject::keys(leader_key(&r.leader));
-    election::LeaderRequest: |r| Subject::keys(vec![read(&r.name, &Bytes::new())]);
+    election::LeaderRequest: |r| Subject::keys(vec![queue(&r.name)]);
 
     api::LeaseGrantRequest: |r| {
         Subject::of(Area::Leases, [("lease", hex(r.id as u64)), ("ttl", r.ttl.to_string())])
     };
-    api::LeaseRevokeRequest: |r| Subject::of(Area::Leases, [("lease", hex(r.id as u64))]);
-    api::LeaseTimeToLiveRequest: |r| Subject::of(Area::Looks, [("lease", hex(r.id as u64))]);
+    api::LeaseRevokeRequest: |r| Subject::of_lease(Area::Leases, r.id, Some(true));
+    api::LeaseTimeToLiveRequest: |r| Subject::of_lease(Area::Looks, r.id, r.keys.then_some(false));
+    api::LeaseKeepAliveRequest: |r| Subject::of_lease(Area::Looks, r.id, None);
     api::LeaseLeasesRequest: |_r| Subject::looks();
 
     api::CompactionRequest: |r| {
@@ -173,7 +209,12 @@ subjects! {
         Subject::of(Area::Cluster, [("action", action), ("version", r.version.clone())])
     };
     api::DefragmentRequest: |_r| Subject::of(Area::Cluster, []);
-    api::SnapshotRequest: |_r| Subject::of(Area::Cluster, []);
+    api::SnapshotRequest: |_r| {
+        let open_end = Bytes::from_static(&[0]);
+        Subject { area: Area::Cluster, ..Subject::keys(vec![read(&Bytes::new(), &open_end)]) }
+    };
+    // The opening of a stream whose requests come later.
+    (): |_r| Subject::looks();
     api::AlarmRequest: |r| match r.action() {
         api::alarm_request::AlarmAction::Get => Subject::looks(),
         action => Subject::of(Area::Cluster, [

@@ -73,20 +73,21 @@ impl WatchSession {
     }
 
     /// Creates a watcher. The next reply in the stream says whether that worked. Returns the reason
-    /// if the client may not read these keys.
+    /// if it did not: a refusal, or `Canceled` for a request that is not valid.
     pub fn create(&self, who: &Identity, request: &WatchCreateRequest) -> Option<Error> {
         let now = self.shared.env.clock.now().since_start();
         let (behind, refused) = {
             // Permissions can't change between their check and the creation.
             let state = self.shared.state();
-            let mut hub = self.hub()?;
+            let Some(mut hub) = self.hub() else { return Some(Error::NotServing) };
+            let before = hub.watchers();
             let owner = Owner::of(who, request, &state.access);
             let refused = owner.as_ref().err().cloned();
             match owner {
                 Ok(owner) => hub.create_for(self.stream, Some(Box::new(owner)), request, now),
                 Err(error) => hub.refuse(self.stream, refusal(&error)),
             }
-            (hub.is_behind(), refused)
+            (hub.is_behind(), refused.or((hub.watchers() == before).then_some(Error::Canceled)))
         };
         if behind {
             self.shared.watchers.wake();

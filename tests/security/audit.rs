@@ -1,0 +1,117 @@
+//! No call reads or changes a chosen key, or is refused, without a line in the audit log.
+
+use crate::client::{Client, b, until};
+use crate::start;
+use crate::strangers::{Generator, guarded};
+use process::{Cluster, scratch_dir};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// A member with an audit log and with users.
+struct Audited {
+    cluster: Cluster,
+    dir: PathBuf,
+    root: Client,
+    lines_read: usize,
+}
+
+impl Drop for Audited {
+    fn drop(&mut self) {
+        drop(std::fs::remove_dir_all(&self.dir));
+    }
+}
+
+impl Audited {
+    async fn start(rules: &str) -> Audited {
+        let dir = scratch_dir("audit").expect("a directory");
+        let file = format!("--audit-log={}", dir.join("log").display());
+        let cluster = start(1, &[&file, &format!("--audit-rules=writes:mark,{rules}")]);
+        let root = Client::new(&cluster.endpoints()[0]).enable().await;
+        Audited { cluster, dir, root, lines_read: 0 }
+    }
+
+    /// The lines since the last time. A put of its own tells when all of them are written.
+    async fn lines(&mut self) -> Vec<Value> {
+        self.root.put("mark", "").await;
+        let mut lines: Vec<Value> = Vec::new();
+        until("the mark is recorded", async || {
+            let text = std::fs::read_to_string(self.dir.join("log")).expect("it is there");
+            let new = text.lines().skip(self.lines_read);
+            lines = new.filter_map(|line| serde_json::from_str(line).ok()).collect();
+            lines.last().is_some_and(|line| line["writes"][0] == "mark")
+        })
+        .await;
+        self.lines_read += lines.len();
+        lines.pop();
+        lines
+    }
+}
+
+#[tokio::test]
+async fn each_way_to_a_chosen_key_is_recorded_with_its_user() {
+    let (key, name) = (b("/secrets/a"), b("/secrets"));
+    let hidden = |number| json!({"requestPut": {"key": b(&format!("/{number}")), "lease": 7}});
+    let leader = json!({"key": key, "lease": 7});
+    let calls = [
+        ("reads", "Range", json!({"key": key})),
+        ("reads", "RangeStream", json!({"key": key})),
+        ("reads", "RangeStream", json!({"key": key, "countOnly": true})),
+        ("reads", "Watch", json!({"createRequest": {"key": key}})),
+        ("reads", "Put", json!({"key": key, "prevKv": true, "lease": 7})),
+        ("reads", "Leader", json!({"name": name})),
+        ("reads", "Observe", json!({"name": name})),
+        ("reads", "LeaseTimeToLive", json!({"ID": 7, "keys": true})),
+        ("reads", "Snapshot", json!({})),
+        ("reads", "Resign", json!({"leader": leader})),
+        ("reads", "DeleteRange", json!({"key": key, "prevKv": true})),
+        ("writes", "LeaseRevoke", json!({"ID": 7})),
+        ("writes", "Campaign", json!({"name": name, "lease": 8})),
+        ("writes", "Lock", json!({"name": name, "lease": 8})),
+    ];
+    for rule in ["reads", "writes"] {
+        let mut member = Audited::start(&format!("{rule}:/secrets/")).await;
+        for id in [7, 8] {
+            member.root.ok("LeaseGrant", json!({"ID": id, "TTL": 3600})).await;
+        }
+        // More keys than a line shows come before the chosen one.
+        member.root.ok("Txn", json!({"success": (0..100).map(hidden).collect::<Vec<_>>()})).await;
+        member.root.ok("Put", json!({"key": key, "lease": 7})).await;
+        member.lines().await;
+        for (_, rpc, request) in calls.iter().filter(|call| call.0 == rule) {
+            member.root.ok(rpc, request.clone()).await;
+            let lines = member.lines().await;
+            let [line] = &lines[..] else { panic!("{rpc} is recorded as {lines:?}") };
+            assert!(line["user"] == "root" && line["outcome"] == "OK", "{line}");
+            assert!(*rpc == "Snapshot" || line[rule].to_string().contains("/secrets/"), "{line}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn each_rpc_that_is_denied_is_recorded_as_denied() {
+    let mut member = Audited::start("denied").await;
+    let (nobody, mut generator) = (Client::new(&member.cluster.endpoints()[0]), Generator::new(1));
+    for method in guarded(&nobody) {
+        let mut denied = 0;
+        for _ in 0..24 {
+            let request = generator.message(&method.input());
+            let response = async { nobody.send(method, &request).await?.next().await }.await;
+            denied += usize::from(response.is_err_and(|error| error.contains("name is empty")));
+        }
+        let mut lines = member.lines().await;
+        lines.retain(|line| line["error"] == "etcdserver: user name is empty");
+        assert!(denied > 0 && lines.len() == denied, "{}: {denied}, {lines:?}", method.name());
+    }
+}
+
+#[tokio::test]
+async fn changes_of_users_and_members_are_recorded() {
+    let mut member = Audited::start("users,cluster").await;
+    member.lines().await;
+    member.root.ok("UserDelete", json!({"name": "ann"})).await;
+    let learner = json!({"peerURLs": ["http://127.0.0.1:1"], "isLearner": true});
+    member.root.ok("MemberAdd", learner).await;
+    let lines = member.lines().await;
+    assert!(lines.len() == 2 && lines.iter().all(|line| line["user"] == "root"), "{lines:?}");
+    assert!(lines[0]["name"] == "ann" && lines[1]["urls"] == "http://127.0.0.1:1", "{lines:?}");
+}
