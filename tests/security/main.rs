@@ -11,7 +11,7 @@ mod strangers;
 mod tokens;
 
 use process::Cluster;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The server under test.
 fn program() -> PathBuf {
@@ -23,4 +23,30 @@ fn program() -> PathBuf {
 fn start(count: usize, flags: &[&str]) -> Cluster {
     let flags = [flags, &["--bcrypt-cost=4"]].concat();
     Cluster::start(&program(), count, &flags).expect("the members start")
+}
+
+/// The text of all Rust files below a path.
+fn sources(path: &Path) -> String {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| sources(&entry.path())).collect(),
+        Err(_) if path.extension().is_some_and(|kind| kind == "rs") => {
+            std::fs::read_to_string(path).expect("a text")
+        }
+        Err(_) => String::new(),
+    }
+}
+
+#[test]
+fn each_promise_names_tests_that_exist() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let code = sources(&root.join("src")) + &sources(&root.join("tests"));
+    let page = std::fs::read_to_string(root.join("SECURITY.md")).expect("it is there");
+    let promises: Vec<&str> = page.lines().filter(|line| line.starts_with("| ")).skip(1).collect();
+    assert!(!promises.is_empty());
+    for promise in promises {
+        let tests = promise.split('|').nth(3).expect("three columns");
+        for test in tests.split("<br>").map(|test| test.trim().trim_matches('`')) {
+            assert!(code.contains(&format!("fn {test}(")), "no test {test:?} for {promise}");
+        }
+    }
 }
