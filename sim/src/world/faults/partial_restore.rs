@@ -15,6 +15,7 @@ use detcd::api::serve_clients;
 use detcd::env::Env;
 use detcd::env::mem_disk::MemDisk;
 use detcd::env::recorder::NoRecorder;
+use detcd::env::secrets::SeededSecrets;
 use detcd::pb::etcdserverpb as pb;
 use detcd::pb::etcdserverpb::kv_client::KvClient;
 use detcd::pb::mvccpb::KeyValue;
@@ -175,7 +176,8 @@ impl Machine {
         self.node.spawn(async move {
             tokio::time::sleep(delay).await;
             let clock = Arc::new(SimClock::new(Duration::from_secs(1_800_000_000)));
-            let env = Env { clock, disk: Arc::new(disk), seed, recorder: Arc::new(NoRecorder) };
+            let (disk, secrets) = (Arc::new(disk), Arc::new(SeededSecrets::new(!seed)));
+            let env = Env { clock, disk, seed, secrets, recorder: Arc::new(NoRecorder) };
             let Ok(server) = Server::start(config, env).await else {
                 return is_refused.store(true, Ordering::Relaxed);
             };
