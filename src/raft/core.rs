@@ -65,6 +65,19 @@ impl RaftCore {
         }
     }
 
+    /// Whether this member is the only voter, and its log has no entry that could change that.
+    pub fn is_only_voter(&self) -> bool {
+        self.state.is_alone() && !self.state.log.has_conf_change()
+    }
+
+    /// Halts the only voter, because `leader` leads its cluster. The driver must be sure that this
+    /// is no removed member, which the core does not remember.
+    pub fn report_unknown_leader(&mut self, leader: NodeId) {
+        if !self.state.halted {
+            self.state.violated(Violation::UnknownLeader { leader });
+        }
+    }
+
     /// Proposes a batch of entries. A leader appends them; a follower forwards them to the leader.
     /// `Ok` does not promise that they will be committed.
     pub fn propose(&mut self, entries: Vec<Bytes>) -> Result<(), ProposeRefused> {

@@ -285,6 +285,11 @@ impl Log {
         self.conf_changes.push_back(index);
     }
 
+    /// Whether the log has a change of membership that is not applied, committed or not.
+    pub fn has_conf_change(&self) -> bool {
+        !self.conf_changes.is_empty()
+    }
+
     /// Whether a committed change of membership waits to be applied here.
     pub fn has_unapplied_conf_change(&self) -> bool {
         self.conf_changes.front().is_some_and(|change| *change <= self.commit)

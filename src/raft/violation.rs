@@ -15,7 +15,10 @@ pub enum Violation {
     /// The entries that this member has committed, up to `commit`, are not those of the member
     /// `other`. So the cluster has two histories.
     Diverged { other: NodeId, commit: Index },
-    /// `follower` reports `LostEntries` or `Diverged`, and takes no part any more.
+    /// This member's log says that it is the only voter, and `leader` leads the same cluster. Only
+    /// this member could have let another one vote, so it has lost the entries that did.
+    UnknownLeader { leader: NodeId },
+    /// `follower` has found one of the above, and takes no part any more.
     FollowerHalted { follower: NodeId, last_index: Index },
     /// `follower` has committed entries up to `index`, and the log of this leader ends before.
     FollowerAhead { follower: NodeId, index: Index },
@@ -30,7 +33,9 @@ impl Violation {
     /// the member from starting again, because a later leader can't repeat the proof.
     pub fn halts(self) -> bool {
         match self {
-            Violation::LostEntries { .. } | Violation::Diverged { .. } => true,
+            Violation::LostEntries { .. }
+            | Violation::Diverged { .. }
+            | Violation::UnknownLeader { .. } => true,
             Violation::FollowerHalted { .. }
             | Violation::FollowerAhead { .. }
             | Violation::TwoLeaders { .. }

@@ -188,6 +188,32 @@ async fn a_member_that_stops_answers_every_write_that_it_has_taken() {
     }
 }
 
+#[tokio::test]
+async fn a_first_member_that_founds_its_cluster_again_halts_when_the_real_one_reaches_it() {
+    let mut cluster = Cluster::start(&program(), 1, &[KUBEADM]).expect("a member starts");
+    let first = cluster.members[0].client_url.clone();
+    for others in [&[0][..], &[0, 1]] {
+        let joiner = cluster.add().expect("ports are free");
+        crate::membership::add(&first, &cluster.members[joiner].peer_url, false).await;
+        cluster.join(joiner, others).expect("it joins");
+    }
+    put(&first, "key/old", "value").await.expect("a put");
+    let second = cluster.members[1].client_url.clone();
+    assert_eq!(keys(&second, "key/").await.len(), 1);
+    (0..3).for_each(|member| cluster.kill(member).expect("the member dies"));
+    cluster.wipe(0).expect("it is ours");
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_ready(0, LIMIT).expect("nobody can tell it that its cluster exists");
+    put(&first, "key/new", "value").await.expect("a put");
+    [1, 2].into_iter().for_each(|member| cluster.spawn(member).expect("it starts again"));
+    let status = cluster.wait_exit(0, LIMIT).expect("it is ours");
+    let log = cluster.log(0).expect("its log");
+    assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
+    assert!(log.contains("by its log it is the only voter"), "{log}");
+    cluster.wait_ready(1, LIMIT).expect("the others go on");
+    assert_eq!(keys(&second, "key/").await, BTreeSet::from(["key/old".to_string()]));
+}
+
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").args([from, to]).status();
     assert!(copied.expect("cp is there").success());

@@ -194,6 +194,13 @@ impl Node {
     }
 
     fn receive(&mut self, message: Message) {
+        // A first member that starts on an empty disk founds its cluster again, with the same ids.
+        if matches!(message.payload, Payload::Heartbeat { .. } | Payload::Append { .. })
+            && self.core.is_only_voter()
+            && !self.shared.state().members.is_removed(message.from)
+        {
+            self.core.report_unknown_leader(message.from);
+        }
         if matches!(message.payload, Payload::Propose { .. }) {
             self.forwarded.push(message);
         } else {

@@ -54,11 +54,9 @@ fn explain(violation: Violation, shared: &Shared) -> String {
             "this member has lost log entries: it acknowledged entry {acknowledged} to the leader \
              {}, and no longer has it (its log ends at {last_index}). Its data directory is an \
              older copy, such as a snapshot of a virtual machine. With its vote the cluster could \
-             lose acknowledged writes, so it takes no part any more. Start all other members, \
-             remove this one (etcdctl member remove {:x}), delete its data directory, and add it \
-             again ({RUNBOOK})",
+             lose acknowledged writes, so it takes no part any more. {}",
             shared.named(leader),
-            shared.member_id
+            replace(shared)
         ),
         Violation::Diverged { other, commit } => format!(
             "the cluster has two histories: the entries that this member has committed, up to \
@@ -66,6 +64,14 @@ fn explain(violation: Violation, shared: &Shared) -> String {
              started from older copies of its data. Keep this data directory, because it may be \
              the only one with those writes. Then choose one history ({RUNBOOK})",
             shared.named(other)
+        ),
+        Violation::UnknownLeader { leader } => format!(
+            "this member has lost log entries: by its log it is the only voter, but {} leads a \
+             cluster with the same id. Its data directory was empty at its start, or is an older \
+             copy. Writes that it has acknowledged since are only in that directory, so move it \
+             aside. {}",
+            shared.named(leader),
+            replace(shared)
         ),
         Violation::FollowerHalted { follower, last_index } => format!(
             "member {} has lost log entries that it had acknowledged, or has another history (its \
@@ -86,4 +92,14 @@ fn explain(violation: Violation, shared: &Shared) -> String {
             format!("ignored a Raft message of {} that contradicts itself", shared.named(from))
         }
     }
+}
+
+/// How to replace this member.
+fn replace(shared: &Shared) -> String {
+    format!(
+        "Start all other members, remove this one (etcdctl member remove {:x}), add it again, and \
+         start it with --initial-cluster-state existing, an empty data directory and an empty \
+         --wal-dir if it has one ({RUNBOOK})",
+        shared.member_id
+    )
 }
