@@ -296,7 +296,7 @@ impl Server {
         }
         let core = RaftCore::new(core_config, core);
         let heartbeat = Duration::from_millis(config.heartbeat_ms);
-        let (membership, halt_file) = (config.membership, HaltFile::new(&data_dir.member_dir()));
+        let (membership, halt_file) = (config.membership, HaltFile::new(&data_dir.beside_wal()));
         let recheck = upkeep::state_check::recheck(shared.clone(), config.corrupt_check_interval);
         let parts = RingParts { core, wal, next, events, heartbeat, membership, halt_file };
         let handle = Handle::new(shared, peers);

@@ -103,11 +103,14 @@ impl DataDir {
         self.wal.dir.clone()
     }
 
+    /// The directory for files that belong with the log.
+    pub fn beside_wal(&self) -> PathBuf {
+        if self.wal.lock.is_some() { self.wal_dir() } else { self.member_dir() }
+    }
+
     /// The path of the space reserve, which is on the same disk as the log.
     pub fn reserve_path(&self) -> PathBuf {
-        let elsewhere = self.wal.lock.is_some();
-        let dir = if elsewhere { self.wal_dir() } else { self.member_dir() };
-        dir.join(reserve::FILE_NAME)
+        self.beside_wal().join(reserve::FILE_NAME)
     }
 
     pub fn run_dir(&self) -> PathBuf {

@@ -11,15 +11,15 @@ use std::path::{Path, PathBuf};
 /// The most bytes of the file that are shown.
 const TEXT_BYTES_MAX: u64 = 4096;
 
-/// The file `halted` in the directory of a member. It holds the cause and the cure as text.
+/// The file `halted` beside the log of a member. It holds the cause and the cure as text.
 #[derive(Clone, Debug)]
 pub struct HaltFile {
     dir: PathBuf,
 }
 
 impl HaltFile {
-    pub fn new(member_dir: &Path) -> HaltFile {
-        HaltFile { dir: member_dir.to_path_buf() }
+    pub fn new(dir: &Path) -> HaltFile {
+        HaltFile { dir: dir.to_path_buf() }
     }
 
     pub fn path(&self) -> PathBuf {

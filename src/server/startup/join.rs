@@ -164,7 +164,8 @@ fn bootstrapped(config: &ServerConfig, id: u64) -> StartError {
 pub fn removed(id: u64) -> StartError {
     StartError::Config(format!(
         "the member has been permanently removed from the cluster: {id:x} can't come back; \
-         remove its data directory and add it again, which gives it another id"
+         remove its data directory, and its --wal-dir if it has one, and add it again, which gives \
+         it another id"
     ))
 }
 

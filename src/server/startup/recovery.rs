@@ -150,7 +150,7 @@ pub async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, Start
 
 /// Refuses to start a member whose log was proved inconsistent, except as a cluster of its own.
 async fn check_halted(data_dir: &DataDir, config: &ServerConfig) -> Result<(), StartError> {
-    let file = HaltFile::new(&data_dir.member_dir());
+    let file = HaltFile::new(&data_dir.beside_wal());
     let text = file.read(&**data_dir.disk()).await;
     match text.map_err(|error| StorageError::io(&file.path(), "reading", error))? {
         Some(text) if !config.force_new_cluster => Err(StartError::Config(format!(
@@ -163,7 +163,7 @@ async fn check_halted(data_dir: &DataDir, config: &ServerConfig) -> Result<(), S
 
 /// Lets a member start again that is now the only one of its cluster.
 async fn forget_halt(data_dir: &DataDir) -> Result<(), StorageError> {
-    let (file, disk) = (HaltFile::new(&data_dir.member_dir()), &**data_dir.disk());
+    let (file, disk) = (HaltFile::new(&data_dir.beside_wal()), &**data_dir.disk());
     let failed = |error| StorageError::io(&file.path(), "removing", error);
     match disk.exists(&file.path()).map_err(failed)? {
         true => file.remove(disk).await.map_err(failed),
