@@ -224,8 +224,7 @@ fn raise_limit() -> u64 {
 }
 
 async fn serve(config: Config) -> Result<(), String> {
-    let interrupt = on(SignalKind::interrupt())?;
-    let terminate = on(SignalKind::terminate())?;
+    let mut signals = [on(SignalKind::interrupt())?, on(SignalKind::terminate())?];
     let clock = Arc::new(RealClock::new());
     let tls = Ports::open(&config, clock.clone())?;
     let listeners = Listeners::bind(&config, &tls).await?;
@@ -246,7 +245,9 @@ async fn serve(config: Config) -> Result<(), String> {
     let early = listeners.clients.iter().chain(&listeners.probes);
     let started = tokio::select! {
         biased;
-        started = Server::start(server_config, env) => started.map_err(|e| e.to_string()),
+        // A start survives a crash at any point, so it can be given up at any point.
+        () = signalled(&mut signals) => Err(None),
+        started = Server::start(server_config, env) => started.map_err(|e| Some(e.to_string())),
         () = http::starting::serve(early, &config.name, &access, &*clock) => {
             unreachable!("it never completes")
         }
@@ -268,11 +269,11 @@ async fn serve(config: Config) -> Result<(), String> {
                 waits_until: clock.now() + config.wait_cluster_ready_timeout,
             };
             let ports = OpenPorts::open(&server, listeners, options, &config);
-            let ended = run_until_told(server, ports, &config, [interrupt, terminate]).await;
+            let ended = run_until_told(server, ports, &config, signals).await;
             audit.iter().for_each(|audit| audit.finish(RUNTIME_STOP));
             ended
         }
-        Err(reason) => Err(reason),
+        Err(reason) => reason.map_or(Ok(()), Err),
     };
     if let Some(flight) = flight {
         flight.finish(ended.as_ref().err(), RUNTIME_STOP).await;
@@ -301,18 +302,11 @@ async fn run_until_told(
     server: Server,
     ports: OpenPorts,
     config: &Config,
-    [mut interrupt, mut terminate]: [Signal; 2],
+    mut signals: [Signal; 2],
 ) -> Result<(), String> {
-    let mut signalled = async || {
-        tokio::select! {
-            biased;
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    };
     tokio::select! {
         biased;
-        () = signalled() => {}
+        () = signalled(&mut signals) => {}
         _ = server.stopped() => {}
         () = announce(&server, config) => {}
     }
@@ -323,13 +317,22 @@ async fn run_until_told(
     };
     tokio::select! {
         biased;
-        () = signalled() => {}
+        () = signalled(&mut signals) => {}
         () = drained => {}
     }
     let reason = server.handle().stop_reason();
     server.stop();
     ports.close().await;
     reason.map_or(Ok(()), told)
+}
+
+/// Completes with the next signal to stop.
+async fn signalled([interrupt, terminate]: &mut [Signal; 2]) {
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
 }
 
 /// Starts the flight recorder in the data directory, unless it is turned off.

@@ -137,8 +137,15 @@ async fn a_restored_member_does_not_start_beside_the_old_cluster_or_an_empty_one
     let (mut cluster, file) = with_backup().await;
     put(&cluster.members[1].client_url, "key", "newer").await.expect("a put");
     wipe(&mut cluster, &[0]);
-    restore(&cluster, 0, &file, &[]);
+    // As a restore with nothing but `--data-dir` does.
+    let url = "http://localhost:2380";
+    let defaults =
+        [format!("--initial-cluster=m0={url}"), format!("--initial-advertise-peer-urls={url}")];
+    restore(&cluster, 0, &file, &[&defaults[0], &defaults[1]]);
     assert_eq!(value(&cluster, 1).await, "newer");
+    refused(&mut cluster, 0, &[], "which has a leader");
+    wipe(&mut cluster, &[0]);
+    restore(&cluster, 0, &file, &[]);
     refused(&mut cluster, 0, &[], "which has a leader");
     assert_eq!(value(&cluster, 1).await, "newer");
 

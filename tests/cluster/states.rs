@@ -140,6 +140,9 @@ async fn a_member_that_takes_long_to_start_answers_its_probes() {
     let (code, text) = page(url, "GET", "/readyz").await.expect("an answer");
     assert!(code == 503 && text.contains("loads its data"), "{code} {text}");
     assert_eq!(page(url, "POST", "/v3/kv/range").await, None);
+    cluster.terminate(0).expect("the signal is sent");
+    let status = cluster.wait_exit(0, LIMIT / 2).expect("it is ours");
+    assert!(status.is_some_and(|status| status.success()), "{:?}", cluster.log(0));
     std::fs::remove_dir_all(dir).expect("it is ours");
 }
 

@@ -43,6 +43,13 @@ pub async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), St
         let _lock = lock(&**disk, root)?;
         if is_etcds {
             let log = fresh_log(&**disk, config, &member, &database)?;
+            if is_begun {
+                return Err(refuse(format!(
+                    "{} has the files of an earlier restore by etcd's tools: move them away, and \
+                     start again",
+                    before.display()
+                )));
+            }
             // An interrupted start may have left unfinished files.
             for dir in wal_dir.map(|dir| dir.join(ASIDE)).iter().chain([&aside]) {
                 remove_files(&**disk, dir).map_err(failed)?;
@@ -202,6 +209,14 @@ fn log_is_elsewhere(disk: &dyn Disk, config: &ServerConfig, database: &Path, dir
 
 /// The error for a log whose database is not in the data directory.
 fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
+    if disk.exists(&config.data_dir.join("member/runs")).unwrap_or(false) {
+        return format!(
+            "{} holds the log of an etcd, and {} is a data directory of detcd: name the --wal-dir \
+             that it was made with, or leave the flag out",
+            dir.display(),
+            config.data_dir.display()
+        );
+    }
     format!(
         "{} holds the log of an etcd, and {} is not its data directory: if etcd's tools made both, \
          and no etcd has run on them, name both (--data-dir, --wal-dir). {}",

@@ -135,7 +135,9 @@ pub async fn check_restored(
             config.data_dir.display()
         )));
     }
-    let own_urls = members.get(me.member_id).map_or(&[][..], |member| &member.peer_urls);
+    // A restore without flags records etcd's default URL, not the one at which this member runs.
+    let recorded = members.get(me.member_id).map_or(&[][..], |member| &member.peer_urls);
+    let own_urls = &[recorded, &config.advertise_peer_urls].concat();
     let Some((url, info)) = neighbors.rivals(me, own_urls).find(|(_, info)| info.leader != 0)
     else {
         return Ok(());
