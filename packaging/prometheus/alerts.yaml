@@ -124,6 +124,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is still {{ $labels.state }}, so it serves no clients. Keep its data directory."
           runbook: docs/runbooks/no-leader.md
+      - alert: detcdLostLogEntries
+        expr: |
+          increase(detcd_raft_violations_total{job=~".*(etcd|detcd).*"}[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has proof that a member has lost entries of its log. Its log names that member."
+          runbook: docs/runbooks/corruption.md
       - alert: detcdQuarantined
         expr: |
           detcd_quarantined{job=~".*(etcd|detcd).*"} == 1

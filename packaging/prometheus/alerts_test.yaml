@@ -184,6 +184,17 @@ tests:
       - eval_time: 5m
         expr: count(ALERTS{alertname="detcdMemberNotServing",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
+  - name: detcdLostLogEntries
+    interval: 1m
+    input_series:
+      - {series: 'detcd_raft_violations_total{job="detcd",instance="m1"}', values: '0x5 3x55'}
+    promql_expr_test:
+      - eval_time: 5m
+        expr: count(ALERTS{alertname="detcdLostLogEntries",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 7m
+        expr: count(ALERTS{alertname="detcdLostLogEntries",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
   - name: detcdQuarantined
     interval: 1m
     input_series:

@@ -126,6 +126,9 @@ fn state(one: &Seen, report: &mut Report) {
             CORRUPTION,
             "It repairs itself from the other members. Start those that are down.",
         ),
+        "verifying" if page.connected_voters > page.voters / 2 => {
+            (Warning, STATES, "That takes seconds. If it lasts, its log says why.")
+        }
         "verifying" => (
             Warning,
             STATES,

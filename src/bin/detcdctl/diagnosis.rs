@@ -41,11 +41,13 @@ pub fn judge(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Vec<Finding>
     for one in seen {
         if let Some(metrics) = &one.metrics {
             damaged_files(one, metrics, &mut report);
+            violations(one, metrics, &mut report);
             speed(one.name(), metrics, now, &mut report);
             resources(one.name(), metrics, now, &mut report);
         }
     }
     differences(seen, &mut report);
+    two_leaders(seen, &mut report);
     size_of_cluster(seen, &mut report);
     exposure(seen, needs_login, &mut report);
     report.0.sort_by_key(|finding| finding.severity);
@@ -74,6 +76,13 @@ fn errors(seen: &[Seen], report: &mut Report) {
         let what = "The alarm CORRUPT is raised, so reads and writes are refused.".to_string();
         let cure = "Compare the members: detcdctl endpoint hashkv --cluster";
         report.add(Broken, CORRUPTION, what, cure);
+    } else if answering(seen).next().is_none()
+        && seen.iter().filter_map(|one| one.metrics.as_ref()).any(|it| it.has_alarm("CORRUPT"))
+    {
+        let what = "The alarm CORRUPT is raised: no majority of the members has the same data.";
+        let cure = "Keep all data directories. Members that are verifying can be compared after a \
+                    start without InitialCorruptCheck.";
+        report.add(Broken, CORRUPTION, what.to_string(), cure);
     }
     for one in seen {
         let name = one.name();
@@ -111,6 +120,37 @@ fn damaged_files(one: &Seen, metrics: &Metrics, report: &mut Report) {
         ),
     };
     report.add(Broken, CORRUPTION, format!("{}: files are damaged, and {how}.", one.name()), cure);
+}
+
+fn violations(one: &Seen, metrics: &Metrics, report: &mut Report) {
+    if metrics.value("detcd_raft_violations_total").unwrap_or(0.0) > 0.0 {
+        let what = format!(
+            "{} has found proof, since its start, that a member has lost entries of its log.",
+            one.name()
+        );
+        let cure = "Its log names that member and the cure. Read it before you start any member.";
+        report.add(Warning, CORRUPTION, what, cure);
+    }
+}
+
+/// A term has one leader, so members that name different ones have different histories.
+fn two_leaders(seen: &[Seen], report: &mut Report) {
+    let led = || answering(seen).filter(|(_, answers)| answers.status.leader != 0);
+    for (one, Answers { status, .. }) in led() {
+        let rival = led().find(|(other, answers)| {
+            let is_same_term = answers.status.raft_term == status.raft_term;
+            is_same_term
+                && other.cluster_id() == one.cluster_id()
+                && answers.status.leader != status.leader
+        });
+        if let Some((other, _)) = rival {
+            let (one, other, term) = (one.name(), other.name(), status.raft_term);
+            let what = format!("{one} and {other} name different leaders of term {term}.");
+            let cure = "The cluster has two histories. Stop its clients, and keep all data \
+                        directories.";
+            return report.add(Broken, CORRUPTION, what, cure);
+        }
+    }
 }
 
 /// All members have about the same data, so one of them speaks for all.
@@ -335,6 +375,25 @@ mod tests {
                 assert!(findings[0].severity <= Unknown, "{text}");
             }
         }
+    }
+
+    #[test]
+    fn proofs_of_lost_or_differing_data_are_reported() {
+        let (severity, what) = worst(|seen| status(&mut seen[2]).leader = 3);
+        assert!(severity == Broken && what.contains("different leaders"), "{what}");
+        let violations = Metrics::parse("detcd_raft_violations_total 2");
+        let mut seen = [member(1, ""), member(2, ""), member(3, "")];
+        seen[0].metrics = Some(violations);
+        assert!(judge(&seen, Some(true), 0.0)[0].what.contains("has lost entries"));
+        for one in &mut seen {
+            block(one, Obstacle::NotServing);
+            one.page = page("verifying", "1", 3);
+            let alarm = "etcd_debugging_server_alarms{alarm_type=\"CORRUPT\",server_id=\"0\"} 1";
+            one.metrics = Some(Metrics::parse(alarm));
+        }
+        let findings = judge(&seen, Some(true), 0.0);
+        assert!(findings[0].what.contains("alarm CORRUPT"), "{findings:?}");
+        assert!(findings.iter().all(|finding| !finding.cure.contains("are down")), "{findings:?}");
     }
 
     #[test]

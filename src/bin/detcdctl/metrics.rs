@@ -39,6 +39,13 @@ impl Metrics {
         self.values(name).map(|(_, value)| value).reduce(|sum, value| sum + value)
     }
 
+    /// Whether the member has applied an alarm of this kind, such as `CORRUPT`.
+    pub fn has_alarm(&self, kind: &str) -> bool {
+        let label = format!("alarm_type=\"{kind}\"");
+        let mut alarms = self.values("etcd_debugging_server_alarms");
+        alarms.any(|(labels, value)| labels.contains(&label) && value > 0.0)
+    }
+
     /// The lowest value of a metric that has several.
     pub fn lowest(&self, name: &str) -> Option<f64> {
         self.values(name).map(|(_, value)| value).reduce(f64::min)
