@@ -242,13 +242,13 @@ async fn serve(config: Config) -> Result<(), String> {
     let env = Env { clock: clock.clone(), disk, seed, secrets, recorder };
     let server_config = ServerConfig { dialer: tls.dialer.clone(), ..server_config(&config)? };
     let access = Access::new(&config.cors, &config.host_whitelist);
-    let early = listeners.clients.iter().chain(&listeners.probes);
+    let Listeners { clients, probes, .. } = &listeners;
     let started = tokio::select! {
         biased;
         // A start survives a crash at any point, so it can be given up at any point.
         () = signalled(&mut signals) => Err(None),
         started = Server::start(server_config, env) => started.map_err(|e| Some(e.to_string())),
-        () = http::starting::serve(early, &config.name, &access, &*clock) => {
+        () = http::starting::serve(clients, probes, &config.name, &access, &*clock) => {
             unreachable!("it never completes")
         }
     };

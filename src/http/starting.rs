@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use std::future::{pending, ready};
+use std::iter::repeat;
 use std::time::Duration;
 
 /// Most starts are over by then. Their early clients wait in the listen queue, and are served.
@@ -25,36 +26,40 @@ const TIME: Duration = Duration::from_secs(2);
 /// Answers plain HTTP/1 requests for the member `name`, and closes the connections of all calls.
 /// It never completes; the caller drops it when the server has started.
 pub async fn serve<'a>(
-    listeners: impl Iterator<Item = &'a Listener>,
+    clients: &'a [Listener],
+    probes: &'a [Listener],
     name: &str,
     access: &Access,
     clock: &dyn Clock,
 ) {
     clock.sleep(DELAY).await;
-    let serve_one = |accepted: std::io::Result<Accepted>| async move {
+    let serve_one = |accepted: std::io::Result<Accepted>, is_probe| async move {
         // Accepting fails while no file descriptor is free.
         let Ok(accepted) = accepted else { return clock.sleep(TIME).await };
         tokio::select! {
             biased;
-            () = answer(accepted, name, access) => {}
+            () = answer(accepted, name, access, is_probe) => {}
             () = clock.sleep(TIME) => {}
         }
     };
-    let serve_all = |listener| {
+    let serve_all = |(listener, is_probe)| {
         let accept =
             |listener: &'a Listener| async move { Some((listener.accept().await, listener)) };
         let most = usize::try_from(PROBES_MAX).ok();
-        futures::stream::unfold(listener, accept).for_each_concurrent(most, serve_one)
+        futures::stream::unfold(listener, accept)
+            .for_each_concurrent(most, move |accepted| serve_one(accepted, is_probe))
     };
+    let listeners = clients.iter().zip(repeat(false)).chain(probes.iter().zip(repeat(true)));
     join_all(listeners.map(serve_all)).await;
     pending().await
 }
 
-async fn answer(accepted: Accepted, name: &str, access: &Access) {
+async fn answer(accepted: Accepted, name: &str, access: &Access, is_probe: bool) {
     let Ok((stream, _)) = shake_hands(accepted, false).await else { return };
     let is_secure = matches!(stream, Stream::Secure(_));
     let service = service_fn(|request: Request<Incoming>| {
-        ready(match access.refusal(&request).filter(|_| !is_secure) {
+        let refusal = if is_probe { Access::refusal_of_name } else { Access::refusal };
+        ready(match refusal(access, &request).filter(|_| !is_secure) {
             Some(refusal) => Ok(plain::misdirected(refusal)),
             None if behind_prefix(request.uri().path()).is_some() => Err("no calls are served yet"),
             None => Ok(plain::answer_starting(name, &request)),
