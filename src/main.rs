@@ -472,7 +472,8 @@ fn tell_who_may_enter(handle: &Handle, config: &Config) {
     let checks = handle.shared().state().access.is_enabled();
     tracing::info!(authentication = if checks { "on" } else { "off" }, "users and roles");
     // The files were read at the start. If one is being replaced, the next start looks again.
-    let shares_ca = shares_ca(&config.tls, handle.shared().env.clock.wall()).unwrap_or(false);
+    let shares_ca = shares_ca(&config.tls, handle.shared().env.clock.wall());
+    let shares_ca = shares_ca.unwrap_or(Some(false));
     for opening in openings(config, Some(checks), shares_ca) {
         tracing::warn!("{opening}");
     }

@@ -9,8 +9,13 @@ use super::url::Url;
 /// certificates do nothing for one without TLS.
 ///
 /// `checks_users` is whether the members check users and roles; `None` if that is not known.
-/// `shares_ca` is whether the CAs of members accept the certificates of clients.
-pub fn openings(config: &Config, checks_users: Option<bool>, shares_ca: bool) -> Vec<String> {
+/// `shares_ca` is whether the CAs of members accept the certificates of clients; `None` if the
+/// issuer of a CA of clients is in neither file.
+pub fn openings(
+    config: &Config,
+    checks_users: Option<bool>,
+    shares_ca: Option<bool>,
+) -> Vec<String> {
     let mut found = of_clients(config, checks_users);
     let (clients, members) = (&config.tls.clients, &config.tls.members);
     // Whoever keeps some clients out does not trust everybody on this machine either.
@@ -33,10 +38,18 @@ pub fn openings(config: &Config, checks_users: Option<bool>, shares_ca: bool) ->
         return found;
     }
     found.extend(all_authorities(members));
-    if shares_ca && members.allowed_names.is_empty() && members.allowed_hostnames.is_empty() {
+    if shares_ca != Some(false)
+        && members.allowed_names.is_empty()
+        && members.allowed_hostnames.is_empty()
+    {
+        let (doubt, cure) = match shares_ca {
+            Some(_) => ("", "use another CA for members"),
+            None => ("cannot tell whether ", "the issuer of a CA in that file is not known"),
+        };
+        let or = if shares_ca.is_some() { "or" } else { "so" };
         found.push(format!(
-            "a client with a certificate of {} may act as a member: use another CA for members, \
-             or set --peer-cert-allowed-cn or --peer-cert-allowed-hostname (docs/secure.md)",
+            "{doubt}a client with a certificate of {} may act as a member: {cure}, {or} set \
+             --peer-cert-allowed-cn or --peer-cert-allowed-hostname (docs/secure.md)",
             clients.trusted_ca_file
         ));
     }
@@ -46,7 +59,8 @@ pub fn openings(config: &Config, checks_users: Option<bool>, shares_ca: bool) ->
 fn of_clients(config: &Config, checks_users: Option<bool>) -> Vec<String> {
     let (mut found, port) = (Vec::new(), &config.tls.clients);
     let urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
-    for url in urls.clone().filter(|url| is_exposed(url, port.asks_for_certificates())) {
+    let is_guarded = port.asks_for_certificates() || config.tls.members.asks_for_certificates();
+    for url in urls.clone().filter(|url| is_exposed(url, is_guarded)) {
         if checks_users != Some(true) && !(url.is_secure() && port.asks_for_certificates()) {
             let unless = if checks_users.is_none() { ", unless users have to sign in" } else { "" };
             found.push(format!(
@@ -99,7 +113,8 @@ mod tests {
             Ok(Start::Run(config)) => {
                 let (clients, members) = (&config.tls.clients, &config.tls.members);
                 let ca = &members.trusted_ca_file;
-                openings(&config, checks_users, !ca.is_empty() && *ca == clients.trusted_ca_file)
+                let shares_ca = !ca.is_empty() && *ca == clients.trusted_ca_file;
+                openings(&config, checks_users, Some(shares_ca))
             }
             other => panic!("{args:?} gives {other:?}"),
         }

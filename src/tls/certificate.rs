@@ -9,7 +9,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName};
 use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
+use x509_parser::extensions::{GeneralName, X509Extension};
 use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
 
@@ -59,8 +59,12 @@ impl<'a> Certificate<'a> {
 
     /// Whether its extended key usage, if it has one, includes this.
     pub fn allows(&self, usage: Usage) -> bool {
+        let is_empty =
+            |one: &X509Extension<'_>| one.oid.as_bytes() == [85, 29, 37] && one.value == [0x30, 0];
         match (self.0.extended_key_usage(), usage) {
             (Ok(None), _) => true,
+            // Go takes an empty list for none.
+            _ if self.0.extensions().iter().any(is_empty) => true,
             (Ok(Some(usages)), Usage::Client) => usages.value.client_auth || usages.value.any,
             (Ok(Some(usages)), Usage::Server) => usages.value.server_auth || usages.value.any,
             (Err(_), _) => false,
@@ -94,6 +98,22 @@ impl<'a> Certificate<'a> {
             common_name: common.and_then(|name| text(name.attr_value())).unwrap_or_default(),
             uris: uris.collect(),
         }
+    }
+
+    /// Whether Go can read all texts in its subject and in its issuer.
+    pub fn has_readable_names(&self) -> bool {
+        let mut all = self.0.subject().iter_attributes().chain(self.0.issuer().iter_attributes());
+        all.all(|attribute| text(attribute.attr_value()).is_some())
+    }
+
+    /// Whether it names itself as its issuer, as a root does.
+    pub fn is_self_issued(&self) -> bool {
+        self.names_as_issuer(self)
+    }
+
+    /// Whether its issuer has the name of `other`. No signature is checked.
+    pub fn names_as_issuer(&self, other: &Certificate<'_>) -> bool {
+        self.0.issuer().as_raw() == other.0.subject().as_raw()
     }
 
     /// The addresses and host names for which it is valid.
@@ -130,7 +150,12 @@ impl fmt::Display for Certificate<'_> {
 
 /// A text in a name, in each of the encodings that Go reads.
 fn text(value: &Any<'_>) -> Option<String> {
+    let has_only = |is_allowed: fn(&u8) -> bool| value.data.iter().all(is_allowed);
+    let is_printable = |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);
     match value.tag() {
+        Tag::PrintableString if !has_only(is_printable) => None,
+        Tag::Ia5String if !has_only(u8::is_ascii) => None,
+        Tag::NumericString if !has_only(|byte| byte.is_ascii_digit() || *byte == b' ') => None,
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::NumericString => {
             String::from_utf8(value.data.to_vec()).ok()
         }

@@ -16,6 +16,9 @@ use x509_parser::x509::X509Version;
 /// The most issuers that are tried for one handshake, as in Go. A stranger chooses the chain.
 const ATTEMPTS_MAX: usize = 100;
 
+/// The identifier of `anyPolicy`, 2.5.29.32.0.
+const ANY_POLICY: &[u8] = &[85, 29, 32, 0];
+
 /// Why there is no chain.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -45,13 +48,18 @@ impl Roots {
     }
 
     /// Whether these roots accept the clients of one of the `others`: it is among them, or below
-    /// one of them.
-    pub fn cover(&self, others: &Roots, now: u64) -> bool {
+    /// one of them. `None` if that depends on an issuer that neither has, and a client may send.
+    pub fn cover(&self, others: &Roots, now: u64) -> Option<bool> {
         let others: Vec<Certificate<'_>> = others.all().collect();
-        others.iter().any(|other| {
+        let has_issuer = |one: &Certificate<'_>| {
+            others.iter().any(|issuer| one.names_as_issuer(issuer))
+                || self.all().any(|issuer| one.names_as_issuer(&issuer))
+        };
+        let covers = others.iter().any(|other| {
             self.all().any(|own| own.key() == other.key())
                 || self.verify(other, &others, Usage::Client, now).is_ok()
-        })
+        });
+        (covers || others.iter().all(has_issuer)).then_some(covers)
     }
 
     /// Verifies a certificate, with the others that its owner has sent. `now` is in seconds since
@@ -162,6 +170,15 @@ impl<'a> Search<'a> {
         if let Some(most) = depth_max.filter(|most| below.len() - 1 > *most as usize) {
             return Err(format!("{issuer} allows only {most} intermediate CAs below it (pathlen)"));
         }
+        let mappings = fields.policy_mappings().ok().flatten().filter(|_| !is_root);
+        let mut mapped = mappings.iter().flat_map(|found| &found.value.mappings);
+        if mapped.any(|one| {
+            [&one.issuer_domain_policy, &one.subject_domain_policy]
+                .iter()
+                .any(|policy| policy.as_bytes() == ANY_POLICY)
+        }) {
+            return Err(format!("{issuer} maps anyPolicy: issue it again without that"));
+        }
         // Go evaluates the tree of policies. Without this constraint it accepts any.
         let child = below.last().expect("there is a leaf");
         let policies = child.fields().policy_constraints().ok().flatten();
@@ -179,6 +196,8 @@ impl<'a> Search<'a> {
 fn check(certificate: &Certificate<'_>, usage: Usage, now: u64) -> Result<(), String> {
     let fields = certificate.fields();
     let is_sound = fields.signature_algorithm == fields.tbs_certificate.signature
+        && fields.raw_serial().first().is_some_and(|first| *first < 0x80)
+        && certificate.has_readable_names()
         && fields.extensions_map().is_ok()
         && fields.version().0 <= X509Version::V3.0
         && (fields.version() == X509Version::V3 || fields.extensions().is_empty());
@@ -213,7 +232,8 @@ fn is_understood(extension: &X509Extension<'_>) -> bool {
     match extension.parsed_extension() {
         ParsedExtension::SubjectAlternativeName(names) => {
             let is_sound = |name: &GeneralName<'_>| match name {
-                DNSName(text) | RFC822Name(text) | URI(text) => text.is_ascii(),
+                DNSName(text) | RFC822Name(text) => text.is_ascii(),
+                URI(text) => text.is_ascii() && name_constraints::has_sound_host(text),
                 IPAddress(bytes) => [4, 16].contains(&bytes.len()),
                 other => !matches!(other, Invalid(..)),
             };
@@ -227,12 +247,20 @@ fn is_understood(extension: &X509Extension<'_>) -> bool {
             let lists = [&found.permitted_subtrees, &found.excluded_subtrees];
             let read = lists.iter().filter(|list| list.is_some()).count();
             let is_whole = read > 0 && der_contents(extension.value, read).is_none();
-            is_whole && (!extension.critical || name_constraints::are_known(found))
+            is_whole
+                && name_constraints::are_sound(found)
+                && (!extension.critical || name_constraints::are_known(found))
         }
-        ParsedExtension::BasicConstraints(_)
-        | ParsedExtension::KeyUsage(_)
+        // DER has one way to write TRUE; the parser accepts others.
+        ParsedExtension::BasicConstraints(found) => {
+            !found.ca || der_contents(extension.value, 0) == Some(&[0xff])
+        }
+        ParsedExtension::CertificatePolicies(policies) => {
+            let mut seen = BTreeSet::new();
+            policies.iter().all(|policy| seen.insert(policy.policy_id.as_bytes()))
+        }
+        ParsedExtension::KeyUsage(_)
         | ParsedExtension::ExtendedKeyUsage(_)
-        | ParsedExtension::CertificatePolicies(_)
         | ParsedExtension::PolicyMappings(_)
         | ParsedExtension::PolicyConstraints(_)
         | ParsedExtension::InhibitAnyPolicy(_)

@@ -15,6 +15,33 @@ pub fn are_known(constraints: &NameConstraints<'_>) -> bool {
     all.all(|base| matches!(base, DNSName(_) | IPAddress(_) | RFC822Name(_) | URI(_)))
 }
 
+/// Whether all constraints are well formed. One that is not would match no name, and so exclude
+/// none.
+pub fn are_sound(constraints: &NameConstraints<'_>) -> bool {
+    let is_base = |base: &str| base.is_empty() || is_domain(base.strip_prefix('.').unwrap_or(base));
+    let mut all =
+        bases(&constraints.permitted_subtrees).chain(bases(&constraints.excluded_subtrees));
+    all.all(|base| match base {
+        GeneralName::RFC822Name(base) if base.contains('@') => mailbox(base).is_some(),
+        GeneralName::DNSName(base) | GeneralName::RFC822Name(base) => is_base(base),
+        GeneralName::URI(base) => is_base(base) && base.parse::<IpAddr>().is_err(),
+        GeneralName::IPAddress(base) => {
+            let mask = &base[base.len() / 2..];
+            let bits = mask.iter().flat_map(|byte| (0..8).map(move |at| byte << at < 0x80));
+            [8, 32].contains(&base.len()) && bits.is_sorted()
+        }
+        other => !matches!(other, GeneralName::Invalid(..)),
+    })
+}
+
+/// Whether the host of a URI, if it has one, is well formed.
+pub fn has_sound_host(uri: &str) -> bool {
+    let rest = uri.split_once(':').and_then(|(_, rest)| rest.strip_prefix("//"));
+    let authority = rest.and_then(|rest| rest.split(['/', '?', '#']).next());
+    let host = authority.and_then(|authority| authority.rsplit('@').next());
+    host.is_none_or(|host| host.is_empty() || is_domain(host))
+}
+
 /// Checks the names of a certificate against the constraints of a CA above it.
 ///
 /// # Errors
@@ -38,9 +65,7 @@ fn allows(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
     // A name that can't be read could be anything.
     let is_readable = match name {
         GeneralName::DNSName(name) => is_domain(name),
-        GeneralName::RFC822Name(address) => {
-            address.rsplit_once('@').is_some_and(|at| is_domain(at.1))
-        }
+        GeneralName::RFC822Name(address) => mailbox(address).is_some(),
         GeneralName::URI(uri) => domain_of(uri).is_some(),
         GeneralName::IPAddress(_) => true,
         _ => return true,
@@ -48,7 +73,8 @@ fn allows(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
     let is_of_kind = |base: &&GeneralName<'_>| discriminant(*base) == discriminant(name);
     let mut permitted = bases(&constraints.permitted_subtrees).filter(is_of_kind).peekable();
     let is_permitted = permitted.peek().is_none() || permitted.any(|base| covers(base, name));
-    let excludes = |base| covers(base, name) || meets_wildcard(base, name);
+    let excludes =
+        |base| covers(base, name) || meets_wildcard(base, name) || covers_mapped(base, name);
     is_readable && is_permitted && !bases(&constraints.excluded_subtrees).any(excludes)
 }
 
@@ -59,22 +85,45 @@ fn covers(base: &GeneralName<'_>, name: &GeneralName<'_>) -> bool {
             domain_of(uri).is_some_and(|domain| is_below(&domain, base))
         }
         (GeneralName::RFC822Name(base), GeneralName::RFC822Name(address)) => {
-            let (local, domain) = address.rsplit_once('@').unwrap_or_default();
-            match base.rsplit_once('@') {
+            let (local, domain) = mailbox(address).unwrap_or_default();
+            match mailbox(base) {
                 Some(exact) => exact.0 == local && exact.1.eq_ignore_ascii_case(domain),
                 None => is_below(domain, base),
             }
         }
         (GeneralName::IPAddress(base), GeneralName::IPAddress(address)) => {
-            // The other checks take such an address for the one of IPv4 in it.
-            let mapped = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
-            let address = address.strip_prefix(&mapped).unwrap_or(address);
             let (network, mask) = base.split_at(base.len() / 2);
             let mut bytes = address.iter().zip(network).zip(mask);
             address.len() == network.len() && bytes.all(|((a, b), mask)| a & mask == b & mask)
         }
         _ => false,
     }
+}
+
+/// Whether an address such as `::ffff:10.0.0.1` has one of IPv4 in it that `base` covers. The other
+/// checks take it for that one.
+fn covers_mapped(base: &GeneralName<'_>, name: &GeneralName<'_>) -> bool {
+    let GeneralName::IPAddress(address) = name else { return false };
+    let inner = address.strip_prefix(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff]);
+    inner.is_some_and(|inner| covers(base, &GeneralName::IPAddress(inner)))
+}
+
+/// The local part of an email address without quotes and escapes, and its domain (RFC 2821).
+fn mailbox(address: &str) -> Option<(String, &str)> {
+    let quoted = address.strip_prefix('"');
+    let (mut rest, mut local) = (quoted.unwrap_or(address).chars(), String::new());
+    loop {
+        match (rest.next()?, quoted) {
+            ('\\', _) => local.push(rest.next()?),
+            ('@', None) => break local.split('.').all(|atom| !atom.is_empty()).then_some(())?,
+            ('"', Some(_)) => break (rest.next()? == '@').then_some(())?,
+            (other, None) if " \"(),:;<>[]".contains(other) => return None,
+            (other, _) if other.is_control() => return None,
+            (other, _) => local.push(other),
+        }
+    }
+    let domain = rest.as_str();
+    (is_domain(domain) && !domain.contains('@')).then_some((local, domain))
 }
 
 /// Whether a name such as `*.example.org` stands for the name `base` too.

@@ -53,15 +53,30 @@ impl Ports {
     }
 }
 
+/// Reads the files that `Ports::open` reads, and makes none.
+///
+/// # Errors
+/// When the server would not start with them.
+pub fn check_files(config: &Config, now: Duration) -> Result<(), String> {
+    let tls = &config.tls;
+    for port in [&tls.clients, &tls.members] {
+        Checks::new(port)?;
+        if !port.auto {
+            dialer::identity(port, identity(config, port, now)?.as_ref())?;
+        }
+    }
+    Ok(())
+}
+
 /// Whether the CAs of members accept certificates that are meant for clients, whatever the two
-/// files are called. `now` is the time since 1970.
+/// files are called; `None` if the files do not tell. `now` is the time since 1970.
 ///
 /// # Errors
 /// When a file can't be read.
-pub fn shares_ca(tls: &Tls, now: Duration) -> Result<bool, String> {
+pub fn shares_ca(tls: &Tls, now: Duration) -> Result<Option<bool>, String> {
     let (members, clients) = (&tls.members.trusted_ca_file, &tls.clients.trusted_ca_file);
     if members.is_empty() || clients.is_empty() {
-        return Ok(false);
+        return Ok(Some(false));
     }
     let read = |path: &String| {
         let pem = std::fs::read(path).map_err(|error| error.to_string());

@@ -4,7 +4,7 @@
 
 use crate::authority::{Client, LIMIT};
 use crate::issuer::{
-    ANY_USAGE, CLIENT_AUTH, DIRECTORY, DNS, EMAIL, IP, SERVER_AUTH, Subject, URI, der,
+    ANY_USAGE, CLIENT_AUTH, DIRECTORY, DNS, EMAIL, IP, SEQUENCE, SERVER_AUTH, Subject, URI, der,
     distinguished,
 };
 use crate::{Files, address, secure, start};
@@ -136,6 +136,53 @@ fn names() -> Vec<Case> {
     ]
 }
 
+/// Constraints and names that a careless comparison lets through.
+fn odd_names() -> Vec<Case> {
+    let named = |tag, name: &str| new().named(tag, name.as_bytes());
+    let (bad, ten) = (|| named(DNS, "x.bad.org"), || new().named(IP, &[10, 0, 0, 1]));
+    let prefix = [&[0; 10][..], &[255; 2]].concat();
+    let mapped = || new().named(IP, &[&prefix[..], &[10, 0, 0, 1]].concat());
+    let mapped_network = [&prefix[..], &[10, 0, 0, 0], &[255; 13], &[0; 3]].concat();
+    let network = [10, 0, 0, 0, 255, 0, 0, 0];
+    let (mail, not_mail) = (|| ca().permits(EMAIL, b"x.org"), || ca().excludes(EMAIL, b"a@x.org"));
+    let below = |between, leaf, name, verdict| of(&[ca(), between, leaf], name, verdict);
+    vec![
+        below(ca().excludes(DNS, b"bad.org."), bad(), "constraint ends with a dot", Refused),
+        below(ca().excludes(DNS, b" bad.org"), bad(), "constraint with a space", Refused),
+        below(ca().excludes(URI, b"10.0.0.1"), new(), "address as constraint on URIs", Refused),
+        below(ca().excludes(EMAIL, b"@x.org"), new(), "constraint without a mailbox", Refused),
+        below(ca().excludes(IP, &[10, 0, 0, 1]), ten(), "constraint without a mask", Refused),
+        below(ca().excludes(IP, &[10, 0, 1, 0, 255, 0, 255, 0]), ten(), "mask with a gap", Refused),
+        below(ca().excludes(IP, &[11, 0, 0, 0, 255, 240, 0, 0]), ten(), "12-bit mask", Accepted),
+        below(ca().excludes(IP, &mapped_network), mapped(), "excluded mapped address", Refused),
+        below(ca().permits(IP, &network), mapped(), "mapped address, IPv4 permitted", Refused),
+        below(not_mail(), named(EMAIL, "\"a\"@x.org"), "excluded mailbox in quotes", Refused),
+        below(not_mail(), named(EMAIL, "\\a@x.org"), "excluded mailbox, escaped", Refused),
+        below(mail(), named(EMAIL, "a@evil.org@x.org"), "email address with two @", Refused),
+        below(mail(), named(EMAIL, "\"a@b\"@x.org"), "email address with @ in quotes", Accepted),
+    ]
+}
+
+fn malformed() -> Vec<Case> {
+    let (any, policy) = (der(6, &[85, 29, 32, 0]), der(6, &[42, 3]));
+    let maps_any = ca().with(33, true, &der(SEQUENCE, &[any, policy.clone()].concat()));
+    let policies = |count| ca().with(32, false, &der(SEQUENCE, &policy).repeat(count));
+    let mut negative = new();
+    negative.serial |= 1 << 31;
+    vec![
+        of(&[ca(), maps_any, new()], "mapping from anyPolicy", Refused),
+        of(&[ca(), policies(1), new()], "one policy", Accepted),
+        of(&[ca(), policies(2), new()], "one policy twice", Refused),
+        of(&[ca(), new().with(19, true, &der(1, &[1])), new()], "CA:TRUE written as 1", Refused),
+        of(&[ca(), negative], "negative serial", Refused),
+        of(&[ca(), new().named(URI, b"spiffe://a..b/x")], "URI with an empty label", Refused),
+        of(&[ca(), new().called(19, "*.a-b")], "PrintableString", Accepted),
+        of(&[ca(), new().called(19, "a_b")], "PrintableString with _", Refused),
+        of(&[ca(), new().called(28, "\0\0\0a")], "UniversalString", Refused),
+        of(&[ca(), new().with(37, false, &[])], "empty list of usages", Accepted),
+    ]
+}
+
 /// Chains in which not every certificate is signed by the one before it.
 fn irregular() -> Vec<Case> {
     let with = |trusted: String, sent: String, leaf: &Subject| Chain {
@@ -207,10 +254,18 @@ fn of_openssl() -> Vec<Case> {
 }
 
 fn cases() -> Vec<Case> {
-    [roots_and_leaves(), intermediates(), names(), irregular(), of_openssl()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        roots_and_leaves(),
+        intermediates(),
+        names(),
+        odd_names(),
+        malformed(),
+        irregular(),
+        of_openssl(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// Whether the owner of each chain is served. Both versions of TLS must agree.
@@ -251,7 +306,12 @@ async fn verdicts(program: &Path, cases: &[Case]) -> Vec<bool> {
 #[tokio::test]
 async fn chains_are_judged_as_etcd_judges_them() {
     /// Go learnt these rules after the version that Debian builds its etcd with.
-    const DEPEND_ON_GO: [&str; 2] = ["wildcard over an excluded name", "requireExplicitPolicy"];
+    const DEPEND_ON_GO: [&str; 4] = [
+        "wildcard over an excluded name",
+        "requireExplicitPolicy",
+        "one policy twice",
+        "negative serial",
+    ];
     let cases = cases();
     let own = std::env::var_os("DETCD_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_detcd").into());
     let ours = verdicts(Path::new(&own), &cases).await;

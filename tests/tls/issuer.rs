@@ -14,7 +14,8 @@ pub const DNS: u8 = 0x82;
 pub const URI: u8 = 0x86;
 pub const IP: u8 = 0x87;
 pub const DIRECTORY: u8 = 0xa4;
-const SEQUENCE: u8 = 0x30;
+pub const SEQUENCE: u8 = 0x30;
+const UTF8: u8 = 12;
 const ECDSA_SHA256: &[u8] = &[42, 134, 72, 206, 61, 4, 3, 2];
 
 static SERIALS: AtomicU32 = AtomicU32::new(0x0100_0000);
@@ -30,7 +31,11 @@ pub fn der(tag: u8, contents: &[u8]) -> Vec<u8> {
 
 /// A distinguished name that has only a common name.
 pub fn distinguished(name: &str) -> Vec<u8> {
-    let common = [der(6, &[85, 4, 3]), der(12, name.as_bytes())].concat();
+    encoded(UTF8, name)
+}
+
+fn encoded(tag: u8, name: &str) -> Vec<u8> {
+    let common = [der(6, &[85, 4, 3]), der(tag, name.as_bytes())].concat();
     der(SEQUENCE, &der(0x31, &der(SEQUENCE, &common)))
 }
 
@@ -41,6 +46,8 @@ pub struct Subject {
     pub key: Rc<KeyPair>,
     pub serial: u32,
     version: u8,
+    /// The type of string that its name is written as.
+    name_tag: u8,
     /// The last two digits of the first and the last year.
     years: (u8, u8),
     extensions: Vec<u8>,
@@ -54,11 +61,23 @@ impl Subject {
             format!("n{serial:x}"),
             Rc::new(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")),
         );
-        Subject { name, key, serial, version: 3, years: (1, 49), extensions: Vec::new() }
+        Subject {
+            name,
+            key,
+            serial,
+            version: 3,
+            name_tag: UTF8,
+            years: (1, 49),
+            extensions: Vec::new(),
+        }
     }
 
     pub fn version_1(self) -> Subject {
         Subject { version: 1, ..self }
+    }
+
+    pub fn called(self, name_tag: u8, name: &str) -> Subject {
+        Subject { name_tag, name: name.to_string(), ..self }
     }
 
     pub fn expired(self) -> Subject {
@@ -122,9 +141,9 @@ impl Subject {
         fields.extend([
             der(2, &self.serial.to_be_bytes()),
             algorithm.clone(),
-            distinguished(&issuer.name),
+            encoded(issuer.name_tag, &issuer.name),
             der(SEQUENCE, &[time(self.years.0), time(self.years.1)].concat()),
-            distinguished(&self.name),
+            encoded(self.name_tag, &self.name),
             self.key.subject_public_key_info(),
         ]);
         if !self.extensions.is_empty() {

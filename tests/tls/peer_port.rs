@@ -1,7 +1,7 @@
 //! Clients must not be able to act as members, and both tools say so if they can.
 
 use crate::authority::Authority;
-use crate::issuer::Subject;
+use crate::issuer::{IP, Subject};
 use crate::{Files, secure, start};
 use std::fs;
 use std::process::Command;
@@ -69,4 +69,51 @@ fn check_judges_each_listener_and_follows_an_intermediate() {
     fs::write(files.path("ca.crt"), Authority::new("other").pem() + &below.signed_by(&root))
         .expect("written");
     assert!(found(client, peer).contains(FINDING));
+}
+
+#[test]
+fn a_missing_issuer_and_an_unreachable_port_are_not_taken_for_safe() {
+    let (files, of_members) = (Files::new(), Files::new());
+    let [root, between, of_clients] = [(); 3].map(|()| Subject::new().ca());
+    let flags = [files.flags("", 1), of_members.flags("peer-", 2)].concat();
+    let write = |files: &Files, name, text: String| fs::write(files.path(name), text).expect("it");
+    let own = Subject::new().named(IP, &[127, 0, 0, 1]);
+    write(&of_members, "ca.crt", root.signed_by(&root));
+    write(&files, "ca.crt", of_clients.signed_by(&between));
+    write(&files, "server.crt", own.signed_by(&of_clients));
+    write(&files, "server.key", own.key.serialize_pem());
+    let cluster = start(1, &flags, |member| {
+        secure(&mut member.client_url);
+        secure(&mut member.peer_url);
+    });
+    let ctl = |words: &str| {
+        let shown = [("cacert", "ca.crt"), ("cert", "server.crt"), ("key", "server.key")];
+        let mut args = shown.map(|(flag, name)| files.flag(flag, name)).to_vec();
+        args.push(format!("--endpoints={}", cluster.endpoints()[0]));
+        args.extend(words.split(' ').map(String::from));
+        printed(env!("CARGO_BIN_EXE_detcdctl"), &args)
+    };
+    for text in [ctl("doctor"), check(&cluster.flags(0)), cluster.log(0).expect("a log")] {
+        assert!(text.contains("cannot tell") && text.contains("--peer-cert-allowed-cn"), "{text}");
+    }
+    let issuers = of_clients.signed_by(&between) + &between.signed_by(&root);
+    write(&files, "server.crt", own.signed_by(&of_clients) + &issuers);
+    assert!(ctl("doctor").contains("A client with this certificate may act as a member"));
+    ctl("member add other --learner --peer-urls=https://127.0.0.1:1");
+    let text = ctl("doctor");
+    assert!(text.contains("whether they accept clients: https://127.0.0.1:1."), "{text}");
+}
+
+#[test]
+fn check_reads_the_files_and_finds_plain_clients_beside_guarded_members() {
+    let files = Files::new();
+    let peers = vec!["--listen-peer-urls=https://127.0.0.1:2380".to_string()];
+    let clients = vec!["--listen-client-urls=http://127.0.0.1:2379".to_string()];
+    let advertised = vec!["--advertise-client-urls=http://127.0.0.1:2379".to_string()];
+    let flags = [files.flags("peer-", 1), peers, clients, advertised].concat();
+    let text = check(&flags);
+    assert!(text.contains("http://127.0.0.1:2379 may read and change everything"), "{text}");
+    fs::remove_file(files.path("peer-server.key")).expect("it is there");
+    let text = check(&flags);
+    assert!(text.contains("peer-server.key"), "{text}");
 }

@@ -158,16 +158,21 @@ impl Connector {
         Ok(Response::from_parts(head, Limited::new(body, bytes_max).collect().await?.to_bytes()))
     }
 
-    /// Opens a connection for a protocol: `h2` or `http/1.1`.
-    async fn open(&self, protocol: &str) -> io::Result<Stream> {
-        let socket = match self.url.socket_path() {
+    /// Connects, and sends nothing.
+    pub async fn socket(&self) -> io::Result<Socket> {
+        Ok(match self.url.socket_path() {
             Some(path) => Socket::Unix(UnixStream::connect(path).await?),
             None => {
                 let stream = TcpStream::connect((self.url.host.as_str(), self.url.port)).await?;
                 stream.set_nodelay(true)?;
                 Socket::Tcp(stream)
             }
-        };
+        })
+    }
+
+    /// Opens a connection for a protocol: `h2` or `http/1.1`.
+    async fn open(&self, protocol: &str) -> io::Result<Stream> {
+        let socket = self.socket().await?;
         match &self.tls {
             None => Ok(Stream::Plain(socket)),
             Some((config, name)) => {

@@ -6,7 +6,7 @@ use detcd::config::openings::openings;
 use detcd::config::settings::{ConfigError, Start, load};
 use detcd::env::clock::{Clock, RealClock};
 use detcd::tls::jwt::Jwt;
-use detcd::tls::ports::shares_ca;
+use detcd::tls::ports::{check_files, shares_ca};
 
 pub fn command() -> Command {
     Command::new("check")
@@ -39,8 +39,10 @@ pub fn check(args: &ArgMatches) -> Result<(), String> {
     if let AuthToken::Jwt(jwt) = &config.auth_token {
         Jwt::open(jwt)?.1.iter().for_each(|warning| println!("warning  {warning}"));
     }
+    let now = RealClock::new().wall();
+    check_files(&config, now)?;
     // Users are part of the data, which is not looked at here.
-    let open = openings(&config, None, shares_ca(&config.tls, RealClock::new().wall())?);
+    let open = openings(&config, None, shares_ca(&config.tls, now)?);
     open.iter().for_each(|opening| println!("open     {opening}"));
     match open.len() {
         0 => {
