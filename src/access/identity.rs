@@ -9,6 +9,9 @@ use std::sync::Arc;
 pub enum Identity {
     /// Somebody who does not say who they are.
     Anonymous,
+    /// The name in a certificate while authentication is off. It counts as `Anonymous`, except in a
+    /// long call, which may last until authentication is on.
+    Unchecked(Arc<str>),
     /// Somebody who shows a token that is not valid.
     BadToken,
     User(User),
@@ -63,6 +66,7 @@ impl Identity {
     pub fn for_long(&self) -> Identity {
         match self {
             Identity::User(user) => Identity::User(User { revision: ANY_REVISION, ..user.clone() }),
+            Identity::Unchecked(name) => Identity::user(name, ANY_REVISION),
             other => other.clone(),
         }
     }

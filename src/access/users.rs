@@ -26,7 +26,7 @@ const REVISION: &[u8] = b"authRevision";
 /// Invariants:
 /// - `allowed` has exactly the users, each with what their roles permit now;
 /// - the revision grows with every change.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct Access {
     /// Not set until it is changed for the first time.
     enabled: Option<bool>,
@@ -34,6 +34,19 @@ pub struct Access {
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     allowed: BTreeMap<String, Allowed>,
+    /// For each user, a revision since which their password was not set. The same hash may be set
+    /// again, so its fingerprint does not tell. This is not stored: after a load it is the loaded
+    /// revision. Members differ in it, and so apply must not depend on it.
+    password_since: BTreeMap<String, u64>,
+}
+
+impl PartialEq for Access {
+    /// Compares what all members agree on.
+    fn eq(&self, other: &Access) -> bool {
+        let Access { enabled, revision, users, roles, allowed, password_since: _ } = self;
+        (enabled, revision, users, roles, allowed)
+            == (&other.enabled, &other.revision, &other.users, &other.roles, &other.allowed)
+    }
 }
 
 /// What one user may do with keys.
@@ -105,18 +118,19 @@ impl Access {
     fn checked<'a>(&self, who: &'a Identity) -> Result<Option<&'a Asker>> {
         match who {
             _ if !self.is_enabled() => Ok(None),
-            Identity::Anonymous => Err(Error::UserEmpty),
+            Identity::Anonymous | Identity::Unchecked(_) => Err(Error::UserEmpty),
             Identity::BadToken => Err(Error::InvalidAuthToken),
             Identity::User(user) => self.check_password(user).map(|()| Some(user)),
             Identity::Member(_) | Identity::Server => Ok(None),
         }
     }
 
-    /// Refuses a token whose user is gone, or has another password by now.
+    /// Refuses a token whose user is gone, or whose password may have been set since.
     fn check_password(&self, user: &Asker) -> Result<()> {
         let Some(shown) = user.password else { return Ok(()) };
+        let is_recent = self.password_since.get(&*user.name).is_some_and(|at| *at <= user.revision);
         match self.fingerprint_of(&user.name) {
-            Some(present) if present == shown => Ok(()),
+            Some(present) if present == shown && is_recent => Ok(()),
             _ if user.revision != ANY_REVISION => Err(Error::AuthOldRevision),
             Some(_) => Err(Error::InvalidAuthToken),
             None => Err(Error::PermissionDenied),
@@ -228,8 +242,7 @@ impl Access {
             roles: Vec::new(),
             options: Some(options),
         };
-        self.put_user(name, user);
-        self.count_change();
+        self.put_password(name, user);
         Ok(())
     }
 
@@ -240,6 +253,7 @@ impl Access {
         self.user(name)?;
         self.users.remove(name);
         self.allowed.remove(name);
+        self.password_since.remove(name);
         self.count_change();
         Ok(())
     }
@@ -248,8 +262,7 @@ impl Access {
     pub fn change_password(&mut self, name: &str, password: Bytes) -> Result<()> {
         let user = self.user(name)?.clone();
         let password = if has_no_password(&user) { Bytes::new() } else { password };
-        self.put_user(name, User { password, ..user });
-        self.count_change();
+        self.put_password(name, User { password, ..user });
         Ok(())
     }
 
@@ -339,6 +352,12 @@ impl Access {
         self.revision = Some(self.revision() + 1);
     }
 
+    fn put_password(&mut self, name: &str, user: User) {
+        self.put_user(name, user);
+        self.count_change();
+        self.password_since.insert(name.to_string(), self.revision());
+    }
+
     fn put_user(&mut self, name: &str, user: User) {
         self.allowed.insert(name.to_string(), self.allow(&user));
         self.users.insert(name.to_string(), user);
@@ -422,6 +441,7 @@ impl Access {
             let name = name(item)?;
             let user = User::decode(item.value.clone())
                 .map_err(|error| format!("user {name}: {error}"))?;
+            access.password_since.insert(name.clone(), access.revision());
             access.users.insert(name, user);
         }
         access.allow_all();
@@ -501,6 +521,33 @@ mod tests {
         assert_eq!(access.may_write(&ann.for_long(), b"b", b""), Ok(()));
         access.delete_role("reader").expect("it exists");
         assert_eq!(access.may_write(&ann.for_long(), b"b", b""), Err(Error::PermissionDenied));
+    }
+
+    #[test]
+    fn a_token_stays_ended_when_the_same_hash_is_set_again() {
+        let hash = || Bytes::from_static(b"hash");
+        let token = |access: &Access| {
+            let (revision, password) = (access.revision(), access.fingerprint_of("ann"));
+            Identity::User(Asker { name: "ann".into(), revision, password })
+        };
+        for is_deleted in [false, true] {
+            let mut access = enabled();
+            let old = token(&access);
+            access.grant_role("ann", ROOT).expect("she exists");
+            assert_eq!(access.is_admin(&old), Ok(()), "other changes do not end it");
+            if is_deleted {
+                access.delete_user("ann").expect("she exists");
+                access.add_user("ann", hash(), None).expect("a new user");
+                access.grant_role("ann", ROOT).expect("she exists");
+            } else {
+                access.change_password("ann", hash()).expect("she exists");
+            }
+            for access in [Access::from_kept(&access.to_kept()).expect("it is read"), access] {
+                assert_eq!(access.is_admin(&old), Err(Error::AuthOldRevision));
+                assert_eq!(access.is_user(&old), Err(Error::AuthOldRevision));
+                assert_eq!(access.is_admin(&token(&access)), Ok(()));
+            }
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub use crate::pb::raftpb::request::Op;
 pub fn encode(id: u64, who: &Identity, op: Op) -> Bytes {
     let mut request = raftpb::Request { id, op: Some(op), ..Default::default() };
     match who {
-        Identity::Anonymous | Identity::BadToken => {}
+        Identity::Anonymous | Identity::Unchecked(_) | Identity::BadToken => {}
         Identity::User(user) => {
             (request.username, request.auth_revision) = (user.name.to_string(), user.revision);
         }

@@ -32,10 +32,18 @@ impl Passwords {
         .await
     }
 
-    /// Whether this is the password with this hash.
+    /// Whether this is the password with this hash. No password fits a hash that is empty or
+    /// malformed, and it takes the usual time to say so.
     pub async fn is_right(&self, password: String, hash: &[u8]) -> bool {
         let hash = String::from_utf8_lossy(hash).into_owned();
-        self.work(move || bcrypt::verify(password, &hash).unwrap_or(false)).await
+        let dummy = format!("$2a${:02}${}", self.cost, ".".repeat(53));
+        self.work(move || {
+            bcrypt::verify(&password, &hash).unwrap_or_else(|_| {
+                std::hint::black_box(bcrypt::verify(&password, &dummy).is_ok());
+                false
+            })
+        })
+        .await
     }
 
     async fn work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
@@ -59,5 +67,14 @@ mod tests {
         // Made by Go's bcrypt, which etcd uses.
         let of_etcd = b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
         assert!(passwords.is_right("allmine".into(), of_etcd).await);
+    }
+
+    #[tokio::test]
+    async fn a_missing_hash_takes_the_time_of_bcrypt() {
+        let clock = crate::env::clock::RealClock::new();
+        let now = || crate::env::clock::Clock::now(&clock);
+        let begin = now();
+        assert!(!Passwords::new(10).is_right(String::new(), b"").await);
+        assert!(now() - begin > std::time::Duration::from_millis(10));
     }
 }

@@ -16,7 +16,7 @@ use p521::pkcs8::spki::{AlgorithmIdentifierRef, DecodePublicKey};
 use p521::pkcs8::{ObjectIdentifier, PrivateKeyInfoRef};
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt::{self, Display};
 use std::str::FromStr;
 use std::time::Duration;
@@ -35,6 +35,7 @@ struct Claims {
     username: String,
     revision: u64,
     /// When it ends, in seconds since 1970.
+    #[serde(deserialize_with = "whole_seconds")]
     exp: u64,
     /// When it begins. Only other issuers set it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,6 +43,12 @@ struct Claims {
     /// The fingerprint of the user's password, in hexadecimal. etcd ignores it.
     #[serde(skip_serializing_if = "Option::is_none")]
     credential: Option<String>,
+}
+
+/// Other issuers may give a time with a fraction, which etcd drops.
+fn whole_seconds<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    let time = Duration::try_from_secs_f64(f64::deserialize(from)?);
+    time.map(|time| time.as_secs()).map_err(serde::de::Error::custom)
 }
 
 /// Signs and checks tokens with the keys of `--auth-token=jwt,...`.
@@ -229,6 +236,8 @@ impl Signer for Jwt {
                 // The library would ask the system for the time.
                 let mut validation = Validation::new(*algorithm);
                 validation.validate_exp = false;
+                // As in etcd, no audience is configured, and any is accepted.
+                validation.validate_aud = false;
                 validation.required_spec_claims.clear();
                 jsonwebtoken::decode::<Claims>(token, public, &validation).ok()?.claims
             }

@@ -50,7 +50,8 @@ async fn a_wrong_password_takes_a_second_and_no_file_holds_the_right_one() {
     let nobody = Client::new(&cluster.endpoints()[0]);
     let root = nobody.enable().await;
     root.ok("UserAdd", json!({"name": "bob", "options": {"noPassword": true}})).await;
-    let guesses = ["ann", "unknown", "bob"].map(async |name| {
+    let long = "unknown".repeat(1000);
+    let guesses = ["ann", &long, "bob"].map(async |name| {
         let begin = Instant::now();
         let guess = nobody.call("Authenticate", json!({"name": name, "password": "guess"}));
         let refusal = guess.await.expect_err("it is wrong");
@@ -62,6 +63,7 @@ async fn a_wrong_password_takes_a_second_and_no_file_holds_the_right_one() {
     let dir = &cluster.members[0].dir;
     assert!(holds(dir, "$2a$04$") && !holds(dir, PASSWORD));
     assert!(!cluster.log(0).expect("a log").contains(PASSWORD));
+    assert!(!cluster.log(0).expect("a log").contains(&long), "a name is cut");
 }
 
 /// Whether a file below this path has the text in its first megabyte.

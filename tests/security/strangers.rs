@@ -139,6 +139,8 @@ async fn each_rpc_refuses_alike_whatever_the_data_is() {
         assert!(denied > 0, "no request of {} got as far as authorization", method.name());
     }
     assert!(differences.is_empty(), "{differences:#?}");
+    let keyless = json!({"success": [{"requestTxn": {}}]});
+    Client::new(full).call("Txn", keyless).await.expect_err("it needs a user");
     assert_eq!(index().await, before, "a refused call has put something into the log");
 }
 

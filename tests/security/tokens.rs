@@ -137,7 +137,9 @@ async fn a_jwt_of_another_issuer_counts_only_in_its_time_and_at_its_revision() {
     let present: u64 = status["authRevision"].as_str().and_then(|n| n.parse().ok()).expect("one");
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
     let sign = |revision: u64, nbf: u64, exp: u64| {
-        let claims = json!({"username": "root", "revision": revision, "nbf": nbf, "exp": exp});
+        let exp = Duration::from_secs(exp).as_secs_f64() + 0.5;
+        let claims =
+            json!({"username": "root", "revision": revision, "nbf": nbf, "exp": exp, "aud": "a"});
         let key = jsonwebtoken::EncodingKey::from_secret(KEY);
         jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).expect("a token")
     };

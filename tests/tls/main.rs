@@ -4,6 +4,7 @@ mod authority;
 mod chains;
 mod issuer;
 mod peer_port;
+mod users;
 
 use authority::{Authority, Client, LIMIT, Pair};
 use detcd::config::settings::{self, Config, Start};

@@ -451,7 +451,12 @@ impl Handle {
         }
         // Apply decides. This keeps strangers from the log, and from the checks below: their
         // errors depend on the data, and the quota raises an alarm.
-        self.check(caller, |judge| judge.check(&operation.needs)).await?;
+        let is_permitted = |judge: &Judge| {
+            judge.check(&operation.needs)?;
+            // Apply lets anybody run a transaction that names no key.
+            if is_of_keys { judge.check(&Needs::User) } else { Ok(()) }
+        };
+        self.check(caller, is_permitted).await?;
         self.next_step(&caller.who).await;
         if let Op::Txn(request) = &op {
             self.check_compares(&self.shared.state(), request)?;
@@ -480,10 +485,10 @@ impl Handle {
 
     /// Checks that the caller has the role `root`. Passes if authentication is off.
     ///
-    /// A member that lags behind may not know that a token has ended, so it catches up first.
-    /// Without a leader it decides by what it knows: a backup must be possible then.
+    /// A member that lags behind may not know that a token or a role is gone, so it catches up
+    /// first. Without a leader it decides by what it knows: a backup must be possible then.
     pub async fn check_admin(&self, caller: &Caller) -> Result<()> {
-        if caller.who.has_token() && self.has_leader() {
+        if matches!(caller.who, Identity::User(_)) && self.has_leader() {
             let caught_up = Box::pin(self.linearizable_barrier()).await;
             caught_up.or_else(|error| if self.has_leader() { Err(error) } else { Ok(()) })?;
         }

@@ -153,9 +153,11 @@ async fn ask_leader(
         Identity::User(user) => {
             raftpb::Caller { username: user.name.to_string(), auth_revision: user.revision }
         }
-        Identity::Anonymous | Identity::BadToken | Identity::Member(_) | Identity::Server => {
-            raftpb::Caller::default()
-        }
+        Identity::Anonymous
+        | Identity::Unchecked(_)
+        | Identity::BadToken
+        | Identity::Member(_)
+        | Identity::Server => raftpb::Caller::default(),
     };
     let (header, change, caller) = (Some(header), Some(change), Some(caller));
     let request = raftpb::ChangeMembersRequest { header, change, caller };

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// How long the answer to a wrong password is held back, so that guessing takes long.
 const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(1);
+/// A stranger chooses the name that is logged with a wrong password.
+const LOGGED_NAME_BYTES_MAX: usize = 256;
 /// The letters before the dot of a token.
 const TOKEN_LETTERS: usize = 16;
 
@@ -39,7 +41,7 @@ impl Handle {
         }
     }
 
-    /// The user that a token or a certificate belongs to; nobody while authentication is off.
+    /// The user that a token or a certificate belongs to; no user while authentication is off.
     pub fn identify(&self, proof: &Proof) -> Identity {
         let shared = self.shared();
         // A signature takes too long to be checked while the state is locked.
@@ -48,7 +50,9 @@ impl Handle {
         let state = shared.state();
         let (access, revision) = (&state.access, state.access.revision());
         if !access.is_enabled() {
-            return Identity::Anonymous;
+            let name = proof.certificate.as_ref().map(|names| &names.common_name[..]);
+            let name = name.filter(|name| !name.is_empty());
+            return name.map_or(Identity::Anonymous, |name| Identity::Unchecked(name.into()));
         }
         let user = match (signed, &proof.token, &proof.certificate) {
             (Some(user), ..) => user.and_then(|user| with_password(user, access)),
@@ -92,13 +96,15 @@ impl Handle {
                 let state = shared.state();
                 (state.access.password_of(name), state.access.revision())
             };
-            let is_right = match &hash {
-                Ok(hash) => shared.sign_in.passwords.is_right(password.clone(), hash).await,
-                Err(Error::AuthFailed | Error::NoPasswordUser) => false,
+            // An unknown user waits for bcrypt too, which takes longer than the pause under load.
+            let compared = match &hash {
+                Ok(hash) => &hash[..],
+                Err(Error::AuthFailed | Error::NoPasswordUser) => &[],
                 Err(error) => return Err(error.clone()),
             };
-            if !is_right {
-                tracing::warn!(user = name, "a wrong password was given");
+            if !shared.sign_in.passwords.is_right(password.clone(), compared).await {
+                let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
+                tracing::warn!(user, "a wrong password was given");
                 shared.env.clock.sleep_until(refuse_at).await;
                 return Err(hash.err().unwrap_or(Error::AuthFailed));
             }
