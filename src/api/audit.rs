@@ -15,17 +15,17 @@ use crate::api::status::{denies_access, to_status};
 use crate::env::clock::{Clock, Mono};
 use crate::env::line_file::LineFile;
 use crate::error::Error;
-use crate::metrics::{CODES, Call, Metrics};
+use crate::metrics::{CODES, Metrics};
 use crate::server::calls::handle::Handle;
 use crate::timeline::utc::utc;
 use bytes::Bytes;
 use rules::Rules;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use subject::{Keys, Shown, Subject};
+use subject::{Audited, Keys, SHOWN_KEYS_MAX, Shown, Subject};
 use tonic::{Code, Request, Status};
 
 /// The address that a request came from. It is in the extensions of the requests of clients if
@@ -33,7 +33,8 @@ use tonic::{Code, Request, Status};
 #[derive(Clone, Copy, Debug)]
 pub struct Address(pub IpAddr);
 
-/// Where a request came from, beside what its sender shows to be let in.
+/// Where a request came from, beside what its sender shows to be let in. The JSON gateway puts it
+/// into the extensions of its calls, where a certificate would count as a proof.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     /// The common name of the client's certificate.
@@ -47,6 +48,9 @@ impl Origin {
     }
 
     pub fn new(sent: &tonic::Extensions) -> Origin {
+        if let Some(passed_on) = sent.get::<Origin>() {
+            return passed_on.clone();
+        }
         let certificate = sent.get::<CertificateName>().map(|name| name.common_name.clone());
         Origin {
             certificate: certificate.filter(|name| !name.is_empty()),
@@ -69,18 +73,26 @@ impl Audit {
         Arc::new(Audit { rules, file, clock, metrics })
     }
 
-    /// Begins the record of a call.
-    pub fn begin(self: &Arc<Self>, call: &Call, subject: Subject, origin: Origin) -> Box<Record> {
+    /// Begins the record of a call, such as `etcdserverpb.KV/Put`.
+    pub fn begin(self: &Arc<Self>, call: String, subject: Subject, origin: Origin) -> Box<Record> {
         Box::new(Record {
             audit: self.clone(),
-            call: call.path(),
+            call,
             subject,
             user: None,
             is_unknown_user: false,
+            is_denied: false,
             origin,
             begun: self.clock.now(),
             outcome: None,
         })
+    }
+
+    /// Records a call that is refused because of its caller before its request is read.
+    pub fn deny(self: &Arc<Self>, call: String, origin: Origin, refusal: &Status) {
+        let mut record = self.begin(call, ().subject(), origin);
+        record.is_denied = true;
+        record.end(Some(refusal));
     }
 
     /// Waits until all lines are written, but not longer than `limit`.
@@ -97,6 +109,8 @@ pub struct Record {
     user: Option<Arc<str>>,
     /// A certificate names a user who does not exist.
     is_unknown_user: bool,
+    /// The caller is refused, whatever the text of the outcome is.
+    is_denied: bool,
     origin: Origin,
     begun: Mono,
     /// `None` while the call is under way. A client may give it up; a write may be done all the
@@ -138,14 +152,30 @@ impl Record {
 impl Drop for Record {
     fn drop(&mut self) {
         let outcome = self.outcome.take().unwrap_or_else(|| Status::new(Code::Cancelled, ""));
-        let is_denied = denies_access(&outcome)
+        let is_denied = self.is_denied
+            || denies_access(&outcome)
             || self.is_unknown_user
                 && outcome.message() == to_status(Error::UserNotFound).message();
         if !self.audit.rules.name(&self.subject, is_denied) {
             return;
         }
         // A line shows only the first keys, and others must not hide those that a rule is about.
-        self.subject.keys.sort_by_key(|keys| !self.audit.rules.name_keys(keys));
+        // If these are too many for one line, there are several.
+        let (mut seen, all) = (BTreeSet::new(), std::mem::take(&mut self.subject.keys));
+        let distinct = all.into_iter().filter(|keys| seen.insert(keys.clone()));
+        let (named, others): (Vec<Keys>, _) =
+            distinct.partition(|keys| self.audit.rules.name_keys(keys));
+        let mut parts = named.chunks(SHOWN_KEYS_MAX);
+        let last = [parts.next_back().unwrap_or_default(), &others[..]].concat();
+        for keys in parts.map(<[Keys]>::to_vec).chain([last]) {
+            self.subject.keys = keys;
+            self.write(&outcome);
+        }
+    }
+}
+
+impl Record {
+    fn write(&self, outcome: &Status) {
         let Audit { file, clock, metrics, .. } = &*self.audit;
         let took = clock.now() - self.begun;
         let line = Line {

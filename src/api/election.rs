@@ -55,12 +55,13 @@ async fn campaign(
     handle: &Handle,
     caller: &Caller,
     request: CampaignRequest,
+    on_wait: impl FnOnce(),
 ) -> Result<CampaignResponse, Status> {
     let CampaignRequest { name, lease, value } = request;
     let prefix = queue_prefix(&name);
     let lease = session_lease(handle, caller, lease, (&prefix, &prefix_end(&prefix))).await;
     let lease = lease.map_err(to_status)?;
-    let entered = handle.take_turn(caller, &prefix, lease, value).await;
+    let entered = handle.take_turn_with(caller, &prefix, lease, value, on_wait).await;
     let entered = entered.map_err(to_status)?.ok_or_else(|| Status::unknown(NOT_LEADER))?;
     let (header, place) = (entered.header, entered.place);
     let leader = LeaderKey { name, key: place.key, rev: place.revision, lease };
@@ -80,7 +81,10 @@ impl Election for ElectionService {
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
         let handle = &self.front.handle;
-        let work = async move |caller: Caller, request| campaign(handle, &caller, request).await;
+        let record_wait = self.front.wait_recorder(&self.campaign, &request);
+        let work = move |caller: Caller, request| async move {
+            campaign(handle, &caller, request, || record_wait(&caller.who)).await
+        };
         self.front.unary_status(&self.campaign, request, work).await
     }
 

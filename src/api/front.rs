@@ -1,6 +1,6 @@
 //! The common first part of all calls: reads their metadata and counts them.
 
-use crate::access::identity::Proof;
+use crate::access::identity::{Identity, Proof};
 use crate::api::audit::subject::Audited;
 use crate::api::audit::{Audit, Origin, Record};
 use crate::api::metadata::Metadata;
@@ -66,7 +66,27 @@ impl Front {
         origin: impl FnOnce() -> Origin,
     ) -> Option<Box<Record>> {
         let audit = self.audit.as_ref()?;
-        Some(audit.begin(call, request.subject(), origin()))
+        Some(audit.begin(call.path(), request.subject(), origin()))
+    }
+
+    /// Returns a function that records that a caller has entered a queue. The line of the call
+    /// itself comes only when the wait is over.
+    pub fn wait_recorder<T: Audited>(
+        &self,
+        call: &Call,
+        request: &Request<T>,
+    ) -> impl FnOnce(&Identity) + Send + use<T> {
+        let parts = self
+            .audit
+            .clone()
+            .map(|audit| (audit, call.path(), request.get_ref().subject(), Origin::of(request)));
+        move |who| {
+            let Some((audit, call, mut subject, origin)) = parts else { return };
+            subject.names.push(("queue", "entered".to_string()));
+            let mut record = audit.begin(call, subject, origin);
+            record.by(who);
+            record.end(None);
+        }
     }
 
     /// Reads the caller's metadata, and finds out who they are. If the caller requires a leader and

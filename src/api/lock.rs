@@ -51,11 +51,12 @@ async fn lock(
     handle: &Handle,
     caller: &Caller,
     request: LockRequest,
+    on_wait: impl FnOnce(),
 ) -> Result<LockResponse, Status> {
     let prefix = queue_prefix(&request.name);
     let lease = session_lease(handle, caller, request.lease, (&prefix, &prefix_end(&prefix))).await;
     let lease = lease.map_err(to_status)?;
-    let entered = handle.take_turn(caller, &prefix, lease, Bytes::new()).await;
+    let entered = handle.take_turn_with(caller, &prefix, lease, Bytes::new(), on_wait).await;
     let entered = entered.map_err(to_status)?;
     let entered = entered.ok_or_else(|| Status::unknown(SESSION_EXPIRED))?;
     Ok(LockResponse { header: Some(entered.header), key: entered.place.key })
@@ -65,7 +66,10 @@ async fn lock(
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let handle = &self.front.handle;
-        let work = async move |caller: Caller, request| lock(handle, &caller, request).await;
+        let record_wait = self.front.wait_recorder(&self.lock, &request);
+        let work = move |caller: Caller, request| async move {
+            lock(handle, &caller, request, || record_wait(&caller.who)).await
+        };
         self.front.unary_status(&self.lock, request, work).await
     }
 

@@ -169,7 +169,14 @@ impl Pen {
 }
 
 fn append_to(path: &Path) -> io::Result<File> {
-    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
+    let mut options = OpenOptions::new();
+    options.append(true).create(true).mode(0o600);
+    // Opening a pipe waits for a reader; this fails instead. Writes are meant to wait, though.
+    let _probe = options.clone().custom_flags(libc::O_NONBLOCK).open(path).map_err(|error| {
+        let has_no_reader = error.raw_os_error() == Some(libc::ENXIO);
+        if has_no_reader { io::Error::other(format!("nobody reads it: {error}")) } else { error }
+    })?;
+    options.open(path)
 }
 
 /// Whether the file still has this name.

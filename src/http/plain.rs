@@ -80,10 +80,12 @@ pub fn misdirected(text: String) -> Response<Body> {
 
 /// Refuses a JSON call that has only a certificate to say who it comes from. The text is etcd's.
 pub fn name_ignored() -> Response<Body> {
-    let text = "CommonName of client sending a request against gateway will be ignored and not \
-                used as expected\n";
-    reply(StatusCode::BAD_REQUEST, TEXT, text.to_string())
+    reply(StatusCode::BAD_REQUEST, TEXT, format!("{NAME_IGNORED}\n"))
 }
+
+/// The text of `name_ignored`, which is etcd's.
+pub const NAME_IGNORED: &str = "CommonName of client sending a request against gateway will be \
+                                ignored and not used as expected";
 
 fn not_found() -> Response<Body> {
     reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_string())

@@ -1,7 +1,7 @@
 //! What each port serves, and the settings of its connections.
 
 use crate::access::certificate::CertificateName;
-use crate::api::audit::Audit;
+use crate::api::audit::{Audit, Origin};
 use crate::env::clock::Mono;
 use crate::env::rarely::Rarely;
 use crate::env::signal::Signal;
@@ -236,7 +236,15 @@ impl Site {
         if let Some(refusal) = access.refusal(&request).filter(|_| !is_secure) {
             return plain::misdirected(refusal);
         }
-        if calls.is_some() && self.expects_name_to_count(&request) {
+        if let Some((_, gateway)) = calls
+            && self.expects_name_to_count(&request)
+        {
+            if let Some(audit) = &self.options.audit
+                && let Some(call) = gateway.call_at(request.uri().path())
+            {
+                let refusal = Status::invalid_argument(plain::NAME_IGNORED);
+                audit.deny(call, Origin::new(request.extensions()), &refusal);
+            }
             return plain::name_ignored();
         }
         let origin = request.headers().get(ORIGIN).cloned();

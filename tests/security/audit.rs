@@ -115,3 +115,39 @@ async fn changes_of_users_and_members_are_recorded() {
     assert!(lines.len() == 2 && lines.iter().all(|line| line["user"] == "root"), "{lines:?}");
     assert!(lines[0]["name"] == "ann" && lines[1]["urls"] == "http://127.0.0.1:1", "{lines:?}");
 }
+
+#[tokio::test]
+async fn a_call_that_waits_in_a_queue_is_recorded_before_it_ends() {
+    let member = Audited::start("writes:/own/").await;
+    for rpc in ["Lock", "Campaign"] {
+        let request = json!({"name": b(&format!("/own/{rpc}"))});
+        member.root.ok(rpc, request.clone()).await;
+        let ann = member.root.sign_in("ann").await;
+        let waiting = tokio::spawn(async move { ann.call(rpc, request).await });
+        let is_its = |line: &Value| {
+            line["user"] == "ann"
+                && line["queue"] == "entered"
+                && line["writes"][0]["from"] == format!("/own/{rpc}/")
+        };
+        until("it is recorded", async || {
+            let text = std::fs::read_to_string(member.dir.join("log")).expect("it is there");
+            text.lines().filter_map(|line| serde_json::from_str(line).ok()).any(|one| is_its(&one))
+        })
+        .await;
+        assert!(!waiting.is_finished());
+    }
+}
+
+#[tokio::test]
+async fn no_decoys_hide_a_chosen_key() {
+    let mut member = Audited::start("reads:/s/").await;
+    for distinct in [1, 100] {
+        let decoys = (0..100).map(|number| format!("/s/{}", number % distinct));
+        let read = |key: String| json!({"requestRange": {"key": b(&key)}});
+        let reads: Vec<Value> = decoys.chain(["/s/db".to_string()]).map(read).collect();
+        member.root.ok("Txn", json!({"success": reads})).await;
+        let lines = member.lines().await;
+        let shown: Vec<_> = lines.iter().flat_map(|l| l["reads"].as_array()).flatten().collect();
+        assert!(shown.len() == distinct + 1 && shown[distinct] == "/s/db", "{lines:?}");
+    }
+}

@@ -42,3 +42,13 @@ async fn only_the_name_of_an_unknown_variable_is_logged() {
     until("it warns", async || log().contains("ETCD_ROOT_PASSWORD")).await;
     assert!(!log().contains("made-up"), "{}", log());
 }
+
+#[tokio::test]
+async fn an_audit_log_in_a_pipe_without_a_reader_ends_the_start_with_a_reason() {
+    let mut cluster = Cluster::prepare(&program(), 1, &[]).expect("a directory");
+    let pipe = cluster.members[0].dir.with_extension("pipe").display().to_string();
+    let script = r#"mkfifo "$0"; exec "$@" --audit-log="$0""#;
+    cluster.members[0].launcher = ["sh", "-c", script, &pipe].map(String::from).into();
+    cluster.spawn(0).expect("it starts");
+    until("it says why", async || cluster.log(0).expect("a log").contains("nobody reads it")).await;
+}

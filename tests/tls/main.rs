@@ -190,7 +190,9 @@ fn replace(path: &Path, bytes: &[u8]) {
 #[tokio::test]
 async fn a_json_call_is_not_signed_by_its_certificate() {
     let files = Files::new();
-    let cluster = start(1, &files.flags("", 1), |member| secure(&mut member.client_url));
+    let audit = vec![files.flag("audit-log", "audit"), "--audit-rules=writes,denied".to_string()];
+    let flags = [files.flags("", 1), audit].concat();
+    let cluster = start(1, &flags, |member| secure(&mut member.client_url));
     let at = address(&cluster.members[0].client_url);
     let root = Client::new(&files.authority, Some(&files.authority.sign(2, "root")));
     let call = async |path: &str, token: &str, body: &str| {
@@ -217,6 +219,15 @@ async fn a_json_call_is_not_signed_by_its_certificate() {
     let token = signed_in.split(r#""token":""#).nth(1).and_then(|rest| rest.split('"').next());
     let found = call("kv/range", token.expect(&signed_in), range).await;
     assert!(found.starts_with("HTTP/1.1 200") && found.contains(r#""count":"1""#), "{found}");
+    let (begin, mut log) = (Instant::now(), String::new());
+    while !log.contains("CommonName of client") {
+        assert!(begin.elapsed() < LIMIT, "{log}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        log = fs::read_to_string(files.path("audit")).expect("it is there");
+    }
+    for call in ["Put", "Range"] {
+        assert!(log.contains(&format!(r#"KV/{call}","certificate":"root","from""#)), "{log}");
+    }
 }
 
 #[tokio::test]

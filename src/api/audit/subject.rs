@@ -10,8 +10,9 @@ use crate::server::calls::recipes::{prefix_end, queue_prefix};
 use bytes::Bytes;
 use serde::Serialize;
 
-/// The most keys or ranges that a line names. A key or name is cut after so many bytes.
-const SHOWN_KEYS_MAX: usize = 64;
+/// The most keys or ranges that a line names.
+pub const SHOWN_KEYS_MAX: usize = 64;
+/// A key or name is cut after so many bytes.
 const SHOWN_BYTES_MAX: usize = 256;
 
 /// The part of the API that a request belongs to.
@@ -29,7 +30,7 @@ pub enum Area {
 }
 
 /// Keys that a request reads or writes: a range in the form of the API.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Keys {
     pub key: Bytes,
     pub range_end: Bytes,

@@ -12,7 +12,7 @@
 mod messages;
 pub mod paths;
 
-use crate::api::audit::Address;
+use crate::api::audit::Origin;
 use crate::api::max_message_bytes;
 use crate::env::clock::Clock;
 use crate::http::grpc::{self, Services};
@@ -76,6 +76,12 @@ impl Gateway {
         }
     }
 
+    /// The name in gRPC of the call that has this path, such as `etcdserverpb.KV/Put`.
+    pub fn call_at(&self, path: &str) -> Option<String> {
+        let method = self.methods.get(paths::behind_prefix(path)?)?;
+        Some(format!("{}/{}", method.parent_service().full_name(), method.name()))
+    }
+
     /// Answers a request if its path belongs to the gateway. Otherwise returns the request.
     pub async fn answer(
         &self,
@@ -125,9 +131,7 @@ impl Gateway {
         *request.uri_mut() = address.parse().expect("names make an address");
         *request.method_mut() = Method::POST;
         *request.headers_mut() = metadata(&head.headers);
-        if let Some(address) = head.extensions.get::<Address>() {
-            request.extensions_mut().insert(*address);
-        }
+        request.extensions_mut().insert(Origin::new(&head.extensions));
         let mut answers = Answers::new(grpc::answer(services, request).await);
         if method.is_server_streaming() {
             return Ok(lines(answers, from).await);

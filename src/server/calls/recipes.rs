@@ -130,6 +130,18 @@ impl Handle {
         lease: i64,
         value: Bytes,
     ) -> Result<Option<Entered>> {
+        self.take_turn_with(caller, prefix, lease, value, || ()).await
+    }
+
+    /// Like `take_turn`. Calls `on_wait` if the key is written and is not the first.
+    pub async fn take_turn_with(
+        &self,
+        caller: &Caller,
+        prefix: &Bytes,
+        lease: i64,
+        value: Bytes,
+        on_wait: impl FnOnce(),
+    ) -> Result<Option<Entered>> {
         let (reply, answer) = oneshot::channel();
         let (handle, queue) = (self.clone(), prefix.clone());
         let who = caller.clone();
@@ -146,6 +158,7 @@ impl Handle {
         });
         let (mut entered, guard) = answer.await.map_err(|_| Error::Stopped)??;
         if entered.waits {
+            on_wait();
             let (caller, place) = (&caller.for_long(), &entered.place);
             let may_wait = |judge: &Judge| {
                 judge.access.may_write(judge.who, &place.key, &[])?;
