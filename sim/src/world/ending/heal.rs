@@ -15,8 +15,8 @@ use crate::plan::Plan;
 use crate::random::Stream;
 use crate::world::actors::client::Caller;
 use crate::world::actors::{guards, operator};
-use crate::world::faults::corruption;
 use crate::world::faults::tasks::usual_latency;
+use crate::world::faults::{corruption, freeze};
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::owned::Owned;
 use crate::world::harness::waiting::{agreed_leader, limit, wait_until};
@@ -115,6 +115,7 @@ pub async fn heal(cluster: &Cluster) -> Healing {
     healing.silence = silence::demand(cluster, &standing).await;
     carried_lease::demand(cluster, &standing).await;
     hurried_lease::demand(cluster, &standing).await;
+    freeze::repeat(cluster, &standing).await;
     if cluster.plan().mode == Mode::Liveness {
         // Members outside of the core receive no messages, so a leader among them must step down.
         let until = healing.healed_at + healing.limit;

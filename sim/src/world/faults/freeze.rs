@@ -1,11 +1,15 @@
 //! Freezes a member between the two steps of a put: its caller waits, and the consensus task has
 //! not seen it yet. When the member goes on, the put has timed out.
 
+use crate::fault::Fault;
 use crate::history::{Operation, Outcome};
 use crate::model::{Put, Request};
+use crate::moment::Nanos;
+use crate::options::Mode;
 use crate::wire;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::FREEZE_CLIENT;
+use crate::world::harness::waiting::wait_for_leader;
 use detcd::api::status::to_status;
 use detcd::server::calls::handle::{Caller, Handle};
 use detcd::server::member::event::Event;
@@ -14,9 +18,33 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Sends the put, freezes the member for `time`, and records the outcome. `number` is that of the
-/// action in the plan.
+/// The fault of a plan. `number` is that of its action.
 pub async fn run(cluster: &Cluster, number: usize, member: usize, time: Duration) {
+    freeze(cluster, number, member, time, cluster.plan().duration_ms * 1_000_000).await;
+}
+
+/// Repeats the plan's first freeze after the healing, on a follower. Among other faults a frozen
+/// member seldom lives to go on, and to find the same leader.
+pub async fn repeat(cluster: &Cluster, core: &[usize]) {
+    let plan = cluster.plan();
+    let time = plan.actions.iter().find_map(|action| match action.fault {
+        Fault::Freeze { for_ms, .. } => Some(Duration::from_millis(for_ms)),
+        _ => None,
+    });
+    let Some(time) = time.filter(|_| plan.mode == Mode::Safety && core.len() > 2) else { return };
+    wait_for_leader(cluster, core).await;
+    let leader = cluster.book().lock().members[core[0]].leader;
+    let Some(&follower) = core.iter().find(|member| Some(**member) != leader) else { return };
+    let second = Duration::from_secs(1);
+    let latest = cluster.book().now() + second.as_nanos() as Nanos;
+    freeze(cluster, plan.actions.len(), follower, time, latest).await;
+    tokio::time::sleep(second * 2).await;
+    wait_for_leader(cluster, core).await;
+}
+
+/// Sends the put, freezes the member for `time` if it takes the put before `latest`, and records
+/// the outcome.
+async fn freeze(cluster: &Cluster, number: usize, member: usize, time: Duration, latest: Nanos) {
     let put = Put::of("frozen", format!("frozen-{number}"));
     let (sent, frozen) = (wire::put(&put), cluster.clone());
     let call = cluster.within(member, move |server: Handle| async move {
@@ -29,8 +57,7 @@ pub async fn run(cluster: &Cluster, number: usize, member: usize, time: Duration
         poll_fn(|cx| {
             let before = shared.pending().len();
             let polled = answer.as_mut().poll(cx);
-            let has_faults = frozen.book().now() < frozen.plan().duration_ms * 1_000_000;
-            if shared.pending().len() > before && has_faults {
+            if shared.pending().len() > before && frozen.book().now() < latest {
                 frozen.stand_still(member, Instant::now() + time);
                 frozen.book().reach("frozen with a request in its inbox");
             }
