@@ -158,13 +158,13 @@ impl Operator {
     }
 
     /// Whether a quorum keeps its disks without this member. An added member that has not come up
-    /// yet does not count.
+    /// yet does not count. A removed one is needed until it stops: the others may not know yet.
     fn may_lose(&self, lost: usize) -> bool {
         let book = self.book.lock();
         let voters = book.voters();
         let keeps = |m: &&usize| !book.members[**m].out && book.members[**m].persisted > 0;
         let left = voters.iter().filter(|m| **m != lost).filter(keeps).count();
-        left > voters.len() / 2
+        left > voters.len() / 2 && !book.is_removed(lost)
     }
 
     async fn add(&mut self, seat: usize, is_learner: bool) -> bool {
