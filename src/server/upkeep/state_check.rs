@@ -107,9 +107,17 @@ struct Question {
 /// Compares states until the server stops.
 pub async fn run(handle: Handle, rebuilds: mpsc::Sender<Rebuild>) {
     let (shared, peers) = (handle.shared().clone(), handle.peers().clone());
-    let (clients, question, sound_at, turns) = (BTreeMap::new(), None, 0, 0);
-    let mut checker =
-        StateChecker { handle, shared, peers, rebuilds, clients, question, sound_at, turns };
+    let mut checker = StateChecker {
+        handle,
+        shared,
+        peers,
+        rebuilds,
+        clients: BTreeMap::new(),
+        question: None,
+        asked_at: 0,
+        sound_at: 0,
+        turns: 0,
+    };
     while checker.shared.stop_reason().is_none() {
         checker.round().await;
         let pause = if checker.shared.is_trusted() { INTERVAL } else { INTERVAL / 4 };
@@ -124,6 +132,9 @@ struct StateChecker {
     rebuilds: mpsc::Sender<Rebuild>,
     clients: BTreeMap<NodeId, PeerClient<Channel>>,
     question: Option<Question>,
+    /// The index of the last question, answered or not. The next one is chosen from there: members
+    /// that have restarted since may never be able to answer this one.
+    asked_at: Index,
     /// The last index at which a majority had the same state as this member.
     sound_at: Index,
     /// The number of rebuilds that were requested, so that each one tries another member.
@@ -141,6 +152,7 @@ impl StateChecker {
         if let Some(mut question) = self.question.take()
             && question.swaps == self.shared.swaps.get()
         {
+            self.asked_at = question.index;
             self.ask(&voters, &mut question).await;
             let is_damaged = self.shared.state().store.is_damaged();
             let own = (!is_damaged).then_some(question.own);
@@ -210,7 +222,7 @@ impl StateChecker {
     fn choose(&self) -> Option<Question> {
         let swaps = self.shared.swaps.get();
         let hashes = self.shared.hashes();
-        let index = hashes.agreed_index(self.sound_at)?;
+        let index = hashes.agreed_index(self.asked_at)?;
         let own = hashes.at(index)?;
         let is_known = index == self.sound_at && self.shared.is_trusted();
         (!is_known).then(|| Question { index, own, answers: BTreeMap::new(), rounds: 0, swaps })
