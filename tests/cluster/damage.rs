@@ -4,6 +4,7 @@
 
 use crate::client::{bounded, channel, get_request, kv, leader, put, put_request, wait_writable};
 use crate::program;
+use crate::states::wait_state;
 use detcd::pb::etcdserverpb as pb;
 use detcd::storage::segment::SegmentName;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -418,6 +419,7 @@ async fn what_nobody_has_any_more_is_given_up_by_hand() {
         assert!(begin.elapsed() < PATIENCE, "{:?}", cluster.log(0));
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    wait_state(&urls[2], "catching-up").await;
     put(&urls[2], "key", "value").await.expect_err("nobody leads");
     (0..3).for_each(|index| cluster.kill(index).expect("the member dies"));
     cluster.spawn_with(2, &["--force-new-cluster"]).expect("the member that lags starts alone");

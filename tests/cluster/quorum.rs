@@ -2,6 +2,7 @@
 
 use crate::client::{bounded, get_request, kv, put, put_request, status, wait_writable};
 use crate::program;
+use crate::states::wait_state;
 use process::Cluster;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
@@ -93,6 +94,7 @@ async fn the_first_member_of_three_names_the_others_and_is_ready_when_one_has_co
         assert!(begin.elapsed() < REQUEST_TIMEOUT + SLACK, "{:?}", cluster.log(0));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    wait_state(&cluster.members[0].client_url, "catching-up").await;
     let log = cluster.log(0).expect("its log");
     assert!(!log.contains("ready to serve client requests"), "{log}");
     cluster.spawn(1).expect("the second one starts");

@@ -27,7 +27,8 @@ async fn state(url: &str) -> String {
     status.and_then(|status| Some(status["state"].as_str()?.to_string())).unwrap_or_default()
 }
 
-async fn wait_state(url: &str, wanted: &str) {
+/// Waits until `/status` at `url` names this state.
+pub async fn wait_state(url: &str, wanted: &str) {
     let begin = Instant::now();
     while state(url).await != wanted {
         assert!(begin.elapsed() < LIMIT, "{url} is {:?}, not {wanted}", state(url).await);
