@@ -283,7 +283,7 @@ impl SimDisk {
         state.begin_process();
     }
 
-    /// Puts what is on the platter of `copy` in the place of this disk's contents.
+    /// Replaces the contents of this disk with the durable image of `copy`.
     pub fn go_back_to(&self, copy: &SimDisk) {
         let tree = std::mem::take(&mut copy.platter_image().state().tree);
         let mut state = self.state();
