@@ -3,10 +3,10 @@
 //! Start a server with `cargo run --release`, and then this in two terminals, with different names:
 //! `cargo run --example leader_election -- blue`
 
-use detcd::pb::etcdserverpb::lease_client::LeaseClient;
-use detcd::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
-use detcd::pb::v3electionpb::election_client::ElectionClient;
-use detcd::pb::v3electionpb::{CampaignRequest, ResignRequest};
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use detcd_proto::v3electionpb::election_client::ElectionClient;
+use detcd_proto::v3electionpb::{CampaignRequest, ResignRequest};
 use futures::stream;
 use std::error::Error;
 use std::time::Duration;

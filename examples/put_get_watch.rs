@@ -1,12 +1,12 @@
 //! Watches a folder of keys, writes into it, and reads it.
 //!
 //! Start a server with `cargo run --release`, and then `cargo run --example put_get_watch`. The
-//! clients in `detcd::pb` are generated from `proto/`. Any other client of etcd works as well.
+//! clients in `detcd_proto` are generated from `proto/`. Any other client of etcd works as well.
 
-use detcd::pb::etcdserverpb::kv_client::KvClient;
-use detcd::pb::etcdserverpb::watch_client::WatchClient;
-use detcd::pb::etcdserverpb::watch_request::RequestUnion;
-use detcd::pb::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
 use futures::{StreamExt, stream};
 use std::error::Error;
 use tonic::transport::Endpoint;

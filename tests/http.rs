@@ -1,23 +1,24 @@
 //! Tests of one server in this process with a real socket: the answers over plain HTTP, and gRPC on
 //! the same port.
 
-use detcd::config::url::Url;
-use detcd::env::Env;
-use detcd::env::clock::RealClock;
-use detcd::env::mem_disk::MemDisk;
-use detcd::env::recorder::NoRecorder;
-use detcd::env::secrets::SystemSecrets;
-use detcd::http::site::{Options, Site};
-use detcd::http::threads::Threads;
-use detcd::http::{self, access::Access};
-use detcd::pb::etcdserverpb::kv_client::KvClient;
-use detcd::pb::etcdserverpb::lease_client::LeaseClient;
-use detcd::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest};
-use detcd::pb::raftpb::peer_client::PeerClient;
-use detcd::pb::raftpb::{PeerBatch, PeerHeader};
-use detcd::server::Server;
-use detcd::server::member::shared::Limits;
-use detcd::server::startup::server_config::ServerConfig;
+use detcd_config::url::Url;
+use detcd_env::Env;
+use detcd_env::clock::RealClock;
+use detcd_env::mem_disk::MemDisk;
+use detcd_env::recorder::NoRecorder;
+use detcd_env::secrets::SystemSecrets;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest};
+use detcd_proto::raftpb::peer_client::PeerClient;
+use detcd_proto::raftpb::{PeerBatch, PeerHeader};
+use detcd_server::http;
+use detcd_server::http::access::Access;
+use detcd_server::http::site::{Options, Site};
+use detcd_server::http::threads::Threads;
+use detcd_server::member::shared::Limits;
+use detcd_server::server::Server;
+use detcd_server::startup::server_config::ServerConfig;
 use futures::StreamExt;
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -1,17 +1,17 @@
 //! Tests three servers in one process, with the real runtime and with disks in memory.
 
-use detcd::env::Env;
-use detcd::env::clock::RealClock;
-use detcd::env::mem_disk::MemDisk;
-use detcd::env::recorder::NoRecorder;
-use detcd::env::secrets::SystemSecrets;
-use detcd::pb::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use detcd::pb::etcdserverpb::request_op::Request;
-use detcd::pb::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use detcd::server::calls::handle::Caller;
-use detcd::server::member::checkpointing::CheckpointOptions;
-use detcd::server::startup::server_config::ServerConfig;
-use detcd::server::{Server, serve_peers};
+use detcd_env::Env;
+use detcd_env::clock::RealClock;
+use detcd_env::mem_disk::MemDisk;
+use detcd_env::recorder::NoRecorder;
+use detcd_env::secrets::SystemSecrets;
+use detcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use detcd_server::member::checkpointing::CheckpointOptions;
+use detcd_server::server::{Server, serve_peers};
+use detcd_server::service::handle::Caller;
+use detcd_server::startup::server_config::ServerConfig;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

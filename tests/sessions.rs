@@ -2,22 +2,22 @@
 //! minutes of a lease pass at once, and nothing depends on the speed of the machine.
 
 use bytes::Bytes;
-use detcd::access::identity::Identity;
-use detcd::env::Env;
-use detcd::env::clock::{Clock, ManualClock};
-use detcd::env::mem_disk::MemDisk;
-use detcd::env::recorder::NoRecorder;
-use detcd::env::secrets::SystemSecrets;
-use detcd::error::Error;
-use detcd::pb::etcdserverpb::{
+use detcd_env::Env;
+use detcd_env::clock::{Clock, ManualClock};
+use detcd_env::mem_disk::MemDisk;
+use detcd_env::recorder::NoRecorder;
+use detcd_env::secrets::SystemSecrets;
+use detcd_proto::error::Error;
+use detcd_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     PutRequest, RangeRequest, WatchCreateRequest, WatchResponse,
 };
-use detcd::server::Server;
-use detcd::server::calls::handle::{Caller, Handle};
-use detcd::server::calls::recipes::queue_prefix;
-use detcd::server::calls::watch_stream::WatchSession;
-use detcd::server::startup::server_config::ServerConfig;
+use detcd_server::server::Server;
+use detcd_server::service::handle::{Caller, Handle};
+use detcd_server::service::recipes::queue_prefix;
+use detcd_server::service::watch_stream::WatchSession;
+use detcd_server::startup::server_config::ServerConfig;
+use detcd_state::auth::identity::Identity;
 use futures::FutureExt;
 use std::future::Future;
 use std::sync::Arc;
@@ -380,10 +380,10 @@ async fn streams_end_when_the_server_stops() {
 
 #[tokio::test]
 async fn salts_and_tokens_do_not_follow_from_the_seed() {
-    use detcd::apply::request::Op;
-    use detcd::pb::etcdserverpb::{
+    use detcd_proto::etcdserverpb::{
         AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
     };
+    use detcd_state::apply::request::Op;
     let mut drawn = Vec::new();
     for _ in 0..2 {
         let config = ServerConfig { bcrypt_cost: 4, ..ServerConfig::default() };

@@ -4,7 +4,7 @@
 //! The tests read the text of all source files, with comments and the contents of strings blanked
 //! out. A failure lists every violation with its file and line.
 
-use detcd::config::flags::{FLAGS, Flag, Status};
+use detcd_config::flags::{FLAGS, Flag, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

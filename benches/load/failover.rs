@@ -1,7 +1,8 @@
 //! Puts through a change of leader: how long until one succeeds again.
 
 use crate::workload::{kv, open};
-use detcd::pb::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient};
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 

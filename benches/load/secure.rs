@@ -1,13 +1,14 @@
 //! Members with TLS and users, and clients with certificates, made for one comparison.
 
 use crate::workload::open;
-use detcd::config::settings::{self, Start};
-use detcd::env::clock::RealClock;
-use detcd::pb::etcdserverpb::{self as pb, auth_client::AuthClient};
-use detcd::server::peers::dialer::Connect;
-use detcd::tls::checks::Checks;
-use detcd::tls::dialer::MemberDialer;
-use detcd::tls::identity::Identity;
+use detcd_config::settings::{self, Start};
+use detcd_env::clock::RealClock;
+use detcd_net::connect::Connect;
+use detcd_net::tls::checks::Checks;
+use detcd_net::tls::dialer::MemberDialer;
+use detcd_net::tls::identity::Identity;
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::auth_client::AuthClient;
 use process::Cluster;
 use process::certificates::Certificates;
 use std::path::Path;

@@ -4,8 +4,10 @@
 use crate::options::Options;
 use crate::stats::Sample;
 use crate::workload::{Tickets, kv, open, value};
-use detcd::pb::etcdserverpb::watch_request::RequestUnion;
-use detcd::pb::etcdserverpb::{self as pb, lease_client::LeaseClient, watch_client::WatchClient};
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use futures::channel::{mpsc, oneshot};
 use process::usage;
 use prost::bytes::Bytes;

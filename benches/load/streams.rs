@@ -3,7 +3,9 @@
 use crate::options::Options;
 use crate::stats::Sample;
 use crate::workload::{Tickets, kv, open, value};
-use detcd::pb::etcdserverpb::{self as pb, lease_client::LeaseClient, watch_client::WatchClient};
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use futures::channel::mpsc;
 use prost::bytes::Bytes;
 use std::sync::Arc;

@@ -3,7 +3,9 @@
 use crate::options::{Kind, Options};
 use crate::secure;
 use crate::stats::Sample;
-use detcd::pb::etcdserverpb::{self as pb, kv_client::KvClient, lease_client::LeaseClient};
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};

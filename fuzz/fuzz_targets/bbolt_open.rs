@@ -1,9 +1,9 @@
 //! Any bytes as a backup: reading it gives its items or an error, and never a panic.
 #![no_main]
 
-use detcd::env::disk::Disk;
-use detcd::env::mem_disk::MemDisk;
-use detcd::server::startup::restore::BackupFile;
+use detcd_env::disk::Disk;
+use detcd_env::mem_disk::MemDisk;
+use detcd_storage::restore::BackupFile;
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! Any text as a configuration file, as arguments, and as lists of addresses: an error or a value.
 #![no_main]
 
-use detcd::config::url::Url;
-use detcd::config::{duration, flags, settings, yaml};
+use detcd_config::url::Url;
+use detcd_config::{duration, flags, settings, yaml};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

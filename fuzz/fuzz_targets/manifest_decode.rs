@@ -1,7 +1,7 @@
 //! Any bytes as a manifest: an error, or a manifest that comes back when it is written and read.
 #![no_main]
 
-use detcd::storage::manifest::Manifest;
+use detcd_storage::manifest::Manifest;
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
 

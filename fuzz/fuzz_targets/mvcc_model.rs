@@ -3,9 +3,9 @@
 #![no_main]
 
 use bytes::Bytes;
-use detcd::mvcc::store::Store;
-use detcd::mvcc::txn::Transaction;
-use detcd::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use detcd_state::mvcc::store::Store;
+use detcd_state::mvcc::txn::Transaction;
 use libfuzzer_sys::fuzz_target;
 use std::collections::BTreeMap;
 

@@ -2,9 +2,9 @@
 #![no_main]
 
 use bytes::Bytes;
-use detcd::access::identity::Identity;
-use detcd::apply::{admission, request};
-use detcd::pb::{etcdserverpb, raftpb};
+use detcd_proto::{etcdserverpb, raftpb};
+use detcd_state::apply::{admission, request};
+use detcd_state::auth::identity::Identity;
 use libfuzzer_sys::fuzz_target;
 use prost::Message;
 

@@ -3,11 +3,11 @@
 #![no_main]
 
 use bytes::Bytes;
-use detcd::env::disk::Disk;
-use detcd::env::mem_disk::MemDisk;
-use detcd::storage::record::Record;
-use detcd::storage::run::{self, Format, Run};
-use detcd::storage::run_writer::write_run;
+use detcd_env::disk::Disk;
+use detcd_env::mem_disk::MemDisk;
+use detcd_storage::record::Record;
+use detcd_storage::run::{self, Format, Run};
+use detcd_storage::run_writer::write_run;
 use futures::executor::block_on;
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
@@ -70,8 +70,7 @@ fuzz_target!(|bytes: &[u8]| {
     let written = records(bytes);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let format = if mode % 4 == 1 { Format::Plain } else { Format::Compressed };
-    let made =
-        block_on(write_run(&shared, dir, (ID, format), written.iter().cloned(), |_, _| {}));
+    let made = block_on(write_run(&shared, dir, (ID, format), written.iter().cloned(), |_, _| {}));
     if made.expect("a disk in memory").is_none() {
         return;
     }

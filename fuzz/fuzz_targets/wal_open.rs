@@ -2,10 +2,10 @@
 //! opens again to the same.
 #![no_main]
 
-use detcd::env::disk::Disk;
-use detcd::env::mem_disk::MemDisk;
-use detcd::storage::segment::SegmentName;
-use detcd::storage::wal::{Wal, WalOptions};
+use detcd_env::disk::Disk;
+use detcd_env::mem_disk::MemDisk;
+use detcd_storage::segment::SegmentName;
+use detcd_storage::wal::{Wal, WalOptions};
 use futures::executor::block_on;
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;

@@ -3,12 +3,14 @@
 #![no_main]
 
 use bytes::Bytes;
-use detcd::mvcc::change::Change;
-use detcd::mvcc::store::Store;
-use detcd::mvcc::txn::Transaction;
-use detcd::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse};
-use detcd::watch::catch_up::StepBudget;
-use detcd::watch::hub::{Hub, HubOptions, StreamId};
+use detcd_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse,
+};
+use detcd_state::mvcc::change::Change;
+use detcd_state::mvcc::store::Store;
+use detcd_state::mvcc::txn::Transaction;
+use detcd_state::watch::catch_up::StepBudget;
+use detcd_state::watch::hub::{Hub, HubOptions, StreamId};
 use libfuzzer_sys::fuzz_target;
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +108,7 @@ impl Reader {
             self.compacted = Some(response.compact_revision);
         }
         for event in response.events {
-            let deleted = event.r#type() == detcd::pb::mvccpb::event::EventType::Delete;
+            let deleted = event.r#type() == detcd_proto::mvccpb::event::EventType::Delete;
             let kv = event.kv.expect("an event has a key");
             self.told.push((kv.mod_revision, kv.key, deleted));
         }

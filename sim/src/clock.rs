@@ -5,7 +5,7 @@
 
 use crate::random::Stream;
 use crate::timer::{Alarm, Timer};
-use detcd::env::clock::{Clock, Mono};
+use detcd_env::clock::{Clock, Mono};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::future::Future;

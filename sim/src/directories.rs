@@ -1,7 +1,7 @@
 //! The directories of a member.
 
 use crate::disk::SimDisk;
-use detcd::storage::wal_location;
+use detcd_storage::wal_location;
 use std::path::{Path, PathBuf};
 
 pub const DATA_DIR: &str = "/data";

@@ -5,8 +5,8 @@
 //! in your service or beside it.
 //!
 //! ```no_run
-//! use detcd::pb::etcdserverpb::PutRequest;
-//! use detcd::pb::etcdserverpb::kv_client::KvClient;
+//! use detcd_proto::etcdserverpb::PutRequest;
+//! use detcd_proto::etcdserverpb::kv_client::KvClient;
 //! use sim::lab::{Lab, Simulation};
 //! use std::time::Duration;
 //! use tonic::transport::Channel;
@@ -33,7 +33,7 @@
 //!
 //! - The package is built with `--cfg madsim`. Its `tokio` is the crate `madsim-tokio`, its `tonic`
 //!   is `madsim-tonic`.
-//! - A service reaches the members with the clients in [`detcd::pb`]. Other client libraries open
+//! - A service reaches the members with the clients in [`detcd_proto`]. Other client libraries open
 //!   real connections, and here there are none.
 //! - A service may not start threads or use `tokio::fs`. So that a seed gives the same run each
 //!   time, every `tokio::select!` begins with `biased;`, and `tokio::sync::watch` has one receiver.

@@ -2,9 +2,9 @@
 //! printed with every plan, and can be edited.
 
 use crate::random::Stream;
-use detcd::lease::CHECKPOINT_INTERVAL;
-use detcd::server::member::checkpointing::CheckpointOptions;
-use detcd::server::member::shared::Limits;
+use detcd_server::member::checkpointing::CheckpointOptions;
+use detcd_server::member::shared::Limits;
+use detcd_state::lease::CHECKPOINT_INTERVAL;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

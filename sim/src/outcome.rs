@@ -4,7 +4,7 @@ use crate::checker::{Guarantee, Violation};
 use crate::history::History;
 use crate::marks::Marks;
 use crate::plan::Plan;
-use detcd::timeline::record::Record;
+use detcd_timeline::record::Record;
 use std::collections::BTreeMap;
 
 /// The result of one plan.

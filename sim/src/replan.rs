@@ -9,10 +9,10 @@
 use crate::fault::{Action, Fault, Shape, Target};
 use crate::options::{Checkpoints, Mode, Options, Weights, Workload};
 use crate::plan::Plan;
-use detcd::env::flight::line::{Summary, What};
-use detcd::timeline::recording::trouble::{Cast, Kind, Trouble};
-use detcd::timeline::recording::{Recording, WallMicros};
-use detcd::timeline::{Micros, Timeline};
+use detcd_env::flight::line::{Summary, What};
+use detcd_timeline::recording::trouble::{Cast, Kind, Trouble};
+use detcd_timeline::recording::{Recording, WallMicros};
+use detcd_timeline::{Micros, Timeline};
 
 /// Faults that are further than this from the longest time without a leader belong to another
 /// incident.
@@ -155,10 +155,10 @@ fn median(mut values: Vec<u64>, otherwise: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd::env::flight::line::Writer;
-    use detcd::env::recorder::{Event, RoleName};
-    use detcd::timeline::fold::fold;
-    use detcd::timeline::record::{Happening, Loss, Record, What};
+    use detcd_env::flight::line::Writer;
+    use detcd_env::recorder::{Event, RoleName};
+    use detcd_timeline::fold::fold;
+    use detcd_timeline::record::{Happening, Loss, Record, What};
     use std::collections::BTreeMap;
 
     const SECOND: WallMicros = 1_000_000;

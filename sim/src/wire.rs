@@ -8,11 +8,11 @@ use crate::model::{
 };
 use crate::moment::Nanos;
 use bytes::Bytes;
-use detcd::apply::request::Op;
-use detcd::pb::etcdserverpb as api;
-use detcd::pb::etcdserverpb::kv_client::KvClient;
-use detcd::pb::etcdserverpb::{compare, range_request, request_op, response_op};
-use detcd::pb::mvccpb;
+use detcd_proto::etcdserverpb as api;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::{compare, range_request, request_op, response_op};
+use detcd_proto::mvccpb;
+use detcd_state::apply::request::Op;
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -2,7 +2,7 @@
 
 use crate::client::{channel, kv, put_request, wait_writable};
 use crate::program;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use process::{Cluster, scratch_dir};
 use serde_json::Value;

@@ -2,7 +2,8 @@
 
 use crate::client::{CALL_MAX, bounded, channel, put, wait_writable};
 use crate::program;
-use detcd::pb::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
+use detcd_proto::etcdserverpb::SnapshotRequest;
+use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use process::{Cluster, usage};
 use std::time::Duration;
 

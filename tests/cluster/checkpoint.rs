@@ -4,7 +4,7 @@
 use crate::client::{CALL_MAX, bounded, channel, kv, leader, put, wait_writable};
 use crate::kill::everything;
 use crate::program;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use process::Cluster;

@@ -1,6 +1,6 @@
 //! Calls one member by its address, with a time limit for each call.
 
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 use std::time::{Duration, Instant};

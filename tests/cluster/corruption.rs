@@ -4,12 +4,12 @@
 use crate::client::{bounded, channel, get_request, kv, put, wait_writable};
 use crate::program;
 use bytes::Bytes;
-use detcd::env::disk::Disk;
-use detcd::env::real_disk::RealDisk;
-use detcd::pb::etcdserverpb as pb;
-use detcd::storage::manifest::Manifest;
-use detcd::storage::run::{Run, RunMeta};
-use detcd::storage::run_writer::write_run;
+use detcd_env::disk::Disk;
+use detcd_env::real_disk::RealDisk;
+use detcd_proto::etcdserverpb as pb;
+use detcd_storage::manifest::Manifest;
+use detcd_storage::run::{Run, RunMeta};
+use detcd_storage::run_writer::write_run;
 use pb::alarm_request::AlarmAction;
 use pb::maintenance_client::MaintenanceClient;
 use process::Cluster;

@@ -5,8 +5,8 @@
 use crate::client::{bounded, channel, get_request, kv, leader, put, put_request, wait_writable};
 use crate::program;
 use crate::states::wait_state;
-use detcd::pb::etcdserverpb as pb;
-use detcd::storage::segment::SegmentName;
+use detcd_proto::etcdserverpb as pb;
+use detcd_storage::segment::SegmentName;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::maintenance_client::MaintenanceClient;
 use pb::request_op::Request;
@@ -385,7 +385,7 @@ fn restore(cluster: &Cluster, file: &Path) {
     for member in &cluster.members {
         let broken = member.dir.with_extension("broken");
         fs::rename(&member.dir, &broken).expect("what was there is kept");
-        let done = Command::new(env!("CARGO_BIN_EXE_detcdutl"))
+        let done = Command::new(process::binary("detcdutl"))
             .args(["snapshot", "restore"])
             .arg(file)
             .args(["--name", &member.name, "--initial-cluster", &all.join(",")])

@@ -3,7 +3,7 @@
 
 use crate::client::{bounded, get_request, kv, put, put_request, status, wait_writable};
 use crate::program;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use process::{Cluster, Member};
 use std::fs;
 use std::io::{Read, Write};

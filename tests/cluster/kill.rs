@@ -3,7 +3,7 @@
 
 use crate::client::{CALL_MAX, get_request, kv, leader, put_request, wait_writable};
 use crate::program;
-use detcd::pb::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
 use process::Cluster;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

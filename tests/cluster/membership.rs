@@ -3,7 +3,7 @@
 
 use crate::client::{bounded, channel, kv, leader, put, wait_writable};
 use crate::program;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
 use process::Cluster;
 use sim::checker::linearizability::{Ruling, check};

@@ -2,8 +2,8 @@
 
 use crate::client::{bounded, channel, get_request, kv, leader, put, put_request, wait_writable};
 use crate::program;
-use detcd::metrics::NAMES;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
+use detcd_server::metrics::NAMES;
 use pb::alarm_request::AlarmAction;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;

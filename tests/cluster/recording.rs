@@ -3,10 +3,11 @@
 
 use crate::client::wait_writable;
 use crate::program;
-use detcd::env::real_disk::RealDisk;
-use detcd::timeline::fold::fold;
-use detcd::timeline::recording::trouble::{Cast, Kind, Trouble, troubles};
-use detcd::timeline::recording::{self, merge::merge};
+use detcd_env::real_disk::RealDisk;
+use detcd_timeline::fold::fold;
+use detcd_timeline::recording;
+use detcd_timeline::recording::merge::merge;
+use detcd_timeline::recording::trouble::{Cast, Kind, Trouble, troubles};
 use process::Cluster;
 use process::simulator::simulator;
 use std::path::{Path, PathBuf};
@@ -95,7 +96,7 @@ async fn detcdutl_tells_when_a_member_was_down_and_draws_a_page() {
     assert!(wait_writable(&url, PATIENCE).await, "it takes writes again");
 
     let page = cluster.members[0].dir.with_extension("html");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_detcdutl"));
+    let mut command = Command::new(process::binary("detcdutl"));
     command.arg("timeline").arg(&cluster.members[0].dir).arg("--page").arg(&page);
     // The last events are still being written to the file.
     let began = Instant::now();

@@ -22,7 +22,7 @@ async fn save(cluster: &Cluster, value: &str, file: &Path) {
     let url = &cluster.members[0].client_url;
     assert!(wait_writable(url, SOON).await, "the cluster takes writes");
     put(url, "key", value).await.expect("a put");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
+    let mut command = Command::new(process::binary("detcdctl"));
     let saved = command.args(["--endpoints", url, "snapshot", "save"]).arg(file).output();
     assert!(saved.expect("the client starts").status.success());
 }
@@ -44,7 +44,7 @@ fn restore(cluster: &Cluster, index: usize, file: &Path, more: &[&str]) -> Strin
                 .iter()
                 .all(|word| name(flag).is_some_and(|name| !name.contains(word)))
     };
-    let mut command = Command::new(env!("CARGO_BIN_EXE_detcdutl"));
+    let mut command = Command::new(process::binary("detcdutl"));
     command.args(["snapshot", "restore"]).arg(file).args(more);
     let output = command.args(cluster.flags(index).into_iter().filter(is_taken)).output();
     let output = output.expect("the tool starts");

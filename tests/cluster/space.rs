@@ -5,7 +5,7 @@ use crate::client::{
     bounded, channel, get_request, kv, leader, put, put_request, status, wait_writable,
 };
 use crate::program;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;

@@ -4,7 +4,7 @@
 use crate::client::{bounded, channel, get_request, kv, leader, page, put, put_request};
 use crate::client::{status, wait_writable};
 use crate::program;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
 use pb::auth_client::AuthClient;
 use pb::cluster_client::ClusterClient;

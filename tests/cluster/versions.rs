@@ -2,7 +2,7 @@
 
 use crate::client::{bounded, channel, status, wait_writable};
 use crate::program;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::downgrade_request::DowngradeAction;
 use pb::maintenance_client::MaintenanceClient;
 use process::Cluster;

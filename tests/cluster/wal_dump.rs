@@ -2,7 +2,7 @@
 
 use crate::client::{bounded, channel, put, wait_writable};
 use crate::program;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::lease_client::LeaseClient;
 use process::Cluster;
 use serde_json::Value;
@@ -14,7 +14,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(60);
 
 fn dump(args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_detcdutl"));
+    let mut command = Command::new(process::binary("detcdutl"));
     command.args(["wal", "dump"]).args(args).output().expect("detcdutl runs")
 }
 

@@ -166,7 +166,7 @@ fn own_client(
     ours: &[Transcript],
 ) -> Result<(Vec<Transcript>, Vec<Transcript>), String> {
     let Some(etcdctl) = options.etcdctls.first() else { return Ok((Vec::new(), Vec::new())) };
-    let own = PathBuf::from(env!("CARGO_BIN_EXE_detcdctl"));
+    let own = PathBuf::from(process::binary("detcdctl"));
     let own = Options { etcdctls: vec![own], ..Options::default() };
     let start = Cluster::start_like(&options.other, addresses);
     let mut cluster = start.map_err(|error| format!("detcd: {error}"))?;

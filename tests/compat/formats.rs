@@ -59,7 +59,7 @@ fn run() -> Result<usize, String> {
 /// Runs the script four times in each format.
 fn compare(etcd: &Path, etcdctl: &Path, is_verbose: bool) -> Result<Outcome, String> {
     let detcd = Path::new(env!("CARGO_BIN_EXE_detcd"));
-    let detcdctl = Path::new(env!("CARGO_BIN_EXE_detcdctl"));
+    let detcdctl = Path::new(process::binary("detcdctl"));
     let addresses = Cluster::prepare(detcd, 1, &[]).map_err(text)?.addresses();
     let mut runs = Vec::new();
     for (server, client) in [(etcd, etcdctl), (detcd, etcdctl), (etcd, detcdctl), (detcd, detcdctl)]

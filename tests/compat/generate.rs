@@ -1,9 +1,9 @@
 //! Generates random requests to the KV and Lease services from a seed. Most are valid, many are
 //! not.
 
-use detcd::pb::etcdserverpb::compare::TargetUnion;
-use detcd::pb::etcdserverpb::request_op::Request as Op;
-use detcd::pb::etcdserverpb::{
+use detcd_proto::etcdserverpb::compare::TargetUnion;
+use detcd_proto::etcdserverpb::request_op::Request as Op;
+use detcd_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };

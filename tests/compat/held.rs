@@ -1,6 +1,6 @@
 //! Tests that a client still holds its lock after the leader was killed.
 
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::maintenance_client::MaintenanceClient;
 use process::Cluster;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -7,7 +7,7 @@
 
 mod three_members;
 
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use futures::{StreamExt, TryStreamExt};
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
@@ -78,7 +78,7 @@ struct Facts {
 async fn run(options: &Options) -> Outcome<()> {
     let (etcd, etcdctl) = (options.etcd.as_path(), options.etcdctl.as_path());
     let detcd = Path::new(env!("CARGO_BIN_EXE_detcd"));
-    let detcdutl = Path::new(env!("CARGO_BIN_EXE_detcdutl"));
+    let detcdutl = Path::new(process::binary("detcdutl"));
     let dir = scratch_dir("migration").map_err(|error| error.to_string())?;
     let cluster = Cluster::start(etcd, 1, &QUOTA).map_err(|error| error.to_string())?;
     let channel = connect(&cluster).await?;

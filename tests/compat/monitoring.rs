@@ -156,7 +156,7 @@ fn host(url: &str) -> String {
 
 /// Runs the client. Returns whether it succeeded.
 fn ctl(cluster: &Cluster, words: &[&str]) -> bool {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
+    let mut command = Command::new(process::binary("detcdctl"));
     command.args(["--endpoints", &cluster.endpoints().join(",")]).args(words);
     command.stdout(Stdio::null()).stderr(Stdio::null()).stdin(Stdio::null());
     command.status().is_ok_and(|status| status.success())

@@ -1,7 +1,7 @@
 //! One of the two servers that are compared. Its answers lack the parts that may differ.
 
 use crate::generate::Call;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::response_op::Response;

@@ -8,8 +8,6 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const DETCD: &str = env!("CARGO_BIN_EXE_detcd");
-const DETCDCTL: &str = env!("CARGO_BIN_EXE_detcdctl");
-const DETCDUTL: &str = env!("CARGO_BIN_EXE_detcdutl");
 const SOON: Duration = Duration::from_secs(60);
 /// A member that answers too late counts as absent, and the machine may be busy.
 const LONG_TIMEOUT: &str = "--election-timeout=10000";
@@ -25,7 +23,9 @@ pub fn run(etcd: &Path, etcdctl: &Path, dir: &Path) -> Outcome<()> {
     cluster.set_program(Path::new(DETCD));
     does_not_mix(&mut cluster)?;
     follow_the_advice(&mut cluster, &file)?;
-    for (index, tool) in [etcdctl, Path::new(DETCDUTL), etcdctl].into_iter().enumerate() {
+    for (index, tool) in
+        [etcdctl, Path::new(process::binary("detcdutl")), etcdctl].into_iter().enumerate()
+    {
         cluster.kill(index)?;
         cluster.wipe(index)?;
         let is_taken = |flag: &String| {
@@ -62,7 +62,11 @@ fn follow_the_advice(cluster: &mut Cluster, file: &Path) -> Outcome<()> {
         let command = log.lines().find(|line| line.starts_with("  detcdutl snapshot restore"));
         let command = command.ok_or(format!("no command in {log}"))?;
         std::fs::copy(file, cluster.members[index].dir.join("import.db"))?;
-        output(Command::new("sh").arg("-c").arg(command.replacen("detcdutl", DETCDUTL, 1)))?;
+        output(Command::new("sh").arg("-c").arg(command.replacen(
+            "detcdutl",
+            process::binary("detcdutl"),
+            1,
+        )))?;
     }
     is_one_cluster(cluster)
 }
@@ -103,7 +107,9 @@ fn refusal(cluster: &mut Cluster, index: usize, flags: &[&str]) -> Outcome<Strin
 fn ctl(cluster: &Cluster, index: usize, words: &[&str]) -> Outcome<String> {
     let (url, begin) = (&cluster.members[index].client_url, Instant::now());
     loop {
-        match output(Command::new(DETCDCTL).args(["--endpoints", url]).args(words)) {
+        match output(
+            Command::new(process::binary("detcdctl")).args(["--endpoints", url]).args(words),
+        ) {
             Err(_) if begin.elapsed() < SOON => std::thread::sleep(Duration::from_millis(100)),
             printed => return printed,
         }

@@ -7,7 +7,7 @@
 //! `cargo test --features compat --test upgrade -- --old PATH` needs the program of an older build;
 //! `.ci/run` shows how to build one.
 
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;

@@ -5,9 +5,9 @@
 
 use crate::raw::Raw;
 use crate::side::Side;
-use detcd::pb::authpb::permission::Type;
-use detcd::pb::authpb::{Permission, UserAddOptions};
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::authpb::permission::Type;
+use detcd_proto::authpb::{Permission, UserAddOptions};
+use detcd_proto::etcdserverpb as pb;
 use futures::{StreamExt, stream};
 use pb::request_op::Request as Op;
 use prost::Message;

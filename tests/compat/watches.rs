@@ -2,7 +2,7 @@
 
 use crate::generate::{Call, Generator};
 use crate::side::{Side, clear};
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use futures::channel::mpsc;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;

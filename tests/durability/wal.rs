@@ -3,12 +3,12 @@
 
 use crate::{shared, sim_disk};
 use bytes::Bytes;
-use detcd::env::disk::Disk;
-use detcd::raft::message::{Entry, EntryKind, HardState};
-use detcd::storage::error::StorageError;
-use detcd::storage::replay::Base;
-use detcd::storage::segment::WalMetadata;
-use detcd::storage::wal::{Wal, WalBatch, WalOptions, WalState};
+use detcd_env::disk::Disk;
+use detcd_raft::message::{Entry, EntryKind, HardState};
+use detcd_storage::error::StorageError;
+use detcd_storage::replay::Base;
+use detcd_storage::segment::WalMetadata;
+use detcd_storage::wal::{Wal, WalBatch, WalOptions, WalState};
 use futures::executor::block_on;
 use sim::disk::SimDisk;
 use sim::disk::faults::Operation;

@@ -208,7 +208,7 @@ async fn long_calls_after(is_signed: bool, change: (&str, Value), ends: bool) {
     root.add_user("bob", "root").await;
     let (root, bob) = (root.sign_in("root").await, root.sign_in("bob").await);
     // More than the windows and buffers between the server and a client that does not read.
-    let put = |number| detcd::pb::etcdserverpb::PutRequest {
+    let put = |number| detcd_proto::etcdserverpb::PutRequest {
         key: format!("/big/{number}").into(),
         value: vec![0; 1 << 20].into(),
         ..Default::default()

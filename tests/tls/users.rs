@@ -2,10 +2,11 @@
 
 use crate::authority::{Client, LIMIT};
 use crate::{Files, address, put, secure, start};
-use detcd::pb::etcdserverpb::maintenance_client::MaintenanceClient;
-use detcd::pb::etcdserverpb::watch_client::WatchClient;
-use detcd::pb::etcdserverpb::watch_request::RequestUnion;
-use detcd::pb::etcdserverpb::{self as api, auth_client::AuthClient};
+use detcd_proto::etcdserverpb as api;
+use detcd_proto::etcdserverpb::auth_client::AuthClient;
+use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use hyper::Uri;
@@ -47,7 +48,7 @@ async fn connect(files: &Files, url: &str, name: &str) -> Channel {
 async fn enable(channel: &Channel) {
     let mut auth = AuthClient::new(channel.clone());
     for name in ["root", "bob"] {
-        let options = Some(detcd::pb::authpb::UserAddOptions { no_password: true });
+        let options = Some(detcd_proto::authpb::UserAddOptions { no_password: true });
         let user = api::AuthUserAddRequest { name: name.into(), options, ..Default::default() };
         auth.user_add(user).await.expect("a new user");
         let grant = api::AuthUserGrantRoleRequest { user: name.into(), role: "root".into() };

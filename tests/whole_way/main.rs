@@ -5,16 +5,16 @@
 mod way;
 
 use bytes::Bytes;
-use detcd::access::identity::Identity;
-use detcd::apply::request::{self, Op};
-use detcd::pb::etcdserverpb::alarm_request::AlarmAction;
-use detcd::pb::etcdserverpb::request_op::Request;
-use detcd::pb::etcdserverpb::{self as pb, compare};
-use detcd::pb::v3electionpb::{LeaderKey, ProclaimRequest, ResignRequest};
-use detcd::pb::v3lockpb::UnlockRequest;
-use detcd::server::Server;
-use detcd::server::calls::handle::Caller;
-use detcd::server::member::event::Event;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::{self as pb, compare};
+use detcd_proto::v3electionpb::{LeaderKey, ProclaimRequest, ResignRequest};
+use detcd_proto::v3lockpb::UnlockRequest;
+use detcd_server::member::event::Event;
+use detcd_server::server::Server;
+use detcd_server::service::handle::Caller;
+use detcd_state::apply::request::{self, Op};
+use detcd_state::auth::identity::Identity;
 use proptest::prelude::*;
 use prost::Message;
 use prost::encoding::WireType;

@@ -2,18 +2,18 @@
 //! stored: log, checkpoint, restart, backup and restore. The fuzzer includes this file too.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use detcd::env::Env;
-use detcd::env::clock::{Clock, ManualClock};
-use detcd::env::disk::Disk;
-use detcd::env::mem_disk::MemDisk;
-use detcd::env::recorder::NoRecorder;
-use detcd::env::secrets::SeededSecrets;
-use detcd::http::grpc::{self, Services};
-use detcd::pb::etcdserverpb::{AlarmRequest, HashKvResponse};
-use detcd::server::Server;
-use detcd::server::calls::handle::Caller;
-use detcd::server::startup::restore::{BackupFile, RestoreOptions, restore};
-use detcd::server::startup::server_config::ServerConfig;
+use detcd_env::Env;
+use detcd_env::clock::{Clock, ManualClock};
+use detcd_env::disk::Disk;
+use detcd_env::mem_disk::MemDisk;
+use detcd_env::recorder::NoRecorder;
+use detcd_env::secrets::SeededSecrets;
+use detcd_proto::etcdserverpb::{AlarmRequest, HashKvResponse};
+use detcd_server::http::grpc::{self, Services};
+use detcd_server::server::Server;
+use detcd_server::service::handle::Caller;
+use detcd_server::startup::server_config::ServerConfig;
+use detcd_storage::restore::{BackupFile, RestoreOptions, restore};
 use futures::poll;
 use http_body_util::{BodyExt, Full};
 use std::path::Path;

@@ -7,13 +7,13 @@
 //! cargo simulated lock-holder careless 11   seed 11 alone
 //! ```
 
-use detcd::pb::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use detcd::pb::etcdserverpb::kv_client::KvClient;
-use detcd::pb::etcdserverpb::lease_client::LeaseClient;
-use detcd::pb::etcdserverpb::request_op::Request;
-use detcd::pb::etcdserverpb::response_op::Response;
-use detcd::pb::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use detcd::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use detcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::response_op::Response;
+use detcd_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use sim::lab::{Lab, Simulation};
 use std::process::ExitCode;
 use std::sync::Arc;

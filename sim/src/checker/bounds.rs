@@ -7,7 +7,7 @@
 
 use super::{Guarantee, Violation};
 use crate::moment::Nanos;
-use detcd::server::calls::load::Load;
+use detcd_server::service::load::Load;
 
 /// The queues and tasks of one member at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use super::{Guarantee, Violation};
 use crate::history::{Operation, Outcome};
 use crate::model::Request;
 use crate::wire;
-use detcd::apply::request::Op;
+use detcd_state::apply::request::Op;
 
 /// Checks the puts among `operations` against `applied`: the revisions that no acknowledged write
 /// explains, each with the operation in the log that made it. Clients may send equal requests, so

@@ -2,7 +2,7 @@
 //! so new faults need no code here.
 
 use super::{Fault, Target};
-use detcd::timeline::length;
+use detcd_timeline::length;
 use serde_json::Value;
 
 /// The targets of a fault, as `resolve` determines them. An empty list means all members.

@@ -205,7 +205,15 @@ fn build(places: &Places) -> Result<(), String> {
     }
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)
-        .args(["build", "--locked", "--profile", "simulated", "--package", "sim", "--target-dir"])
+        .args([
+            "build",
+            "--locked",
+            "--profile",
+            "simulated",
+            "--package",
+            "detcd-sim",
+            "--target-dir",
+        ])
         .arg(&places.target)
         .current_dir(&places.copy)
         .env("RUSTFLAGS", flags.trim())

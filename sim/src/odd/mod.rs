@@ -8,7 +8,7 @@
 pub mod spare;
 
 use bytes::Bytes;
-use detcd::pb;
+use detcd_proto as pb;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor,
     Value,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use detcd::raft::message::{Message, NodeId};
+use detcd_raft::message::{Message, NodeId};
 
 use crate::raft_ring::dice::Dice;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use detcd::raft::core::RaftCore;
-use detcd::raft::message::{Entry, EntryKind, Index, Message, NodeId, Payload, Term};
-use detcd::raft::ready::RoleKind;
+use detcd_raft::core::RaftCore;
+use detcd_raft::message::{Entry, EntryKind, Index, Message, NodeId, Payload, Term};
+use detcd_raft::ready::RoleKind;
 
 use crate::raft_ring::disk::Image;
 

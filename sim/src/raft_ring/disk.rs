@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use detcd::raft::core::Recovered;
-use detcd::raft::message::{ConfState, Entry, HardState, Index, Message, Term};
-use detcd::raft::ready::Write;
+use detcd_raft::core::Recovered;
+use detcd_raft::message::{ConfState, Entry, HardState, Index, Message, Term};
+use detcd_raft::ready::Write;
 
 use crate::raft_ring::dice::Dice;
 
@@ -184,7 +184,7 @@ impl Disk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd::raft::message::EntryKind;
+    use detcd_raft::message::EntryKind;
 
     #[test]
     fn the_log_is_not_released_past_a_write_that_waits() {

@@ -4,10 +4,10 @@
 //!
 //! This comes last and has a random generator of its own, so it does not change the run before it.
 
-use detcd::raft::core::RaftCore;
-use detcd::raft::message::{Message, NodeId, Payload};
-use detcd::raft::quorum::majority;
-use detcd::raft::ready::RoleKind;
+use detcd_raft::core::RaftCore;
+use detcd_raft::message::{Message, NodeId, Payload};
+use detcd_raft::quorum::majority;
+use detcd_raft::ready::RoleKind;
 
 use crate::raft_ring::{ELECTION_TICKS, HEARTBEAT_TICKS, Ring};
 

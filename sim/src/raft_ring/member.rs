@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use detcd::raft::core::{Config, RaftCore};
-use detcd::raft::message::{ConfChange, Entry, EntryKind, Index, NodeId};
+use detcd_raft::core::{Config, RaftCore};
+use detcd_raft::message::{ConfChange, Entry, EntryKind, Index, NodeId};
 
 use crate::raft_ring::dice::Dice;
 use crate::raft_ring::disk::{Disk, Manifest};

@@ -22,8 +22,8 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use detcd::raft::core::{Config, RaftCore};
-use detcd::raft::message::{ConfState, Index, Message, NodeId, Payload};
+use detcd_raft::core::{Config, RaftCore};
+use detcd_raft::message::{ConfState, Index, Message, NodeId, Payload};
 
 use crate::raft_ring::bag::Bag;
 use crate::raft_ring::checker::{Checker, FOUNDATION};

@@ -1,6 +1,6 @@
 //! One step of the part of a history that has faults.
 
-use detcd::raft::message::{ConfChange, NodeId};
+use detcd_raft::message::{ConfChange, NodeId};
 
 use crate::raft_ring::bag::Drawn;
 use crate::raft_ring::member::encode;

@@ -4,8 +4,8 @@
 //! They do only what a network or a clock could do: messages are late, links are cut, and the time
 //! of one member passes faster than that of another.
 
-use detcd::raft::core::RaftCore;
-use detcd::raft::message::{ConfChange, Message, NodeId, Payload, Term};
+use detcd_raft::core::RaftCore;
+use detcd_raft::message::{ConfChange, Message, NodeId, Payload, Term};
 
 use crate::raft_ring::member::{PendingInstall, encode};
 use crate::raft_ring::traps::{Kind, Laid};

@@ -1,6 +1,6 @@
 //! The kinds of traps of a history, and the present trap. `trapping` carries them out.
 
-use detcd::raft::message::{Message, NodeId, Term};
+use detcd_raft::message::{Message, NodeId, Term};
 
 use crate::raft_ring::dice::Dice;
 use crate::raft_ring::weather::Weather;

@@ -28,10 +28,10 @@ use crate::marks::Marks;
 use crate::moment::Nanos;
 use crate::outcome::Figures;
 use crate::trace::Trace;
-use detcd::env::clock::Clock;
-use detcd::env::signal::Signal;
-use detcd::raft::message::Entry;
-use detcd::timeline::record::{Happening, Loss, What};
+use detcd_env::clock::Clock;
+use detcd_env::signal::Signal;
+use detcd_raft::message::Entry;
+use detcd_timeline::record::{Happening, Loss, What};
 use ending::Ending;
 use short::{Short, ShortOutcome};
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,7 +113,7 @@ pub struct Book {
     /// The clocks of the members.
     clocks: Vec<SimClock>,
     ids: BTreeMap<u64, usize>,
-    /// The level of the build that each member runs or ran last (`detcd::apply::operations`).
+    /// The level of the build that each member runs or ran last (`detcd_state::apply::operations`).
     levels: BTreeMap<usize, u32>,
     /// The addresses of each member in the newest configuration.
     pub urls: BTreeMap<usize, Vec<String>>,

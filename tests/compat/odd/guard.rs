@@ -1,7 +1,7 @@
 //! Watches the members while odd requests are sent: their processes, leader, term and memory, and
 //! how long `/version` takes.
 
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::maintenance_client::MaintenanceClient;
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -5,7 +5,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-#[path = "../../../src/http/gateway/paths.rs"]
+#[path = "../../../src/server/src/http/gateway/paths.rs"]
 mod paths;
 
 /// A message in JSON, with the field names of the protocol.

@@ -1,9 +1,9 @@
 //! The ordinary clients, which run beside the odd ones. They write, read, watch, keep a lease alive
 //! and use a lock. They must see no error, lose nothing and get answers as fast as before.
 
-use detcd::pb::etcdserverpb as pb;
-use detcd::pb::v3lockpb::lock_client::LockClient;
-use detcd::pb::v3lockpb::{LockRequest, UnlockRequest};
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::v3lockpb::lock_client::LockClient;
+use detcd_proto::v3lockpb::{LockRequest, UnlockRequest};
 use futures::channel::mpsc;
 use futures::future::{self, BoxFuture, FutureExt};
 use pb::kv_client::KvClient;
@@ -199,7 +199,7 @@ async fn read(writer: usize, channel: Channel, diary: &Diary) {
 }
 
 /// The number in a key, or -1 if the key does not exist.
-fn value(kv: Option<&detcd::pb::mvccpb::KeyValue>) -> i64 {
+fn value(kv: Option<&detcd_proto::mvccpb::KeyValue>) -> i64 {
     let text = kv.map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
     text.and_then(|text| text.parse().ok()).unwrap_or(-1)
 }

@@ -2,7 +2,7 @@
 //! uses one member.
 
 use crate::runtime;
-use detcd::pb::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
 use sim::history::{History, Operation, Outcome};
 use sim::options::{Mode, Weights, Workload};
 use sim::wire;

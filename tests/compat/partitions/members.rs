@@ -1,7 +1,7 @@
 //! Starts the members of one cluster, each in its network namespace, and asks for their status.
 
 use crate::network;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use pb::maintenance_client::MaintenanceClient;
 use process::Cluster;
 use std::path::Path;

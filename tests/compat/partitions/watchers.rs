@@ -2,7 +2,7 @@
 
 use crate::clients::Diary;
 use crate::runtime;
-use detcd::pb::etcdserverpb as pb;
+use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;

@@ -4,6 +4,7 @@
 //! package needs nothing that detcd does not need too, so tests and measurements share it at no
 //! cost.
 
+mod cargo;
 /// Makes members with TLS.
 pub mod certificates;
 /// Gives members a slow disk or a wrong clock.
@@ -12,6 +13,8 @@ pub mod faults;
 pub mod simulator;
 /// Reads from `/proc` what a process uses.
 pub mod usage;
+
+pub use cargo::binary;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -16,25 +16,15 @@ pub fn simulator(root: &Path, arguments: &[&str]) -> Command {
     // them.
     let mut flags = env::var("RUSTFLAGS").unwrap_or_default();
     flags.push_str(" --cfg madsim");
-    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut command = crate::cargo::cargo();
     command
         .current_dir(root)
-        .args(["run", "--locked", "--quiet", "--profile", "simulated", "--package", "sim"])
+        .args(["run", "--locked", "--quiet", "--profile", "simulated", "--package", "detcd-sim"])
         .arg("--target-dir")
         .arg(target.join("sim"))
         .arg("--")
         .args(arguments)
         .env("RUSTFLAGS", flags.trim())
         .env_remove("CARGO_ENCODED_RUSTFLAGS");
-    // The inner build would take the variables that cargo sets for a test for its own settings.
-    // Some packages are built again when one of these variables changes, and everything after them.
-    for (name, _) in env::vars_os() {
-        let text = name.to_string_lossy();
-        let outer = ["CARGO_PKG", "CARGO_MANIFEST", "CARGO_BIN_EXE", "CARGO_CRATE_NAME"];
-        let others = ["LD_LIBRARY_PATH", "OUT_DIR"];
-        if outer.iter().any(|o| text.starts_with(o)) || others.contains(&&*text) {
-            command.env_remove(&name);
-        }
-    }
     command
 }

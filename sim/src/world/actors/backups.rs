@@ -11,10 +11,10 @@ use crate::timer;
 use crate::wire;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::BACKUP_NODES;
-use detcd::env::mem_disk::MemDisk;
-use detcd::mvcc::record::{Record, Value};
-use detcd::server::calls::handle::{self, Handle};
-use detcd::server::startup::restore::{BackupFile, RestoreOptions, restore};
+use detcd_env::mem_disk::MemDisk;
+use detcd_server::service::handle::{self, Handle};
+use detcd_state::mvcc::record::{Record, Value};
+use detcd_storage::restore::{BackupFile, RestoreOptions, restore};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -191,7 +191,7 @@ fn version(record: Record) -> Result<Option<crate::model::KeyValue>, String> {
     let Value::Resident(value) = record.value else {
         return Err("a record of a backup is not in memory".to_string());
     };
-    Ok(Some(wire::key_value(detcd::pb::mvccpb::KeyValue {
+    Ok(Some(wire::key_value(detcd_proto::mvccpb::KeyValue {
         key: record.key,
         create_revision: record.create_revision,
         mod_revision: record.revision.main,

@@ -10,7 +10,7 @@ use crate::wire;
 use crate::workload::Generator;
 use crate::world::book::SharedBook;
 use crate::world::harness::addresses::client_address;
-use detcd::pb::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -12,8 +12,8 @@ use crate::world::book::SharedBook;
 use crate::world::harness::addresses::client_address;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::LESSEE_NODES;
-use detcd::pb::etcdserverpb::lease_client::LeaseClient;
-use detcd::pb::etcdserverpb::{
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, ResponseHeader,
 };

@@ -13,9 +13,9 @@ use crate::world::book::SharedBook;
 use crate::world::harness::addresses::{client_address, peer_url, second_peer_url};
 use crate::world::harness::cluster::{Cluster, Stop};
 use crate::world::harness::owned::Owned;
-use detcd::pb::etcdserverpb::alarm_request::AlarmAction;
-use detcd::pb::etcdserverpb::cluster_client::ClusterClient;
-use detcd::pb::etcdserverpb::{
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
+use detcd_proto::etcdserverpb::{
     AlarmMember, AlarmType, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest,
 };

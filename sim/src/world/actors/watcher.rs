@@ -16,14 +16,14 @@ use crate::wire;
 use crate::world::harness::addresses::client_address;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::WATCHER_NODES;
-use detcd::access::identity::Identity;
-use detcd::pb::etcdserverpb::watch_client::WatchClient;
-use detcd::pb::etcdserverpb::watch_create_request::FilterType;
-use detcd::pb::etcdserverpb::watch_request::RequestUnion;
-use detcd::pb::etcdserverpb::{
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::watch_create_request::FilterType;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use detcd::server::calls::watch_stream::WatchSession;
+use detcd_server::service::watch_stream::WatchSession;
+use detcd_state::auth::identity::Identity;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::transport::Endpoint;

@@ -6,7 +6,7 @@ use crate::checker::Violation;
 use crate::history;
 use crate::history::streams::Stream;
 use crate::plan::Plan;
-use detcd::timeline::record::{Answer, Broken, Call, Record, Watch};
+use detcd_timeline::record::{Answer, Broken, Call, Record, Watch};
 
 /// The data of a timeline, if one is wanted.
 pub fn record(plan: &Plan, book: &mut Book, violation: Option<&Violation>) -> Option<Record> {

@@ -12,9 +12,9 @@ use crate::history::leases::{LeaseEnd, LeaseGrant};
 use crate::history::{Operation, Outcome};
 use crate::model::Request;
 use crate::moment::Nanos;
-use detcd::env::recorder::{Event, Recorder, RoleName, Standing, Transfer};
-use detcd::storage::replay::replay;
-use detcd::timeline::record::What;
+use detcd_env::recorder::{Event, Recorder, RoleName, Standing, Transfer};
+use detcd_storage::replay::replay;
+use detcd_timeline::record::What;
 use std::sync::Arc;
 
 /// The client number for operations that members do by themselves.

@@ -4,7 +4,7 @@ use super::MemberView;
 use crate::checker::{Guarantee, Violation};
 use crate::marks::Marks;
 use crate::moment::Nanos;
-use detcd::env::recorder::Transfer;
+use detcd_env::recorder::Transfer;
 
 /// Handles one step of a transfer to a member.
 pub fn note(step: Transfer, view: &mut MemberView, marks: &mut Marks) {

@@ -9,12 +9,12 @@ use crate::checker::{Guarantee, Violation};
 use crate::options::Mode;
 use crate::random::Stream;
 use crate::world::harness::cluster::Cluster;
-use detcd::access::identity::Identity;
-use detcd::error::Error;
-use detcd::pb::etcdserverpb as api;
-use detcd::pb::etcdserverpb::request_op::Request;
-use detcd::pb::etcdserverpb::response_op::Response;
-use detcd::server::calls::handle::{Caller, Handle};
+use detcd_proto::error::Error;
+use detcd_proto::etcdserverpb as api;
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::response_op::Response;
+use detcd_server::service::handle::{Caller, Handle};
+use detcd_state::auth::identity::Identity;
 use futures::future::OptionFuture;
 use std::time::Duration;
 

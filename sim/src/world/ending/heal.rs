@@ -21,11 +21,11 @@ use crate::world::harness::cluster::Cluster;
 use crate::world::harness::owned::Owned;
 use crate::world::harness::waiting::{agreed_leader, limit, wait_until};
 use crate::world::probes::bounds;
-use detcd::api::front::Front;
-use detcd::api::maintenance::MaintenanceService;
-use detcd::pb::etcdserverpb::HashKvRequest;
-use detcd::pb::etcdserverpb::maintenance_server::Maintenance;
-use detcd::timeline::record::What;
+use detcd_proto::etcdserverpb::HashKvRequest;
+use detcd_proto::etcdserverpb::maintenance_server::Maintenance;
+use detcd_server::api::front::Front;
+use detcd_server::api::maintenance::MaintenanceService;
+use detcd_timeline::record::What;
 use std::time::Duration;
 
 /// How long one attempt of a probe may take.

@@ -9,8 +9,8 @@ use crate::world::actors::lessee::LeaseCaller;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::HURRIED_NODE;
 use crate::world::harness::waiting::wait_for_leader;
-use detcd::pb::etcdserverpb::LeaseRevokeRequest;
-use detcd::server::calls::handle::{Caller, Handle};
+use detcd_proto::etcdserverpb::LeaseRevokeRequest;
+use detcd_server::service::handle::{Caller, Handle};
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -11,8 +11,8 @@ use crate::random::Stream;
 use crate::world::actors::client::Caller;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::waiting::wait_for_leader;
-use detcd::apply::operations::PROPOSALS_OF_ONE_TERM;
-use detcd::server::calls::handle::Handle;
+use detcd_server::service::handle::Handle;
+use detcd_state::apply::operations::PROPOSALS_OF_ONE_TERM;
 use std::time::Duration;
 
 /// The time that is allowed for syncs and for other work of the members.

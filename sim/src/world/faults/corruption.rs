@@ -5,11 +5,11 @@ use crate::checker::raft::Fact;
 use crate::fault::Fault;
 use crate::world::harness::cluster::Cluster;
 use bytes::Bytes;
-use detcd::mvcc::record::Value;
-use detcd::mvcc::revision::Revision;
-use detcd::server::calls::handle::Handle;
-use detcd::storage::record::RecordRevision;
-use detcd::storage::run::Stored;
+use detcd_server::service::handle::Handle;
+use detcd_state::mvcc::record::Value;
+use detcd_state::mvcc::revision::Revision;
+use detcd_storage::record::RecordRevision;
+use detcd_storage::run::Stored;
 use std::time::Duration;
 
 /// A checkpoint is nearly due when this many entries are missing.

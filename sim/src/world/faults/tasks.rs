@@ -9,8 +9,8 @@ use crate::world::actors::slow_disk;
 use crate::world::actors::{burst, lease_onlookers, membership, onlookers};
 use crate::world::harness::cluster::Cluster;
 use crate::world::probes::platters;
-use detcd::server::calls::handle::Caller;
-use detcd::timeline::record::What;
+use detcd_server::service::handle::Caller;
+use detcd_timeline::record::What;
 use madsim::task::NodeId;
 use std::time::Duration;
 

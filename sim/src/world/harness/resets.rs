@@ -8,12 +8,12 @@
 use crate::checker::containment;
 use crate::checker::peer_streams::{PeerStream, Said};
 use crate::world::book::SharedBook;
-use detcd::pb::raftpb as pb;
-use detcd::pb::raftpb::peer_server::Peer;
-use detcd::pb::raftpb::raft_message::Payload;
-use detcd::server::Server;
-use detcd::server::member::shared::Shared;
-use detcd::server::peer_service::PeerService;
+use detcd_proto::raftpb as pb;
+use detcd_proto::raftpb::peer_server::Peer;
+use detcd_proto::raftpb::raft_message::Payload;
+use detcd_server::member::shared::Shared;
+use detcd_server::peer_service::PeerService;
+use detcd_server::server::Server;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::VecDeque;

@@ -2,8 +2,8 @@
 //! not know the operations on users, and are upgraded when they start again.
 
 use crate::options::Options;
-use detcd::apply::operations;
-use detcd::server::startup::server_config::ServerConfig;
+use detcd_server::startup::server_config::ServerConfig;
+use detcd_state::apply::operations;
 use std::time::Duration;
 
 /// The level of the operations that this process knows.

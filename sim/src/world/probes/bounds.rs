@@ -5,7 +5,7 @@ use crate::fault::Fault;
 use crate::plan::Plan;
 use crate::world::actors::backups;
 use crate::world::harness::cluster::Cluster;
-use detcd::server::calls::load::Load;
+use detcd_server::service::load::Load;
 use std::time::Duration;
 
 /// The time between two samples.

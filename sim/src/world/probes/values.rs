@@ -4,8 +4,8 @@
 use crate::checker::Violation;
 use crate::checker::values::{self, Left};
 use crate::world::harness::cluster::Cluster;
-use detcd::mvcc::record::{Location, Value};
-use detcd::mvcc::revision::Revision;
+use detcd_state::mvcc::record::{Location, Value};
+use detcd_state::mvcc::revision::Revision;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -12,7 +12,7 @@ use crate::random::Stream;
 use crate::wire;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::{CROWD_NODE, IMPATIENT_NODES};
-use detcd::server::calls::handle::Caller;
+use detcd_server::service::handle::Caller;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;

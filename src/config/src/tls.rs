@@ -1,0 +1,411 @@
+//! The TLS settings of the ports, with etcd's checks and texts (`server/embed/etcd.go`,
+//! `client/pkg/transport/listener.go`).
+//!
+//! A flag that protects is honoured or refused, and never ignored.
+
+use crate::raw::Raw;
+use crate::url::Url;
+
+/// The cipher suites of TLS 1.2 that this server has, by their names in Go. Those of TLS 1.3 can't
+/// be chosen, as in Go.
+pub const SUITES: [&str; 6] = [
+    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
+];
+
+/// The suites of TLS 1.3, which are always on.
+const ALWAYS_ON: [&str; 3] =
+    ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
+
+/// The other suites that Go knows. They have weaknesses, and this server does not have them.
+const WEAK: [&str; 16] = [
+    "TLS_RSA_WITH_RC4_128_SHA",
+    "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
+    "TLS_RSA_WITH_AES_128_CBC_SHA",
+    "TLS_RSA_WITH_AES_256_CBC_SHA",
+    "TLS_RSA_WITH_AES_128_CBC_SHA256",
+    "TLS_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_RC4_128_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_RC4_128_SHA",
+    "TLS_ECDHE_RSA_WITH_3DES_EDE_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
+];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Version {
+    #[default]
+    Tls12,
+    Tls13,
+}
+
+/// The TLS settings of one kind of port.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PortTls {
+    /// What the names of the flags begin with: nothing, or `peer-`.
+    pub prefix: &'static str,
+    /// The certificate that this server shows, and its key. Empty if there is none.
+    pub cert_file: String,
+    pub key_file: String,
+    /// The certificate for connections that this server opens. If empty, `cert_file` is used.
+    pub client_cert_file: String,
+    pub client_key_file: String,
+    /// The authorities whose certificates are accepted.
+    pub trusted_ca_file: String,
+    pub crl_file: String,
+    pub client_cert_auth: bool,
+    /// The accepted common names, or URIs such as SPIFFE ids; empty if all are.
+    pub allowed_names: Vec<String>,
+    /// A certificate must be valid for one of these hosts, unless the list is empty.
+    pub allowed_hostnames: Vec<String>,
+    /// Whether a certificate must be valid for the address that it is used from.
+    pub checks_address: bool,
+    /// Make a certificate if there is none.
+    pub auto: bool,
+}
+
+/// The TLS settings of all ports.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tls {
+    pub clients: PortTls,
+    pub members: PortTls,
+    /// The allowed suites of TLS 1.2; empty allows all of [`SUITES`].
+    pub cipher_suites: Vec<String>,
+    pub min: Version,
+    pub max: Version,
+    /// How long certificates are valid that this server makes.
+    pub self_signed_years: u64,
+}
+
+impl Tls {
+    pub fn read(raw: &Raw, warnings: &mut Vec<String>) -> Result<Tls, String> {
+        let (least, greatest) = (raw.text("tls-min-version"), raw.text("tls-max-version"));
+        let min = version(least)?.unwrap_or(Version::Tls12);
+        let max = version(greatest)?.unwrap_or(Version::Tls13);
+        if min > max {
+            let text = "is greater than max version";
+            return Err(format!("min version ({least}) {text} ({greatest})"));
+        }
+        let names = raw.list("cipher-suites");
+        if min == Version::Tls13 && !names.is_empty() {
+            let text = "cipher suites cannot be configured when only TLS1.3 is enabled";
+            return Err(text.to_string());
+        }
+        let mut clients = PortTls::read(raw, "", "client-");
+        let mut members = PortTls::read(raw, "peer-", "peer-");
+        for (port, whom) in [(&mut clients, "client"), (&mut members, "peer")] {
+            if port.auto && port.has_files() {
+                warnings.push(format!("ignoring {whom} auto TLS since certs given"));
+                port.auto = false;
+            }
+            if port.client_cert_auth && port.trusted_ca_file.is_empty() {
+                warnings.push(format!(
+                    "--{0}client-cert-auth without --{0}trusted-ca-file accepts certificates of \
+                     all authorities that this system trusts",
+                    port.prefix
+                ));
+            }
+        }
+        members.checks_address = !raw.bool("peer-skip-client-san-verification");
+        let suites = known_suites(&names, max, warnings)?;
+        Ok(Tls {
+            clients,
+            members,
+            min: if suites.is_none() { Version::Tls13 } else { min },
+            cipher_suites: suites.unwrap_or_default(),
+            max,
+            self_signed_years: raw.uint("self-signed-cert-validity"),
+        })
+    }
+
+    /// Refuses settings that contradict each other, or that would protect nothing.
+    pub fn check(&self, clients: &[Url], members: &[Url], metrics: &[Url]) -> Result<(), String> {
+        let needs = |port: &PortTls, urls: &[Url]| {
+            let secure = urls.iter().find(|url| url.is_secure());
+            secure.filter(|_| !port.has_files() && !port.auto).map(|url| url.text.clone())
+        };
+        if let Some(url) = needs(&self.clients, clients) {
+            return Err(format!(
+                "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} \
+                 with HTTPS scheme"
+            ));
+        }
+        if needs(&self.clients, metrics).is_some() {
+            let text = "client TLS key/cert (--cert-file, --key-file) must be provided for metrics \
+                        secure url";
+            return Err(text.to_string());
+        }
+        if let Some(url) = needs(&self.members, members) {
+            return Err(format!(
+                "cannot listen on TLS for {url}: KeyFile and CertFile are not presented; set \
+                 --peer-cert-file and --peer-key-file"
+            ));
+        }
+        if (self.clients.auto || self.members.auto) && self.self_signed_years == 0 {
+            let text = "selfSignedCertValidity is invalid,it should be greater than 0";
+            return Err(text.to_string());
+        }
+        self.clients.check(clients.iter().chain(metrics).any(Url::is_secure))?;
+        self.members.check(members.iter().any(Url::is_secure))?;
+        if self.members.auto && self.members.asks_for_certificates() {
+            let text = "--peer-auto-tls makes certificates that no authority has signed: use it \
+                        without --peer-client-cert-auth and --peer-trusted-ca-file";
+            return Err(text.to_string());
+        }
+        Ok(())
+    }
+}
+
+impl PortTls {
+    fn read(raw: &Raw, prefix: &'static str, of_certificates: &str) -> PortTls {
+        let text = |name: &str| raw.text(&format!("{prefix}{name}")).to_string();
+        PortTls {
+            prefix,
+            cert_file: text("cert-file"),
+            key_file: text("key-file"),
+            client_cert_file: text("client-cert-file"),
+            client_key_file: text("client-key-file"),
+            trusted_ca_file: text("trusted-ca-file"),
+            crl_file: raw.text(&format!("{of_certificates}crl-file")).to_string(),
+            client_cert_auth: raw.bool(&format!("{prefix}client-cert-auth")),
+            allowed_names: raw.list(&format!("{of_certificates}cert-allowed-cn")),
+            allowed_hostnames: raw.list(&format!("{of_certificates}cert-allowed-hostname")),
+            checks_address: false,
+            auto: raw.bool(&format!("{prefix}auto-tls")),
+        }
+    }
+
+    fn has_files(&self) -> bool {
+        !self.cert_file.is_empty() || !self.key_file.is_empty()
+    }
+
+    /// Whether only connections with a certificate are accepted. As in etcd, a file of authorities
+    /// is enough to ask for one.
+    pub fn asks_for_certificates(&self) -> bool {
+        self.client_cert_auth || !self.trusted_ca_file.is_empty()
+    }
+
+    /// Whether a certificate must meet further conditions than a signature.
+    fn has_conditions(&self) -> bool {
+        let lists = [&self.allowed_names, &self.allowed_hostnames];
+        !self.crl_file.is_empty() || lists.iter().any(|list| !list.is_empty())
+    }
+
+    fn check(&self, serves_tls: bool) -> Result<(), String> {
+        let (cert, key) = (&self.cert_file, &self.key_file);
+        if cert.is_empty() != key.is_empty() {
+            return Err(format!(
+                "KeyFile and CertFile must both be present[key: {key}, cert: {cert}]"
+            ));
+        }
+        let (cert, key) = (&self.client_cert_file, &self.client_key_file);
+        if cert.is_empty() != key.is_empty() {
+            return Err(format!(
+                "ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, \
+                 cert: {cert}]"
+            ));
+        }
+        if !self.allowed_names.is_empty() && !self.allowed_hostnames.is_empty() {
+            let quoted = |list: &[String]| {
+                let quoted: Vec<String> = list.iter().map(|item| format!("{item:?}")).collect();
+                quoted.join(" ")
+            };
+            return Err(format!(
+                "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[{}], hostnames=[{}])",
+                quoted(&self.allowed_names),
+                quoted(&self.allowed_hostnames)
+            ));
+        }
+        let prefix = self.prefix;
+        if self.has_conditions() && !self.asks_for_certificates() {
+            return Err(format!(
+                "a revocation list or a list of allowed names protects nothing while no \
+                 certificates are asked for: set --{prefix}client-cert-auth and \
+                 --{prefix}trusted-ca-file"
+            ));
+        }
+        if (self.client_cert_auth || self.has_conditions()) && !serves_tls {
+            return Err(format!(
+                "--{prefix}client-cert-auth protects nothing: none of the URLs to listen on is \
+                 https"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Warnings about URLs without TLS beside settings for TLS.
+    pub fn warnings<'a>(&self, urls: impl Iterator<Item = &'a Url>, whom: &str) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for url in urls.filter(|url| !url.is_secure()) {
+            let url = &url.text;
+            if self.has_files() {
+                warnings.push(format!(
+                    "scheme is http or unix while key and cert files are present; ignoring key and \
+                     cert files for the {whom} URL {url}"
+                ));
+            }
+            if self.client_cert_auth {
+                warnings.push(format!(
+                    "scheme is http or unix while --{}client-cert-auth is enabled; ignoring client \
+                     cert auth for the {whom} URL {url}",
+                    self.prefix
+                ));
+            }
+        }
+        warnings
+    }
+}
+
+fn version(text: &str) -> Result<Option<Version>, String> {
+    match text {
+        "" => Ok(None),
+        "TLS1.2" => Ok(Some(Version::Tls12)),
+        "TLS1.3" => Ok(Some(Version::Tls13)),
+        _ => Err(format!("unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)")),
+    }
+}
+
+/// The suites of a list that this server has for TLS 1.2. The others are left out with a warning.
+/// `None` if the list allows only suites of TLS 1.3.
+fn known_suites(
+    names: &[String],
+    max: Version,
+    warnings: &mut Vec<String>,
+) -> Result<Option<Vec<String>>, String> {
+    let (mut known, mut has_newer) = (Vec::new(), false);
+    for name in names {
+        // Go accepts two of them without their ending.
+        let full = format!("{name}_SHA256");
+        let full = if name.ends_with("_POLY1305") { &full } else { name };
+        if SUITES.contains(&full.as_str()) {
+            known.push(full.clone());
+        } else if ALWAYS_ON.contains(&full.as_str()) {
+            has_newer = max == Version::Tls13;
+        } else if WEAK.contains(&full.as_str()) {
+            warnings.push(format!("--cipher-suites: {name} is not supported and is left out"));
+        } else {
+            return Err(format!("unexpected TLS cipher suite {name:?}"));
+        }
+    }
+    match known.is_empty() && !names.is_empty() {
+        false => Ok(Some(known)),
+        true if has_newer => Ok(None),
+        true => {
+            let text = "none of --cipher-suites is supported; choose from";
+            Err(format!("{text} {}", SUITES.join(", ")))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::{self, Wish};
+    use crate::settings::{Config, ConfigError};
+
+    fn config(args: &[&str]) -> Result<Config, String> {
+        let args: Vec<String> = args.iter().map(|arg| arg.to_string()).collect();
+        let Ok((Wish::Run(given), _)) = flags::parse_args(&args) else { panic!("{args:?}") };
+        Config::new(given).map_err(|error| match error {
+            ConfigError::Invalid(text) | ConfigError::Usage(text) => text,
+        })
+    }
+
+    const SECURE: [&str; 2] =
+        ["--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=https://127.0.0.1:1"];
+    const FILES: [&str; 2] = ["--cert-file=c", "--key-file=k"];
+
+    #[test]
+    fn contradictions_are_refused_in_the_words_of_etcd() {
+        let refusal = |args: &[&str]| config(args).expect_err("refused");
+        assert_eq!(
+            refusal(&SECURE),
+            "TLS key/cert (--cert-file, --key-file) must be provided for client url \
+             https://127.0.0.1:1 with HTTPS scheme"
+        );
+        assert_eq!(
+            refusal(&["--listen-metrics-urls=https://127.0.0.1:1"]),
+            "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url"
+        );
+        assert!(
+            refusal(&["--listen-peer-urls=https://127.0.0.1:1"])
+                .starts_with("cannot listen on TLS for https://127.0.0.1:1: KeyFile and CertFile")
+        );
+        assert_eq!(
+            refusal(&["--cert-file=c"]),
+            "KeyFile and CertFile must both be present[key: , cert: c]"
+        );
+        assert_eq!(
+            refusal(&["--tls-min-version=TLS1.1"]),
+            "unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)"
+        );
+        assert_eq!(
+            refusal(&["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"]),
+            "min version (TLS1.3) is greater than max version (TLS1.2)"
+        );
+        assert_eq!(
+            refusal(&["--tls-min-version=TLS1.3", "--cipher-suites=x"]),
+            "cipher suites cannot be configured when only TLS1.3 is enabled"
+        );
+        let both = ["--peer-cert-allowed-cn=a,b", "--peer-cert-allowed-hostname=c"];
+        assert_eq!(
+            refusal(&both),
+            "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\" \"b\"], \
+             hostnames=[\"c\"])"
+        );
+    }
+
+    #[test]
+    fn what_would_protect_nothing_is_refused() {
+        for flag in
+            ["--client-cert-auth", "--peer-client-cert-auth", "--client-cert-allowed-hostname=a"]
+        {
+            let refused = config(&[flag]).expect_err("there is only http");
+            assert!(refused.contains("protects nothing"), "{flag}: {refused}");
+        }
+        let unasked = [&SECURE[..], &FILES, &["--client-crl-file=r"]].concat();
+        assert!(config(&unasked).expect_err("no certificates").contains("protects nothing"));
+        let asked = [&unasked[..], &["--trusted-ca-file=a"]].concat();
+        let tls = config(&asked).expect("a CA asks for certificates").tls;
+        assert!(tls.clients.asks_for_certificates() && !tls.clients.client_cert_auth);
+    }
+
+    #[test]
+    fn a_url_without_tls_is_served_with_a_warning() {
+        let urls = "--listen-client-urls=https://127.0.0.1:1,http://127.0.0.1:2";
+        let args = [&FILES[..], &[urls, SECURE[1]]].concat();
+        let warnings = config(&args).expect("both are served").warnings;
+        assert_eq!(warnings.len(), 1);
+        assert!(warnings[0].ends_with("for the client URL http://127.0.0.1:2"), "{warnings:?}");
+    }
+
+    #[test]
+    fn suites_that_are_not_there_are_left_out() {
+        let suites = |list: &str| config(&[&format!("--cipher-suites={list}")]);
+        let some = "TLS_RSA_WITH_AES_128_CBC_SHA,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305";
+        let some = suites(some).expect("one is left");
+        assert_eq!(some.tls.cipher_suites, ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"]);
+        assert_eq!(some.warnings.len(), 1);
+        let refusal = |list| suites(list).expect_err("refused");
+        assert_eq!(refusal("X"), "unexpected TLS cipher suite \"X\"");
+        assert!(refusal("TLS_RSA_WITH_AES_128_CBC_SHA").starts_with("none of --cipher-suites"));
+        let newer = suites("TLS_AES_128_GCM_SHA256").expect("TLS 1.3 is left").tls;
+        assert_eq!((newer.min, newer.cipher_suites.len()), (Version::Tls13, 0));
+    }
+
+    #[test]
+    fn given_files_win_over_generated_ones() {
+        let config = config(&[&SECURE[..], &FILES, &["--auto-tls"]].concat()).expect("fine");
+        assert!(!config.tls.clients.auto);
+        assert_eq!(config.warnings, ["ignoring client auto TLS since certs given"]);
+    }
+}

@@ -1,0 +1,149 @@
+//! `backup`: writes backups to a directory, checks each, and keeps the last ones.
+
+use crate::args::{Args, command, number, text};
+use crate::client::{Client, maintenance};
+use crate::failure::{Failure, Result};
+use crate::options::Options;
+use crate::snapshot;
+use clap::{ArgMatches, Command};
+use detcd_config::duration;
+use detcd_env::real_disk::RealDisk;
+use detcd_proto::etcdserverpb::HashKvRequest;
+use detcd_storage::restore::BackupFile;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+const PREFIX: &str = "detcd-";
+const SUFFIX: &str = ".db";
+
+pub fn backup_command() -> Command {
+    let about = "Writes a backup to a directory, checks it, and deletes old ones";
+    command("backup", "DIRECTORY", about)
+        .arg(number("keep", "7", "Keep so many backups; 0 for all"))
+        .arg(text("every", "", "Go on, with a backup after each such time: 6h, 30m"))
+        .after_help(
+            "A backup counts when it can be restored and has the hash of the member's own data.",
+        )
+}
+
+pub async fn backup(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    let args = Args(matches);
+    let dir = PathBuf::from(args.only_word("backup takes one directory")?);
+    let keep = usize::try_from(args.number("keep")).unwrap_or(0);
+    let every = match args.text("every") {
+        "" => None,
+        text => {
+            let every = duration::parse(text).filter(|every| !every.is_zero());
+            Some(every.ok_or_else(|| Failure::misuse(format!("{text:?} is no duration")))?)
+        }
+    };
+    fs::create_dir_all(&dir)?;
+    loop {
+        let done = make(&dir, options).await;
+        if done.is_ok() {
+            delete_old(&dir, keep)?;
+        }
+        let Some(every) = every else { return done };
+        if let Err(failure) = done {
+            eprintln!("Error: {}", failure.text);
+        }
+        tokio::time::sleep(every).await;
+    }
+}
+
+async fn make(dir: &Path, options: &Arc<Options>) -> Result<()> {
+    let mut client = Client::connect(options).await?;
+    let path = dir.join(file_name(SystemTime::now()));
+    // A name that is never taken for a backup.
+    let part = path.with_extension("part");
+    let made = async {
+        snapshot::write(&client.clone(), &part).await?;
+        let checked = check(&mut client, &part).await?;
+        fs::rename(&part, &path)?;
+        Ok(checked)
+    };
+    let revision = made.await.inspect_err(|_: &Failure| drop(fs::remove_file(&part)))?;
+    println!("{}: checked, at revision {revision}", path.display());
+    Ok(())
+}
+
+/// Restores a backup in memory, and compares its hash with that of the member. Returns its
+/// revision.
+async fn check(client: &mut Client, path: &Path) -> Result<i64> {
+    let restored = BackupFile::open(&RealDisk::default(), path, false).and_then(|backup| {
+        let hashed = backup.store()?.hash_kv(0);
+        hashed.map_err(|error| error.to_string())
+    });
+    let (hash, compacted, revision) =
+        restored.map_err(|error| Failure::of(format!("the backup cannot be restored: {error}")))?;
+    let send = |channel, request| async { maintenance(channel).hash_kv(request).await };
+    let member = client.read(HashKvRequest { revision }, send).await?;
+    // After a compaction the member hashes less.
+    if member.compact_revision == compacted && member.hash != hash {
+        let text = format!("the backup has the hash {hash}, and the member {}", member.hash);
+        return Err(Failure::of(text));
+    }
+    Ok(revision)
+}
+
+/// `detcd-20261231-235959.db`, in universal time, so that the names sort by age.
+fn file_name(time: SystemTime) -> String {
+    const MONTHS: &str = "JanFebMarAprMayJunJulAugSepOctNovDec";
+    let text = httpdate::fmt_http_date(time);
+    // Such as "Thu, 31 Dec 2026 23:59:59 GMT".
+    let part = |from: usize, to: usize| text.get(from..to).unwrap_or_default();
+    let month = MONTHS.find(part(8, 11)).map_or(0, |at| at / 3 + 1);
+    let time = part(17, 25).replace(':', "");
+    format!("{PREFIX}{}{month:02}{}-{time}{SUFFIX}", part(12, 16), part(5, 7))
+}
+
+/// Deletes the oldest backups, and no other file.
+fn delete_old(dir: &Path, keep: usize) -> Result<()> {
+    let mut names: Vec<String> = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        names.extend(entry?.file_name().into_string());
+    }
+    let is_backup = |name: &String| {
+        let middle = name.strip_prefix(PREFIX).and_then(|rest| rest.strip_suffix(SUFFIX));
+        let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+        middle.and_then(|middle| middle.split_once('-')).is_some_and(|(date, time)| {
+            (date.len(), time.len()) == (8, 6) && digits(date) && digits(time)
+        })
+    };
+    names.retain(is_backup);
+    names.sort();
+    let old = if keep == 0 { 0 } else { names.len().saturating_sub(keep) };
+    for name in &names[..old] {
+        fs::remove_file(dir.join(name))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::{Duration, UNIX_EPOCH};
+
+    #[test]
+    fn names_tell_the_time() {
+        let time = UNIX_EPOCH + Duration::from_secs(1_798_761_599);
+        assert_eq!(file_name(time), "detcd-20261231-235959.db");
+    }
+
+    #[test]
+    fn only_old_backups_are_deleted() {
+        let dir = std::env::temp_dir().join(format!("detcd-old-{}", std::process::id()));
+        fs::create_dir_all(&dir).expect("made");
+        let files =
+            ["detcd-20260101-000000.db", "detcd-20260102-000000.db", "detcd-mine.db", "a.db"];
+        for name in files {
+            fs::write(dir.join(name), "").expect("written");
+        }
+        delete_old(&dir, 1).expect("it is there");
+        let left = files.map(|name| dir.join(name).exists());
+        fs::remove_dir_all(&dir).expect("it was made here");
+        assert_eq!(left, [false, true, true, true]);
+    }
+}

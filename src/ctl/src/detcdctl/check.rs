@@ -1,0 +1,270 @@
+//! `check`: puts load on a cluster, and says whether it bears it.
+
+use crate::args::{Args, command, group, switch, text};
+use crate::client::{Client, kv, maintenance};
+use crate::failure::{BAD_FEATURE, BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
+use crate::keys::prefix_end;
+use crate::metrics::Metrics;
+use crate::options::Options;
+use crate::progress::Progress;
+use bytes::Bytes;
+use clap::{ArgMatches, Command};
+use detcd_proto::etcdserverpb::{
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
+};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+const VALUE_BYTES: usize = 1024;
+const KEY_BYTES: usize = 256;
+const TEST_SECONDS: u64 = 60;
+/// As many connections as etcdctl opens would only measure this process.
+const CLIENTS_OF_A_CONNECTION: usize = 10;
+
+pub fn check_command() -> Command {
+    let options = |command: Command, prefix| {
+        command
+            .arg(text("load", "s", "s, m, l or xl"))
+            .arg(text("prefix", prefix, "The keys that it writes begin with this"))
+            .arg(switch("auto-compact", "Compact the cluster at the end"))
+            .arg(switch("auto-defrag", "Defragment the members at the end"))
+    };
+    let perf = "Writes for a minute: 150 (s), 1000 (m), 8000 (l) or 15000 (xl) times a second";
+    let scale = "Prints the memory for 10000 (s), 100000 (m), 1 million (l) or 3 million keys (xl)";
+    group(
+        "check",
+        "Whether a cluster bears some load",
+        vec![
+            options(command("perf", "", perf), "/etcdctl-check-perf/"),
+            options(command("datascale", "", scale), "/etcdctl-check-datascale/"),
+        ],
+    )
+}
+
+/// The number of a load in the tables of writes and clients.
+fn load(args: Args) -> Result<usize> {
+    let names = [["s", "small"], ["m", "medium"], ["l", "large"], ["xl", "xLarge"]];
+    let load = args.text("load");
+    let found = names.iter().position(|names| names.contains(&load));
+    found.ok_or_else(|| Failure::new(BAD_FEATURE, format!("unknown load option {load}")))
+}
+
+pub async fn check(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    let (name, matches) = matches.subcommand().expect("it is required");
+    let args = Args(matches);
+    let load = load(args)?;
+    let mut client = Client::connect(options).await?;
+    refuse_used_prefix(&mut client, args.text("prefix")).await?;
+    let outcome = match name {
+        "perf" => perf(load, args, &client).await,
+        _ => scale(load, args, &client).await,
+    };
+    // A second interrupt ends the command without the cleaning.
+    tokio::select! {
+        biased;
+        cleaned = clean_up(&mut client, args) => cleaned?,
+        _ = tokio::signal::ctrl_c() => return Err(Failure::new(INTERRUPTED, LEFT)),
+    }
+    match outcome? {
+        true => Ok(()),
+        false => Err(Failure::new(ERROR, "")),
+    }
+}
+
+async fn refuse_used_prefix(client: &mut Client, prefix: &str) -> Result<()> {
+    let options = client.options.clone();
+    let (key, range_end) = (prefix.to_string().into(), prefix_end(prefix.as_bytes()));
+    let request = RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() };
+    let send = |channel, request| async { kv(channel, &options).range(request).await };
+    if client.read(request, send).await?.kvs.is_empty() {
+        return Ok(());
+    }
+    let delete = format!("Delete with 'etcdctl del --prefix {prefix}' first");
+    Err(Failure::new(BAD_INPUT, format!("prefix {prefix:?} has keys. {delete}")))
+}
+
+/// Deletes what the check has written.
+async fn clean_up(client: &mut Client, args: Args<'_>) -> Result<()> {
+    let options = client.options.clone();
+    let prefix = args.text("prefix");
+    let (key, range_end) = (prefix.to_string().into(), prefix_end(prefix.as_bytes()));
+    let request = DeleteRangeRequest { key, range_end, prev_kv: false };
+    let send = |channel, request| async { kv(channel, &options).delete_range(request).await };
+    let deleted = client.write_unlimited(request, send).await?;
+    if args.is("auto-compact") {
+        let revision = deleted.header.unwrap_or_default().revision;
+        println!("Compacting with revision {revision}");
+        let request = CompactionRequest { revision, physical: true };
+        let send = |channel, request| async { kv(channel, &options).compact(request).await };
+        client.write_unlimited(request, send).await?;
+        println!("Compacted with revision {revision}");
+    }
+    if args.is("auto-defrag") {
+        for address in &options.endpoints {
+            println!("Defragmenting {address:?}");
+            let mut member = Client::connect_to(std::slice::from_ref(address), &options).await?;
+            let send = |channel, request| async { maintenance(channel).defragment(request).await };
+            member.write_unlimited(DefragmentRequest {}, send).await?;
+            println!("Defragmented {address:?}");
+        }
+    }
+    Ok(())
+}
+
+/// Writes that are under way.
+struct Writes {
+    /// The time of each, or its error.
+    results: mpsc::UnboundedReceiver<std::result::Result<Duration, String>>,
+    /// The number of the next one. From `STOP` on, nobody writes.
+    next: Arc<AtomicU64>,
+}
+
+const STOP: u64 = u64::MAX / 2;
+/// The error after a second interrupt.
+const LEFT: &str = "interrupted; delete the keys of this check with `del --prefix`";
+
+/// Writes keys from many clients at once, until there are `writes` or `until` has come. `rate` is
+/// their number a second.
+async fn write(
+    client: &Client,
+    clients: usize,
+    prefix: &str,
+    rate: Option<u64>,
+    writes: Option<u64>,
+) -> Result<Writes> {
+    let (results, all) = mpsc::unbounded_channel();
+    let begun = Instant::now();
+    let next = Arc::new(AtomicU64::new(0));
+    let value = Bytes::from(vec![0; VALUE_BYTES]);
+    let mut shared = client.clone();
+    for number in 0..clients {
+        if number % CLIENTS_OF_A_CONNECTION == 0 {
+            shared = Client::connect(&client.options).await?;
+        }
+        let (mut client, results, next) = (shared.clone(), results.clone(), next.clone());
+        let (prefix, value) = (prefix.to_string(), value.clone());
+        tokio::spawn(async move {
+            let options = client.options.clone();
+            loop {
+                let number = next.fetch_add(1, Ordering::Relaxed);
+                if number >= STOP {
+                    return;
+                }
+                let due = rate.map_or(0, |rate| number * 1_000_000 / rate);
+                let is_last = writes.is_some_and(|writes| number >= writes);
+                if is_last || due > TEST_SECONDS * 1_000_000 {
+                    return;
+                }
+                tokio::time::sleep_until((begun + Duration::from_micros(due)).into()).await;
+                let key = format!("{prefix}{number:0width$}", width = KEY_BYTES);
+                let value = value.clone();
+                let request = PutRequest { key: key.into(), value, ..PutRequest::default() };
+                let send = |channel, request| async { kv(channel, &options).put(request).await };
+                let sent = Instant::now();
+                let done = client.write_unlimited(request, send).await;
+                let result = done.map(|_| sent.elapsed()).map_err(|failure| failure.text);
+                if results.send(result).is_err() {
+                    return;
+                }
+            }
+        });
+    }
+    Ok(Writes { results: all, next })
+}
+
+/// Collects the results. Prints errors, and returns the times of the others. After an interrupt it
+/// waits for the writes that are under way, so that all can be deleted.
+async fn collect(mut writes: Writes, all: u64) -> Result<(Vec<f64>, bool)> {
+    let (mut times, mut errors) = (Vec::new(), std::collections::BTreeMap::<String, u64>::new());
+    let mut progress = Progress::begin("writes");
+    let mut is_interrupted = false;
+    loop {
+        let result = tokio::select! {
+            biased;
+            result = writes.results.recv() => result,
+            _ = tokio::signal::ctrl_c() => {
+                if is_interrupted {
+                    break;
+                }
+                is_interrupted = true;
+                writes.next.store(STOP, Ordering::Relaxed);
+                continue;
+            }
+        };
+        match result {
+            Some(Ok(time)) => times.push(time.as_secs_f64()),
+            Some(Err(text)) => *errors.entry(text).or_default() += 1,
+            None => break,
+        }
+        progress.show(times.len() as u64, all);
+    }
+    progress.end();
+    if is_interrupted {
+        return Err(Failure::new(INTERRUPTED, "interrupted; the keys of this check are deleted"));
+    }
+    if !errors.is_empty() {
+        println!("FAIL: too many errors");
+        errors.iter().for_each(|(text, count)| println!("FAIL: ERROR({text}) -> {count}"));
+    }
+    Ok((times, errors.is_empty()))
+}
+
+async fn perf(load: usize, args: Args<'_>, client: &Client) -> Result<bool> {
+    let (rate, clients) = ([150, 1000, 8000, 15_000][load], [50, 200, 500, 1000][load]);
+    let begun = Instant::now();
+    let writes = write(client, clients, args.text("prefix"), Some(rate), None).await?;
+    let (times, mut passed) = collect(writes, rate * TEST_SECONDS).await?;
+    let count = times.len().max(1) as f64;
+    let reached = times.len() as f64 / begun.elapsed().as_secs_f64();
+    let slowest = times.iter().copied().fold(0.0, f64::max);
+    let mean = times.iter().sum::<f64>() / count;
+    let variance = times.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / count;
+    let deviation = variance.sqrt();
+    let mut judge = |holds: bool, good: String, bad: String| {
+        println!("{}", if holds { good } else { bad });
+        passed &= holds;
+    };
+    let writes = reached as u64 + 1;
+    judge(
+        reached / rate as f64 > 0.9,
+        format!("PASS: Throughput is {writes} writes/s"),
+        format!("FAIL: Throughput too low: {writes} writes/s"),
+    );
+    judge(
+        slowest <= 0.5,
+        format!("PASS: Slowest request took {slowest:.6}s"),
+        format!("Slowest request took too long: {slowest:.6}s"),
+    );
+    judge(
+        deviation <= 0.1,
+        format!("PASS: Stddev is {deviation:.6}s"),
+        format!("Stddev too high: {deviation:.6}s"),
+    );
+    println!("{}", if passed { "PASS" } else { "FAIL" });
+    Ok(passed)
+}
+
+async fn scale(load: usize, args: Args<'_>, client: &Client) -> Result<bool> {
+    let keys = [10_000, 100_000, 1_000_000, 3_000_000][load];
+    let clients = [50, 200, 500, 1000][load];
+    let memory = async |when: &str| {
+        let found = Metrics::read(client.connector()).await;
+        let found = found.ok().and_then(|metrics| metrics.value("process_resident_memory_bytes"));
+        let text = format!("FAIL: Could not read process_resident_memory_bytes {when}.");
+        found.ok_or_else(|| Failure::of(text))
+    };
+    let before = memory("before the put operations").await?;
+    println!(
+        "Start data scale check for work load [{keys} key-value pairs, {VALUE_BYTES} bytes per \
+         key-value, {clients} concurrent clients]."
+    );
+    let writes = write(client, clients, args.text("prefix"), None, Some(keys)).await?;
+    let (_, passed) = collect(writes, keys).await?;
+    let used = memory("after the put operations").await? - before;
+    if passed {
+        println!("PASS: Approximate system memory used : {:.2} MB.", used / f64::from(1 << 20));
+    }
+    Ok(passed)
+}

@@ -1,0 +1,294 @@
+//! `member`, `move-leader` and `downgrade`.
+
+use crate::args::{Args, command, group, parse_hex, switch, text};
+use crate::backups::table::table;
+use crate::client::{Client, cluster, maintenance};
+use crate::failure::{Failure, Result};
+use crate::keys::is_serializable;
+use crate::options::Options;
+use crate::output::{Format, json, print};
+use clap::{ArgMatches, Command};
+use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use detcd_proto::etcdserverpb::{
+    DowngradeRequest, Member, MemberAddRequest, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
+    ResponseHeader, StatusRequest,
+};
+use prost::Message;
+use std::sync::Arc;
+
+/// The forms that etcdctl does not have for a change of the members.
+const MISSING: [Format; 2] = [Format::Table, Format::Fields];
+
+pub fn member_command() -> Command {
+    let urls = |help| text("peer-urls", "", help);
+    group(
+        "member",
+        "The members of the cluster",
+        vec![
+            command("list", "", "Lists the members").arg(text(
+                "consistency",
+                "l",
+                "l: the latest list; s: what this member has",
+            )),
+            command("add", "NAME", "Adds a member, and prints the settings to start it with")
+                .arg(urls("Addresses at which the other members reach it"))
+                .arg(switch("learner", "Let it catch up before it has a vote")),
+            command("remove", "ID", "Removes a member for good"),
+            command("update", "ID", "Changes the addresses of a member")
+                .arg(urls("The new addresses")),
+            command("promote", "ID", "Gives a learner its vote"),
+        ],
+    )
+}
+
+pub fn move_leader_command() -> Command {
+    command("move-leader", "ID", "Makes another member the leader")
+}
+
+pub fn downgrade_command() -> Command {
+    group(
+        "downgrade",
+        "Prepares the cluster for an older version",
+        vec![
+            command("validate", "VERSION", "Checks whether the cluster can go back to a version"),
+            command("enable", "VERSION", "Lets members of an older version join"),
+            command("cancel", "", "Stops a downgrade that was enabled"),
+        ],
+    )
+}
+
+fn member_id(args: Args) -> Result<u64> {
+    let word = args.only_word("member ID is not provided")?;
+    let parsed = parse_hex(&word, "strconv.ParseUint");
+    parsed
+        .map_err(|text| Failure::misuse(format!("bad member ID arg ({text}), expecting ID in Hex")))
+}
+
+fn peer_urls(args: Args) -> Result<Vec<String>> {
+    match args.text("peer-urls") {
+        "" => Err(Failure::misuse("member peer urls not provided")),
+        urls => Ok(urls.split(',').map(str::to_string).collect()),
+    }
+}
+
+pub async fn member(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    let (name, matches) = matches.subcommand().expect("it is required");
+    let args = Args(matches);
+    if name == "list" {
+        return list(args, options).await;
+    }
+    options.output.refuse(&MISSING)?;
+    match name {
+        "add" => add(args, options).await,
+        "remove" => {
+            let id = member_id(args)?;
+            let send = |channel, request| async { cluster(channel).member_remove(request).await };
+            let mut client = Client::connect(options).await?;
+            let answer = client.write(MemberRemoveRequest { id }, send).await?;
+            let (header, members) = (answer.header, &answer.members);
+            let done = format!("Member {id:16x} removed from cluster");
+            show(options, "MemberRemoveResponse", &answer, header, members, &done);
+            Ok(())
+        }
+        "update" => {
+            let (id, peer_ur_ls) = (member_id(args)?, peer_urls(args)?);
+            let send = |channel, request| async { cluster(channel).member_update(request).await };
+            let mut client = Client::connect(options).await?;
+            let answer = client.write(MemberUpdateRequest { id, peer_ur_ls }, send).await?;
+            let (header, members) = (answer.header, &answer.members);
+            let done = format!("Member {id:16x} updated in cluster");
+            show(options, "MemberUpdateResponse", &answer, header, members, &done);
+            Ok(())
+        }
+        _ => {
+            let id = member_id(args)?;
+            let send = |channel, request| async { cluster(channel).member_promote(request).await };
+            let mut client = Client::connect(options).await?;
+            let answer = client.write(MemberPromoteRequest { id }, send).await?;
+            let (header, members) = (answer.header, &answer.members);
+            let done = format!("Member {id:16x} promoted in cluster");
+            show(options, "MemberPromoteResponse", &answer, header, members, &done);
+            Ok(())
+        }
+    }
+}
+
+/// Prints the answer to a change of the members.
+fn show<M: Message>(
+    options: &Options,
+    name: &str,
+    answer: &M,
+    header: Option<ResponseHeader>,
+    members: &[Member],
+    done: &str,
+) {
+    if options.output.format == Format::Json && options.output.hex {
+        return print(in_hex(header, None, members).as_bytes());
+    }
+    let cluster = header.unwrap_or_default().cluster_id;
+    options.output.print(name, answer, || format!("{done} {cluster:16x}\n"), |_| {});
+}
+
+/// JSON with the ids in hexadecimal.
+fn in_hex(header: Option<ResponseHeader>, added: Option<&Member>, members: &[Member]) -> String {
+    let header = header.unwrap_or_default();
+    let mut head = vec![
+        ("cluster_id", format!("\"{:x}\"", header.cluster_id)),
+        ("member_id", format!("\"{:x}\"", header.member_id)),
+    ];
+    if header.revision != 0 {
+        head.push(("revision", header.revision.to_string()));
+    }
+    if header.raft_term != 0 {
+        head.push(("raft_term", header.raft_term.to_string()));
+    }
+    let member = |member: &Member| {
+        let rest = json::message("Member", &Member { id: 0, ..member.clone() });
+        let separator = if rest == "{}" { "" } else { "," };
+        format!("{{\"ID\":\"{:x}\"{separator}{}", member.id, &rest[1..])
+    };
+    let mut fields = vec![("header", json::object(&head))];
+    fields.extend(added.map(|added| ("member", member(added))));
+    fields.push(("members", json::list(members.iter().map(member))));
+    format!("{}\n", json::object(&fields))
+}
+
+async fn add(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+    let words = args.words();
+    let Some(name) = words.first() else {
+        return Err(Failure::misuse("member name not provided"));
+    };
+    if words.len() > 1 {
+        let urls = words.iter().filter(|word| word.to_lowercase().starts_with("http"));
+        let hints = urls.map(|url| format!(", did you mean --peer-urls={url}"));
+        return Err(Failure::misuse(format!("too many arguments{}", hints.collect::<String>())));
+    }
+    let request = MemberAddRequest { peer_ur_ls: peer_urls(args)?, is_learner: args.is("learner") };
+    let send = |channel, request| async { cluster(channel).member_add(request).await };
+    let answer = Client::connect(options).await?.write(request, send).await?;
+    let added = answer.member.clone().unwrap_or_default();
+    if options.output.format == Format::Json && options.output.hex {
+        print(in_hex(answer.header, Some(&added), &answer.members).as_bytes());
+        return Ok(());
+    }
+    let simple = || {
+        let learner = if added.is_learner { "as learner " } else { "" };
+        let cluster = answer.header.unwrap_or_default().cluster_id;
+        let all = answer.members.iter().flat_map(|member| {
+            let own = if member.id == added.id { name } else { &member.name };
+            member.peer_ur_ls.iter().map(move |url| format!("{own}={url}"))
+        });
+        format!(
+            "Member {:16x} added {learner}to cluster {cluster:16x}\n\nETCD_NAME={name:?}\n\
+             ETCD_INITIAL_CLUSTER=\"{}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS={:?}\n\
+             ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
+            added.id,
+            all.collect::<Vec<_>>().join(","),
+            args.text("peer-urls"),
+        )
+    };
+    options.output.print("MemberAddResponse", &answer, simple, |_| {});
+    Ok(())
+}
+
+pub async fn members(client: &mut Client, linearizable: bool) -> Result<MemberListResponse> {
+    let send = |channel, request| async { cluster(channel).member_list(request).await };
+    client.read(MemberListRequest { linearizable }, send).await
+}
+
+async fn list(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+    let linearizable = !is_serializable(args)?;
+    let answer = members(&mut Client::connect(options).await?, linearizable).await?;
+    let rows: Vec<Vec<String>> = answer.members.iter().map(row).collect();
+    match options.output.format {
+        Format::Table => {
+            let head = ["id", "status", "name", "peer addrs", "client addrs", "is learner"];
+            print!("{}", table(&head, &rows));
+        }
+        Format::Json if options.output.hex => {
+            print(in_hex(answer.header, None, &answer.members).as_bytes());
+        }
+        _ => {
+            let simple = || rows.iter().map(|row| row.join(", ") + "\n").collect::<String>();
+            options.output.print("MemberListResponse", &answer, simple, |fields| {
+                fields.header(answer.header.as_ref());
+                for member in &answer.members {
+                    fields.id("ID", member.id);
+                    fields.quoted("Name", member.name.as_bytes());
+                    member.peer_ur_ls.iter().for_each(|u| fields.quoted("PeerURL", u.as_bytes()));
+                    let urls = member.client_ur_ls.iter();
+                    urls.for_each(|url| fields.quoted("ClientURL", url.as_bytes()));
+                    fields.line("IsLearner", member.is_learner);
+                    fields.end();
+                }
+            });
+        }
+    }
+    Ok(())
+}
+
+fn row(member: &Member) -> Vec<String> {
+    vec![
+        format!("{:x}", member.id),
+        if member.name.is_empty() { "unstarted" } else { "started" }.to_string(),
+        member.name.clone(),
+        member.peer_ur_ls.join(","),
+        member.client_ur_ls.join(","),
+        member.is_learner.to_string(),
+    ]
+}
+
+pub async fn move_leader(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    options.output.refuse(&MISSING)?;
+    let target = Args(matches).only_word("move-leader command needs 1 argument")?;
+    let target_id = parse_hex(&target, "strconv.ParseUint").map_err(Failure::misuse)?;
+    for address in &options.endpoints {
+        let mut client = Client::connect_to(std::slice::from_ref(address), options).await?;
+        let send = |channel, request| async { maintenance(channel).status(request).await };
+        let status = client.read(StatusRequest {}, send).await?;
+        if status.header.is_none_or(|header| header.member_id != status.leader) {
+            continue;
+        }
+        let send = |channel, request| async { maintenance(channel).move_leader(request).await };
+        let answer = client.write(MoveLeaderRequest { target_id }, send).await?;
+        let leader = status.leader;
+        let simple = || format!("Leadership transferred from {leader:x} to {target_id:x}\n");
+        options.output.print("MoveLeaderResponse", &answer, simple, |_| {});
+        return Ok(());
+    }
+    let endpoints = options.endpoints.join(" ");
+    Err(Failure::misuse(format!("no leader endpoint given at [{endpoints}]")))
+}
+
+pub async fn downgrade(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    options.output.refuse(&MISSING)?;
+    let (name, matches) = matches.subcommand().expect("it is required");
+    let (action, version) = match name {
+        "cancel" => (DowngradeAction::Cancel, String::new()),
+        name => {
+            let words = Args(matches).words();
+            let version = match &words[..] {
+                [] => return Err(Failure::misuse("TARGET_VERSION not provided")),
+                [version] if version.is_empty() => {
+                    return Err(Failure::misuse("target version not provided"));
+                }
+                [version] => version.clone(),
+                _ => return Err(Failure::misuse("too many arguments")),
+            };
+            let is_question = name == "validate";
+            let action = match is_question {
+                true => DowngradeAction::Validate,
+                false => DowngradeAction::Enable,
+            };
+            (action, version)
+        }
+    };
+    let send = |channel, request| async { maintenance(channel).downgrade(request).await };
+    let request = DowngradeRequest { action: action.into(), version };
+    let answer = Client::connect(options).await?.write(request, send).await?;
+    let version = &answer.version;
+    let simple = || format!("Downgrade {name} success, cluster version {version}\n");
+    options.output.print("DowngradeResponse", &answer, simple, |_| {});
+    Ok(())
+}

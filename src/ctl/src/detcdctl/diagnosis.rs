@@ -1,0 +1,473 @@
+//! Decides what is wrong with a cluster, from what its members say. It advises a restore only
+//! where there is proof that no member has the data.
+
+use crate::availability;
+use crate::backups::table::size;
+use crate::finding::Severity::{Advice, Broken, Warning};
+use crate::finding::{Finding, Report};
+use crate::metrics::Metrics;
+use crate::probe::{Answers, Seen};
+use std::collections::BTreeSet;
+
+const NO_LEADER: &str = "docs/runbooks/no-leader.md";
+const SPACE: &str = "docs/runbooks/space-exceeded.md";
+const CORRUPTION: &str = "docs/runbooks/corruption.md";
+const DIAGNOSE: &str = "docs/diagnose.md";
+const INSTALL: &str = "docs/install.md";
+const MEMBERS: &str = "docs/members.md";
+const UPGRADES: &str = "docs/upgrades.md";
+const TLS: &str = "docs/tls.md";
+const USERS: &str = "docs/users.md";
+
+/// Limits beyond which something is reported.
+const SYNC_SECONDS_MAX: f64 = 0.01;
+const ROUND_TRIP_SECONDS_MAX: f64 = 0.15;
+const QUOTA_SHARE_MAX: f64 = 0.8;
+const FILES_SHARE_MAX: f64 = 0.8;
+const CLOCK_SECONDS_MAX: f64 = 2.0;
+const LAG_ENTRIES_MAX: u64 = 5000;
+const CHANGES_AN_HOUR_MAX: f64 = 3.0;
+const CERTIFICATE_DAYS_MIN: f64 = 30.0;
+/// Fewer measurements say nothing about the slowest of a hundred.
+const MEASUREMENTS_MIN: f64 = 200.0;
+
+/// All that is wrong, the worst first. `needs_login` tells whether authentication is on, and `now`
+/// is the Unix time.
+pub fn judge(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Vec<Finding> {
+    let mut report = Report::default();
+    errors(seen, &mut report);
+    availability::judge(seen, &mut report);
+    space(seen, &mut report);
+    for one in seen {
+        if let Some(metrics) = &one.metrics {
+            damaged_files(one, metrics, &mut report);
+            violations(one, metrics, &mut report);
+            speed(one.name(), metrics, now, &mut report);
+            resources(one.name(), metrics, now, &mut report);
+        }
+    }
+    differences(seen, &mut report);
+    two_leaders(seen, &mut report);
+    size_of_cluster(seen, &mut report);
+    exposure(seen, needs_login, &mut report);
+    report.0.sort_by_key(|finding| finding.severity);
+    report.0
+}
+
+fn answering(seen: &[Seen]) -> impl Iterator<Item = (&Seen, &Answers)> {
+    seen.iter().filter_map(|one| Some((one, one.answers.as_ref().ok()?)))
+}
+
+fn is_voter(one: &&Seen) -> bool {
+    one.member.as_ref().is_none_or(|member| !member.is_learner)
+}
+
+/// The errors that members report. Alarms concern the whole cluster, so all members report them.
+fn errors(seen: &[Seen], report: &mut Report) {
+    let errors: BTreeSet<&str> =
+        answering(seen).flat_map(|(_, a)| &a.status.errors).map(String::as_str).collect();
+    if errors.iter().any(|error| error.contains("alarm:NOSPACE")) {
+        let what = "The quota is exceeded, so writes are refused.".to_string();
+        let cure =
+            "Compact, then end the alarm: detcdctl compaction REVISION; detcdctl alarm disarm";
+        report.add(Broken, SPACE, what, cure);
+    }
+    if errors.iter().any(|error| error.contains("alarm:CORRUPT")) {
+        let what = "The alarm CORRUPT is raised, so reads and writes are refused.".to_string();
+        let cure = "Compare the members: detcdctl endpoint hashkv --cluster";
+        report.add(Broken, CORRUPTION, what, cure);
+    } else if answering(seen).next().is_none()
+        && seen.iter().filter_map(|one| one.metrics.as_ref()).any(|it| it.has_alarm("CORRUPT"))
+    {
+        let what = "The alarm CORRUPT is raised: no majority of the members has the same data.";
+        let cure = "Keep all data directories. Members that are verifying can be compared after a \
+                    start without InitialCorruptCheck.";
+        report.add(Broken, CORRUPTION, what.to_string(), cure);
+    }
+    for one in seen {
+        let name = one.name();
+        let mut errors = one.answers.iter().flat_map(|answers| &answers.status.errors);
+        // Earlier versions say the same in both cases.
+        if errors.clone().any(|error| error.contains("serves no data")) {
+            let what = format!(
+                "{name} serves no data: it waits for the others to compare its data, or for a \
+                 repair."
+            );
+            let cure = "Both need the other members, so start those that are down. Keep its data \
+                        directory, which may hold the only copy.";
+            report.add(Broken, CORRUPTION, what, cure);
+        }
+        let is_full = one.metrics.as_ref().and_then(|m| m.value("detcd_disk_full")) == Some(1.0);
+        if is_full || errors.any(|error| error.contains("disk of this member is full")) {
+            let cure = "Make room on the file system of its data directory.";
+            report.add(Broken, SPACE, format!("{name}: its disk is full."), cure);
+        }
+    }
+}
+
+fn damaged_files(one: &Seen, metrics: &Metrics, report: &mut Report) {
+    if metrics.value("detcd_damaged_runs").unwrap_or(0.0) == 0.0 {
+        return;
+    }
+    let (how, cure) = match one.answers.as_ref().is_ok_and(|answers| answers.members.len() == 1) {
+        true => (
+            "there is no other member to repair them",
+            "Reads of the missing values fail. Restore them from a backup.",
+        ),
+        false => (
+            "not repaired yet",
+            "It fetches the missing values from the other members. Start those that are down.",
+        ),
+    };
+    report.add(Broken, CORRUPTION, format!("{}: files are damaged, and {how}.", one.name()), cure);
+}
+
+fn violations(one: &Seen, metrics: &Metrics, report: &mut Report) {
+    if metrics.value("detcd_raft_violations_total").unwrap_or(0.0) > 0.0 {
+        let what = format!(
+            "{} has found proof, since its start, that a member has lost entries of its log.",
+            one.name()
+        );
+        let cure = "Its log names that member and the cure. Read it before you start any member.";
+        report.add(Warning, CORRUPTION, what, cure);
+    }
+}
+
+/// A term has one leader, so members that name different ones have different histories.
+fn two_leaders(seen: &[Seen], report: &mut Report) {
+    let led = || answering(seen).filter(|(_, answers)| answers.status.leader != 0);
+    for (one, Answers { status, .. }) in led() {
+        let rival = led().find(|(other, answers)| {
+            let is_same_term = answers.status.raft_term == status.raft_term;
+            is_same_term
+                && other.cluster_id() == one.cluster_id()
+                && answers.status.leader != status.leader
+        });
+        if let Some((other, _)) = rival {
+            let (one, other, term) = (one.name(), other.name(), status.raft_term);
+            let what = format!("{one} and {other} name different leaders of term {term}.");
+            let cure = "The cluster has two histories. Stop its clients, and keep all data \
+                        directories.";
+            return report.add(Broken, CORRUPTION, what, cure);
+        }
+    }
+}
+
+/// All members have about the same data, so one of them speaks for all.
+fn space(seen: &[Seen], report: &mut Report) {
+    let share = |answers: &Answers| {
+        let (used, quota) = (answers.status.db_size, answers.status.db_size_quota);
+        if quota > 0 { used as f64 / quota as f64 } else { 0.0 }
+    };
+    let fullest = answering(seen).max_by(|a, b| share(a.1).total_cmp(&share(b.1)));
+    let Some((one, answers)) = fullest else { return };
+    let share = share(answers);
+    if share > QUOTA_SHARE_MAX && share < 1.0 {
+        let used = size(u64::try_from(answers.status.db_size).unwrap_or(0));
+        let what = format!("{}: {:.0}% of the quota is used ({used}).", one.name(), share * 100.0);
+        let cure =
+            "Keep less history (--auto-compaction-retention), or raise --quota-backend-bytes.";
+        report.add(Warning, SPACE, what, cure);
+    }
+}
+
+fn speed(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
+    let slowest = |name: &str| {
+        let times = metrics.histogram(name);
+        times.quantile(0.99).filter(|_| times.count() >= MEASUREMENTS_MIN).unwrap_or(0.0)
+    };
+    let sync = slowest("etcd_disk_wal_fsync_duration_seconds");
+    if sync > SYNC_SECONDS_MAX {
+        let ms = sync * 1000.0;
+        let what =
+            format!("{name}: its disk is slow. The slowest 1% of its syncs take {ms:.0} ms.");
+        let cure = "Every write waits for it. Use a local SSD, and nothing else on it.";
+        report.add(Warning, NO_LEADER, what, cure);
+    }
+    let trip = slowest("etcd_network_peer_round_trip_time_seconds");
+    if trip > ROUND_TRIP_SECONDS_MAX {
+        let ms = trip * 1000.0;
+        let what = format!("{name}: the network is slow. 1% of its round trips take {ms:.0} ms.");
+        let cure = "Raise --heartbeat-interval and --election-timeout, or move the members closer.";
+        report.add(Warning, NO_LEADER, what, cure);
+    }
+    let began = metrics.value("process_start_time_seconds").unwrap_or(now);
+    let changes = metrics.value("etcd_server_leader_changes_seen_total").unwrap_or(0.0);
+    let hours = ((now - began) / 3600.0).max(1.0);
+    if changes / hours > CHANGES_AN_HOUR_MAX {
+        let what = format!("{name}: it has seen {changes} changes of leader in {hours:.0} hours.");
+        let cure = "Look at the disks, the network and the processors at these times.";
+        report.add(Warning, NO_LEADER, what, cure);
+    }
+}
+
+fn resources(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
+    let value = |name: &str| metrics.value(name).unwrap_or(0.0);
+    let (open, max) = (value("process_open_fds"), value("process_max_fds"));
+    if open > max * FILES_SHARE_MAX {
+        let what = format!("{name}: {open} files and connections are open, of {max}.");
+        let cure = "Find the client that opens so many, or raise the limit (LimitNOFILE).";
+        report.add(Warning, INSTALL, what, cure);
+    }
+    let end = metrics.lowest("detcd_certificate_end_timestamp_seconds");
+    let days = end.map_or(f64::INFINITY, |end| (end - now) / 86_400.0);
+    let cure = "Replace the file. The member reads it again by itself.";
+    if days < 0.0 {
+        report.add(Broken, TLS, format!("{name}: a certificate has ended."), cure);
+    } else if days < CERTIFICATE_DAYS_MIN {
+        report.add(Warning, TLS, format!("{name}: a certificate ends in {days:.0} days."), cure);
+    }
+}
+
+/// Troubles that show only when members are compared.
+fn differences(seen: &[Seen], report: &mut Report) {
+    let all = || answering(seen);
+    let clusters: BTreeSet<u64> = seen.iter().filter_map(Seen::cluster_id).collect();
+    if clusters.len() > 1 {
+        let named = |one: &Seen| Some(format!("{} to {:x}", one.name(), one.cluster_id()?));
+        let named = seen.iter().filter_map(named).collect::<Vec<_>>().join(", ");
+        let what = format!("These endpoints belong to different clusters: {named}.");
+        let cure = "Name the members of one cluster with --endpoints. If these should be one, \
+                    their logs say why they refuse each other.";
+        return report.add(Broken, DIAGNOSE, what, cure);
+    }
+    let versions: BTreeSet<&str> = all().map(|(_, a)| a.status.version.as_str()).collect();
+    if versions.len() > 1 {
+        let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
+        let cure = "Finish the upgrade: a mixed cluster can only do what the oldest version can.";
+        let what = format!("The members have different versions: {versions}.");
+        report.add(Warning, UPGRADES, what, cure);
+    }
+    let newest = all().map(|(_, a)| a.status.raft_index).max().unwrap_or(0);
+    for (one, answers) in all() {
+        let lag = newest.saturating_sub(answers.status.raft_applied_index);
+        if lag > LAG_ENTRIES_MAX {
+            let what = format!("{} is {lag} entries behind the others.", one.name());
+            let cure = "A member that was down catches up by itself. Else look at its disk.";
+            report.add(Warning, NO_LEADER, what, cure);
+        }
+    }
+    let mut clocks: Vec<_> = seen.iter().filter_map(|one| Some((one.clock_ahead?, one))).collect();
+    clocks.sort_by(|a, b| a.0.total_cmp(&b.0));
+    if let (Some((slow, behind)), Some((fast, ahead))) = (clocks.first(), clocks.last())
+        && fast - slow > CLOCK_SECONDS_MAX
+    {
+        let (ahead, behind, seconds) = (ahead.name(), behind.name(), fast - slow);
+        let what =
+            format!("The clock of {ahead} is about {seconds:.0} s ahead of that of {behind}.");
+        let cure = "Let all machines keep time (NTP). Certificates and tokens depend on it.";
+        report.add(Warning, DIAGNOSE, what, cure);
+    }
+}
+
+fn size_of_cluster(seen: &[Seen], report: &mut Report) {
+    let known = seen.iter().filter(|one| one.member.is_some());
+    match known.filter(is_voter).count() {
+        1 => {
+            let what =
+                "The cluster has a single member. If it fails, everything stops.".to_string();
+            report.add(Advice, MEMBERS, what, "Add two members, so that one may fail.");
+        }
+        even if even > 0 && even % 2 == 0 => {
+            let what = format!("The cluster has {even} voting members.");
+            let cure = "Add or remove one: with one less, just as many may fail.";
+            report.add(Advice, MEMBERS, what, cure);
+        }
+        _ => {}
+    }
+}
+
+/// Ways to the data that are open to strangers.
+fn exposure(seen: &[Seen], needs_login: Option<bool>, report: &mut Report) {
+    if needs_login == Some(false) {
+        let what =
+            "Everybody who reaches a client port may read and change everything.".to_string();
+        let cure = "Ask clients for certificates (--client-cert-auth), or turn users on \
+                    (detcdctl auth enable).";
+        report.add(Advice, USERS, what, cure);
+    }
+    let open = answering(seen).filter(|(_, answers)| !answers.is_secure);
+    let open: Vec<&str> = open.map(|(one, _)| one.name()).collect();
+    if !open.is_empty() {
+        let what = format!("Connections to {} are not encrypted.", open.join(", "));
+        report.add(Advice, TLS, what, "Serve https: --cert-file and --key-file.");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::Severity::{self, Unknown};
+    use crate::obstacle::Obstacle;
+    use crate::status_page::StatusPage;
+    use detcd_proto::etcdserverpb::{Member, ResponseHeader, StatusResponse};
+
+    /// A member without a status page, such as one of etcd.
+    fn member(id: u64, metrics: &str) -> Seen {
+        let header = Some(ResponseHeader { member_id: id, ..ResponseHeader::default() });
+        let status = StatusResponse { header, leader: 1, ..StatusResponse::default() };
+        Seen {
+            address: String::new(),
+            member: Some(Member { id, name: format!("m{id}"), ..Member::default() }),
+            answers: Ok(Answers { status, members: Vec::new(), is_secure: true }),
+            page: None,
+            metrics: Some(Metrics::parse(metrics)),
+            clock_ahead: Some(0.0),
+        }
+    }
+
+    fn block(seen: &mut Seen, obstacle: Obstacle) {
+        *seen = Seen { member: seen.member.take(), ..Seen::unreached("", obstacle, "why") };
+    }
+
+    fn page(state: &str, leader: &str, connected_voters: usize) -> Option<StatusPage> {
+        let (state, leader, reason) = (state.into(), leader.into(), "waits".into());
+        Some(StatusPage {
+            state,
+            leader,
+            reason,
+            voters: 3,
+            connected_voters,
+            ..Default::default()
+        })
+    }
+
+    /// Puts a member into one of many conditions. Returns whether it says that it has no leader.
+    fn put_into(seen: &mut Seen, condition: usize) -> bool {
+        let states = ["verifying", "quarantined", "catching-up", "stopping"];
+        match condition {
+            0 => {}
+            1 => status(seen).leader = 0,
+            2 => status(seen).errors = vec!["this member serves no data".into()],
+            3 => seen.metrics = Some(Metrics::parse("detcd_damaged_runs 1")),
+            4 => block(seen, Obstacle::Refused),
+            5 => block(seen, Obstacle::Silence),
+            6 => block(seen, Obstacle::ClientCertificate),
+            7 => block(seen, Obstacle::Login),
+            _ => {
+                block(seen, Obstacle::NotServing);
+                seen.page = page(states[condition - 8], "0", 1);
+            }
+        }
+        [1, 8, 9, 10].contains(&condition)
+    }
+
+    #[test]
+    fn no_mix_of_conditions_leads_to_a_guess() {
+        for mix in 0..12_usize.pow(3) * 2 {
+            let conditions = [mix % 12, mix / 12 % 12, mix / 144 % 12];
+            let mut seen = [member(1, ""), member(2, ""), member(3, "")];
+            let says = seen.iter_mut().zip(conditions).map(|(one, it)| put_into(one, it));
+            let is_leaderless = says.filter(|says| *says).count() > 0;
+            // Without answers there is no list of members.
+            if mix >= 12_usize.pow(3) || seen.iter().all(|one| one.answers.is_err()) {
+                seen.iter_mut().for_each(|one| one.member = None);
+            }
+            let findings = judge(&seen, Some(true), 0.0);
+            let text = format!("{conditions:?}: {findings:?}").to_lowercase();
+            assert!(!text.contains("restore") && !text.contains("replace"), "{text}");
+            let accuses = text.contains("no quorum") || text.contains("no leader");
+            assert_eq!(accuses, is_leaderless, "{text}");
+            let has_leader = conditions.iter().any(|it| [0, 2, 3].contains(it));
+            assert!(!has_leader || !text.contains("no quorum"), "{text}");
+            assert!(conditions == [0; 3] || !findings.is_empty(), "{text}");
+            if conditions.iter().all(|it| *it > 3) {
+                assert!(findings[0].severity <= Unknown, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn proofs_of_lost_or_differing_data_are_reported() {
+        let (severity, what) = worst(|seen| status(&mut seen[2]).leader = 3);
+        assert!(severity == Broken && what.contains("different leaders"), "{what}");
+        let violations = Metrics::parse("detcd_raft_violations_total 2");
+        let mut seen = [member(1, ""), member(2, ""), member(3, "")];
+        seen[0].metrics = Some(violations);
+        assert!(judge(&seen, Some(true), 0.0)[0].what.contains("has lost entries"));
+        for one in &mut seen {
+            block(one, Obstacle::NotServing);
+            one.page = page("verifying", "1", 3);
+            let alarm = "etcd_debugging_server_alarms{alarm_type=\"CORRUPT\",server_id=\"0\"} 1";
+            one.metrics = Some(Metrics::parse(alarm));
+        }
+        let findings = judge(&seen, Some(true), 0.0);
+        assert!(findings[0].what.contains("alarm CORRUPT"), "{findings:?}");
+        assert!(findings.iter().all(|finding| !finding.cure.contains("are down")), "{findings:?}");
+    }
+
+    #[test]
+    fn the_members_know_better_whom_they_reach() {
+        let hidden = |connected: Option<usize>, count: usize| {
+            let (severity, what) = worst(|seen| {
+                seen[0].page = connected.and_then(|connected| page("serving", "1", connected));
+                seen[3 - count..].iter_mut().for_each(|one| block(one, Obstacle::Refused));
+            });
+            assert_eq!(severity, Warning, "{what}");
+            what
+        };
+        let spare = "No answer from m3 (why). 0 more may fail before writes stop.";
+        assert_eq!(hidden(Some(2), 1), spare);
+        assert!(
+            hidden(Some(3), 2).ends_with("3 of 3 voting members are in contact with each other.")
+        );
+        assert!(hidden(None, 2).ends_with("they may only be out of reach from here."));
+    }
+
+    type Change<'a> = &'a dyn Fn(&mut [Seen]);
+
+    /// The worst finding of a cluster of three in which something was changed.
+    fn worst(change: impl Fn(&mut [Seen])) -> (Severity, String) {
+        let mut seen = [member(1, ""), member(2, ""), member(3, "")];
+        change(&mut seen);
+        let findings = judge(&seen, Some(true), 1000.0);
+        findings.first().map_or((Advice, String::new()), |f| (f.severity, f.what.clone()))
+    }
+
+    fn status(seen: &mut Seen) -> &mut StatusResponse {
+        &mut seen.answers.as_mut().expect("it answers").status
+    }
+
+    #[test]
+    fn each_trouble_is_named() {
+        assert_eq!(worst(|_| {}), (Advice, String::new()));
+        let (severity, what) = worst(|seen| {
+            seen[..2].iter_mut().for_each(|one| block(one, Obstacle::Refused));
+            status(&mut seen[2]).leader = 0;
+        });
+        assert_eq!((severity, &what[..9]), (Broken, "No quorum"));
+        let troubles: [(Change, &str); 8] = [
+            (&|seen| seen.iter_mut().for_each(|one| status(one).leader = 0), "No leader"),
+            (
+                &|seen| status(&mut seen[0]).errors = vec!["memberID:1 alarm:NOSPACE ".into()],
+                "quota",
+            ),
+            (&|seen| status(&mut seen[0]).raft_index = 9999, "9999 entries behind"),
+            (&|seen| status(&mut seen[0]).version = "3.6.0".into(), "different versions"),
+            (&|seen| seen[2].clock_ahead = Some(9.0), "clock of m3"),
+            (
+                &|seen| seen[1] = member(2, "process_open_fds 90\nprocess_max_fds 100"),
+                "m2: 90 files",
+            ),
+            (
+                &|seen| {
+                    seen[1] = member(2, "detcd_certificate_end_timestamp_seconds{file=\"a\"} 900")
+                },
+                "certificate has ended",
+            ),
+            (
+                &|seen| {
+                    let bucket = "etcd_disk_wal_fsync_duration_seconds_bucket";
+                    let counts =
+                        format!("{bucket}{{le=\"0.008\"}} 900\n{bucket}{{le=\"0.5\"}} 1000");
+                    seen[1] = member(2, &counts);
+                },
+                "m2: its disk is slow",
+            ),
+        ];
+        for (change, words) in troubles {
+            let (severity, what) = worst(change);
+            assert!(severity < Advice && what.contains(words), "{words}: {what}");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! `doctor`: what is wrong with a cluster, the worst first, each with its cure and the page of the
+//! documentation about it.
+
+use crate::args::{Args, command};
+use crate::client::{Client, auth};
+use crate::diagnosis::judge;
+use crate::failure::{BAD_CONNECTION, ERROR, Failure, Result};
+use crate::finding::{Finding, Severity};
+use crate::options::Options;
+use crate::output::{Format, json};
+use crate::peer_port::open_to_clients;
+use crate::probe::{Seen, look};
+use clap::{ArgMatches, Command};
+use detcd_proto::etcdserverpb::AuthStatusRequest;
+use std::io::IsTerminal;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub fn doctor_command() -> Command {
+    command("doctor", "", "Says what is wrong with the cluster, and what to do").after_help(
+        "Exits with 1 if something needs help now, and with 2 if it can't see the cluster.",
+    )
+}
+
+pub async fn doctor(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    Args(matches).no_words("doctor takes no arguments: name the members with --endpoints")?;
+    let forms = [Format::Table, Format::Fields, Format::Protobuf];
+    options.output.refuse(&forms)?;
+    let seen = look(options).await?;
+    let mut needs_login = None;
+    // This call needs a leader.
+    for one in seen.iter().filter(|one| one.answers.is_ok() && one.has_leader() == Some(true)) {
+        let Ok(mut client) = Client::attempt(&one.address, options).await else { continue };
+        let send = |channel, request| async { auth(channel).auth_status(request).await };
+        needs_login = client.read(AuthStatusRequest {}, send).await.ok().map(|auth| auth.enabled);
+        break;
+    }
+    // This connection shows a certificate, so others may need one too.
+    let needs_login = needs_login.filter(|needs| *needs || options.cert.is_empty());
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |now| now.as_secs_f64());
+    let mut findings = judge(&seen, needs_login, now);
+    let is_guarded = needs_login == Some(true) || !options.cert.is_empty();
+    findings.extend(open_to_clients(&seen, options, is_guarded).await);
+    findings.sort_by_key(|finding| finding.severity);
+    if options.output.format == Format::Json {
+        let all = findings.iter().map(|finding| {
+            json::object(&[
+                ("severity", json::string(&format!("{:?}", finding.severity).to_lowercase())),
+                ("what", json::string(&finding.what)),
+                ("cure", json::string(finding.cure)),
+                ("page", json::string(finding.page)),
+            ])
+        });
+        println!("{}", json::list(all));
+    } else {
+        print(&seen, &findings);
+    }
+    match findings.first() {
+        Some(worst) if worst.severity == Severity::Broken => Err(Failure::new(ERROR, "")),
+        Some(worst) if worst.severity == Severity::Unknown => Err(Failure::new(BAD_CONNECTION, "")),
+        _ => Ok(()),
+    }
+}
+
+fn print(seen: &[Seen], findings: &[Finding]) {
+    let is_seen = std::io::stdout().is_terminal();
+    let paint = |code: &str, text: &str| match is_seen {
+        true => format!("\x1b[{code}m{text}\x1b[0m"),
+        false => text.to_string(),
+    };
+    let answering = seen.iter().filter(|one| one.responds()).count();
+    let are_members = seen.iter().all(|one| one.member.is_some());
+    let noun = if are_members { "members" } else { "endpoints" };
+    println!("{answering} of {} {noun} answer.", seen.len());
+    if findings.is_empty() {
+        println!("{}", paint("32", "Nothing is wrong."));
+    }
+    for finding in findings {
+        let title = match finding.severity {
+            Severity::Broken => paint("1;31", "BROKEN "),
+            Severity::Unknown => paint("1;35", "UNKNOWN"),
+            Severity::Warning => paint("1;33", "WARNING"),
+            Severity::Advice => paint("1;36", "ADVICE "),
+        };
+        println!("\n{title}  {}", finding.what);
+        println!("         {}", finding.cure);
+        println!("         {}", paint("2", finding.page));
+    }
+}

@@ -1,0 +1,389 @@
+//! Commands that ask each member by itself: `endpoint`, `defrag`, and `alarm`.
+
+use crate::args::{Args, command, group, number, switch};
+use crate::backups::table::{size, table};
+use crate::client::{Client, kv, maintenance, within};
+use crate::cluster::members;
+use crate::failure::{ERROR, Failure, Result};
+use crate::options::Options;
+use crate::output::duration::duration;
+use crate::output::fields::Fields;
+use crate::output::{Format, json};
+use clap::{ArgMatches, Command};
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::{
+    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, HashKvRequest, HashKvResponse,
+    RangeRequest, StatusRequest, StatusResponse,
+};
+use futures::future::join_all;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+pub fn endpoint_command() -> Command {
+    let commands = vec![
+        command("health", "", "Checks whether members answer, and whether an alarm is raised"),
+        command("status", "", "Prints the version, the size and the place in the log of members"),
+        command("hashkv", "", "Prints a hash of all data, to compare members").arg(number(
+            "rev",
+            "0",
+            "The data at this revision; 0 for now",
+        )),
+    ];
+    let cluster = switch("cluster", "Ask all members of the cluster").global(true);
+    group("endpoint", "The state of single members", commands).arg(cluster)
+}
+
+pub fn defrag_command() -> Command {
+    command("defrag", "", "Asks members to give unused space back (detcd has none)")
+        .arg(switch("cluster", "Ask all members of the cluster"))
+}
+
+pub fn alarm_command() -> Command {
+    let list = command("list", "", "Lists the alarms that are raised");
+    let disarm = command("disarm", "", "Ends all alarms");
+    group("alarm", "Alarms: no space, or damaged data", vec![list, disarm])
+}
+
+/// The members to ask: those of `--endpoints`, or all with `--cluster`.
+async fn addresses(args: Args<'_>, options: &Arc<Options>) -> Result<Vec<String>> {
+    if !args.is("cluster") {
+        return Ok(options.endpoints.clone());
+    }
+    // Without a leader the list of a single member is better than none.
+    let listed = members(&mut Client::connect(options).await?, false).await;
+    let listed = listed.map_err(|failure| {
+        failure.within("failed to fetch endpoints from etcd cluster member list: {}")
+    })?;
+    Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+}
+
+pub async fn endpoint(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    options.output.refuse(&[Format::Protobuf])?;
+    let (name, matches) = matches.subcommand().expect("it is required");
+    let args = Args(matches);
+    let addresses = addresses(args, options).await?;
+    match name {
+        "health" => health(&addresses, options).await,
+        "status" => status(&addresses, options).await,
+        _ => hash(args.number("rev"), &addresses, options).await,
+    }
+}
+
+struct Health {
+    address: String,
+    took: Duration,
+    /// The reason why the member is not healthy.
+    error: String,
+}
+
+async fn health(addresses: &[String], options: &Arc<Options>) -> Result<()> {
+    let all = join_all(addresses.iter().map(|address| health_of(address, options))).await;
+    let is_healthy = |health: &Health| health.error.is_empty();
+    match options.output.format {
+        Format::Json => {
+            let all = all.iter().map(|health| {
+                let mut fields = vec![
+                    ("endpoint", json::string(&health.address)),
+                    ("health", is_healthy(health).to_string()),
+                    ("took", json::string(&duration(health.took))),
+                ];
+                if !is_healthy(health) {
+                    fields.push(("error", json::string(&health.error)));
+                }
+                json::object(&fields)
+            });
+            println!("{}", json::list(all));
+        }
+        Format::Table => {
+            let rows = all.iter().map(|health| {
+                let healthy = is_healthy(health).to_string();
+                vec![health.address.clone(), healthy, duration(health.took), health.error.clone()]
+            });
+            print!(
+                "{}",
+                table(&["endpoint", "health", "took", "error"], &rows.collect::<Vec<_>>())
+            );
+        }
+        Format::Fields => {
+            for health in &all {
+                println!(
+                    "\"Endpoint\" : {:?}\n\"Health\" : {}",
+                    health.address,
+                    is_healthy(health)
+                );
+                println!("\"Took\" : {}\n\"Error\" : {}\n", duration(health.took), health.error);
+            }
+        }
+        Format::Simple | Format::Protobuf => {
+            for Health { address, took, error } in &all {
+                if error.is_empty() {
+                    let took = duration(*took);
+                    let proof = "successfully committed proposal";
+                    println!("{address} is healthy: {proof}: took = {took}");
+                } else {
+                    eprintln!("{address} is unhealthy: failed to commit proposal: {error}");
+                }
+            }
+        }
+    }
+    if all.iter().all(is_healthy) { Ok(()) } else { Err(Failure::of("unhealthy cluster")) }
+}
+
+/// A member is healthy if a read with a quorum succeeds and no alarm is raised.
+async fn health_of(address: &str, options: &Arc<Options>) -> Health {
+    let begin = Instant::now();
+    let asked = within(options.command_timeout, async {
+        let mut client = Client::connect_to(&[address.to_string()], options).await?;
+        let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
+        let send = |channel, request| async { kv(channel, options).range(request).await };
+        match client.read(request, send).await {
+            // A member that knows who may do what has a leader.
+            Err(failure) if !failure.text.ends_with("permission denied") => return Err(failure),
+            _ => {}
+        }
+        Ok((begin.elapsed(), alarms(&mut client, AlarmAction::Get).await))
+    });
+    let (took, error) = match asked.await {
+        Ok((took, Ok(answer))) if answer.alarms.is_empty() => (took, String::new()),
+        Ok((took, Ok(answer))) => {
+            let names = answer.alarms.iter().map(|alarm| alarm.alarm().as_str_name());
+            let names: String = names.map(|name| format!("{name} ")).collect();
+            (took, format!("Active Alarm(s): {names}"))
+        }
+        Ok((took, Err(_))) => (took, "Unable to fetch the alarm list".to_string()),
+        Err(failure) => (begin.elapsed(), failure.text),
+    };
+    Health { address: address.to_string(), took, error }
+}
+
+/// Asks each member with `ask`. Members that don't answer are named on the error output.
+async fn ask_each<A>(
+    addresses: &[String],
+    options: &Arc<Options>,
+    what: &str,
+    ask: impl AsyncFn(&mut Client) -> Result<A>,
+) -> (Vec<(String, A)>, Option<Failure>) {
+    let (mut answers, mut failure) = (Vec::new(), None);
+    for address in addresses {
+        let connected = Client::connect_to(std::slice::from_ref(address), options).await;
+        let answer = match connected {
+            Ok(mut client) => ask(&mut client).await,
+            Err(failure) => Err(failure),
+        };
+        match answer {
+            Ok(answer) => answers.push((address.clone(), answer)),
+            Err(reason) => {
+                eprintln!("Failed to get the {what} of endpoint {address} ({})", reason.text);
+                failure = Some(reason);
+            }
+        }
+    }
+    (answers, failure)
+}
+
+/// A list in JSON as Go writes it: an empty one is `null`.
+fn listed(name: &str, answers: impl Iterator<Item = (String, String)>) -> String {
+    let all: Vec<String> = answers
+        .map(|(address, answer)| {
+            json::object(&[("Endpoint", json::string(&address)), (name, answer)])
+        })
+        .collect();
+    if all.is_empty() { "null".to_string() } else { json::list(all.into_iter()) }
+}
+
+async fn status_of(client: &mut Client) -> Result<StatusResponse> {
+    let send = |channel, request| async { maintenance(channel).status(request).await };
+    client.read(StatusRequest {}, send).await
+}
+
+async fn status(addresses: &[String], options: &Arc<Options>) -> Result<()> {
+    let (answers, failure) = ask_each(addresses, options, "status", status_of).await;
+    let rows: Vec<Vec<String>> = answers.iter().map(status_row).collect();
+    match options.output.format {
+        Format::Json => {
+            let all = answers.iter().map(|(address, status)| {
+                (address.clone(), json::message("StatusResponse", status))
+            });
+            println!("{}", listed("Status", all));
+        }
+        Format::Table => print!("{}", table(&STATUS_HEAD, &rows)),
+        Format::Fields => {
+            for (address, status) in &answers {
+                let show = |fields: &mut Fields| {
+                    status_fields(fields, address, status);
+                };
+                options.output.print("StatusResponse", status, String::new, show);
+            }
+        }
+        _ => rows.iter().for_each(|row| println!("{}", row.join(", "))),
+    }
+    // etcdctl says no more than which member did not answer.
+    failure.map_or(Ok(()), |_| Err(Failure::new(ERROR, "")))
+}
+
+const STATUS_HEAD: [&str; 16] = [
+    "endpoint",
+    "ID",
+    "version",
+    "storage version",
+    "db size",
+    "in use",
+    "percentage not in use",
+    "quota",
+    "is leader",
+    "is learner",
+    "raft term",
+    "raft index",
+    "raft applied index",
+    "errors",
+    "downgrade target version",
+    "downgrade enabled",
+];
+
+fn status_row((address, status): &(String, StatusResponse)) -> Vec<String> {
+    let id = status.header.unwrap_or_default().member_id;
+    let downgrade = status.downgrade_info.clone().unwrap_or_default();
+    let bytes = |bytes: i64| size(u64::try_from(bytes).unwrap_or(0));
+    let used = (status.db_size_in_use * 100).checked_div(status.db_size).unwrap_or(100);
+    vec![
+        address.clone(),
+        format!("{id:x}"),
+        status.version.clone(),
+        status.storage_version.clone(),
+        bytes(status.db_size),
+        bytes(status.db_size_in_use),
+        format!("{}%", 100 - used),
+        bytes(status.db_size_quota),
+        (status.leader == id).to_string(),
+        status.is_learner.to_string(),
+        status.raft_term.to_string(),
+        status.raft_index.to_string(),
+        status.raft_applied_index.to_string(),
+        status.errors.join(", "),
+        downgrade.target_version,
+        downgrade.enabled.to_string(),
+    ]
+}
+
+fn status_fields(fields: &mut Fields, address: &str, status: &StatusResponse) {
+    let downgrade = status.downgrade_info.clone().unwrap_or_default();
+    fields.header(status.header.as_ref());
+    fields.quoted("Version", status.version.as_bytes());
+    fields.quoted("StorageVersion", status.storage_version.as_bytes());
+    fields.line("DBSize", status.db_size);
+    fields.line("DBSizeInUse", status.db_size_in_use);
+    fields.line("DBSizeQuota", status.db_size_quota);
+    fields.line("Leader", status.leader);
+    fields.line("IsLearner", status.is_learner);
+    fields.line("RaftIndex", status.raft_index);
+    fields.line("RaftTerm", status.raft_term);
+    fields.line("RaftAppliedIndex", status.raft_applied_index);
+    fields.line("Errors", format_args!("[{}]", status.errors.join(" ")));
+    fields.quoted("Endpoint", address.as_bytes());
+    fields.quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes());
+    fields.line("DowngradeEnabled", downgrade.enabled);
+    fields.end();
+}
+
+async fn hash(revision: i64, addresses: &[String], options: &Arc<Options>) -> Result<()> {
+    let ask = async |client: &mut Client| {
+        let send = |channel, request| async { maintenance(channel).hash_kv(request).await };
+        client.read(HashKvRequest { revision }, send).await
+    };
+    let (answers, failure) = ask_each(addresses, options, "hash", ask).await;
+    let row = |(address, answer): &(String, HashKvResponse)| {
+        vec![address.clone(), answer.hash.to_string(), answer.hash_revision.to_string()]
+    };
+    let rows: Vec<Vec<String>> = answers.iter().map(row).collect();
+    match options.output.format {
+        Format::Json => {
+            let all = answers.iter().map(|(address, answer)| {
+                (address.clone(), json::message("HashKVResponse", answer))
+            });
+            println!("{}", listed("HashKV", all));
+        }
+        Format::Table => print!("{}", table(&["endpoint", "hash", "hash revision"], &rows)),
+        Format::Fields => {
+            for (address, answer) in &answers {
+                options.output.print("HashKVResponse", answer, String::new, |fields| {
+                    fields.header(answer.header.as_ref());
+                    fields.quoted("Endpoint", address.as_bytes());
+                    fields.line("Hash", answer.hash);
+                    fields.line("HashRevision", answer.hash_revision);
+                    fields.end();
+                });
+            }
+        }
+        _ => rows.iter().for_each(|row| println!("{}", row.join(", "))),
+    }
+    failure.map_or(Ok(()), Err)
+}
+
+pub async fn defrag(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    let mut failed = false;
+    for address in addresses(Args(matches), options).await? {
+        let begin = Instant::now();
+        let asked = async {
+            let mut client = Client::connect_to(std::slice::from_ref(&address), options).await?;
+            let send = |channel, request| async { maintenance(channel).defragment(request).await };
+            client.write(DefragmentRequest {}, send).await
+        };
+        let asked = asked.await;
+        let took = duration(begin.elapsed());
+        match asked {
+            Ok(_) => println!("Finished defragmenting etcd member[{address}]. took {took}"),
+            Err(failure) => {
+                let text = failure.text;
+                eprintln!("Failed to defragment etcd member[{address}]. took {took}. ({text})");
+                failed = true;
+            }
+        }
+    }
+    if failed { Err(Failure::new(ERROR, "")) } else { Ok(()) }
+}
+
+pub async fn alarms(client: &mut Client, action: AlarmAction) -> Result<AlarmResponse> {
+    let request = AlarmRequest { action: action.into(), ..AlarmRequest::default() };
+    let send = |channel, request| async { maintenance(channel).alarm(request).await };
+    client.read(request, send).await
+}
+
+pub async fn alarm(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    options.output.refuse_table()?;
+    let (name, matches) = matches.subcommand().expect("it is required");
+    let args = Args(matches);
+    args.no_words(&format!("alarm {name} command accepts no arguments"))?;
+    let mut client = Client::connect(options).await?;
+    let mut answer = alarms(&mut client, AlarmAction::Get).await?;
+    if name == "disarm" {
+        let raised = std::mem::take(&mut answer.alarms);
+        answer.header = None;
+        for one in raised {
+            let request = AlarmRequest {
+                action: AlarmAction::Deactivate.into(),
+                member_id: one.member_id,
+                alarm: one.alarm,
+            };
+            let send = |channel, request| async { maintenance(channel).alarm(request).await };
+            let mut ended = client.write(request, send).await?;
+            answer.header = ended.header;
+            answer.alarms.append(&mut ended.alarms);
+        }
+    }
+    let kind = |alarm: i32| AlarmType::try_from(alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
+    let simple = || {
+        let line = |alarm: &detcd_proto::etcdserverpb::AlarmMember| {
+            format!("memberID:{} alarm:{} \n", alarm.member_id, kind(alarm.alarm))
+        };
+        answer.alarms.iter().map(line).collect::<String>()
+    };
+    options.output.print("AlarmResponse", &answer, simple, |fields| {
+        fields.header(answer.header.as_ref());
+        for alarm in &answer.alarms {
+            fields.id("MemberID", alarm.member_id);
+            fields.line("AlarmType", kind(alarm.alarm));
+            fields.end();
+        }
+    });
+    Ok(())
+}

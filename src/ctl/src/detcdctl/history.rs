@@ -1,0 +1,163 @@
+//! `history`: the versions of a key that were not compacted yet, with what changed.
+
+use crate::args::{Args, command, number};
+use crate::client::{Client, kv};
+use crate::failure::{Failure, Result};
+use crate::options::Options;
+use crate::output::{Format, json, print};
+use crate::watch::open;
+use bytes::Bytes;
+use clap::{ArgMatches, Command};
+use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
+use detcd_proto::mvccpb::event::EventType;
+use detcd_proto::mvccpb::{Event, KeyValue};
+use similar::TextDiff;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+/// The shortest text that is shown of a value in a binary form, such as the objects of Kubernetes.
+const TEXT_BYTES_MIN: usize = 4;
+
+pub fn history_command() -> Command {
+    command("history", "KEY", "Prints the versions of a key, with what changed")
+        .arg(number("limit", "10", "Only the last changes; 0 for all"))
+        .after_help("Versions before the last compaction are gone.")
+}
+
+pub async fn history(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    let args = Args(matches);
+    options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+    let [key] = <[Bytes; 1]>::try_from(args.bytes())
+        .map_err(|_| Failure::misuse("history takes one key"))?;
+    let client = Client::connect(options).await?;
+    let events = read(client, key).await?;
+    let limit = usize::try_from(args.number("limit")).unwrap_or(0);
+    let skipped = if limit == 0 { 0 } else { events.len().saturating_sub(limit) };
+    if options.output.format == Format::Json {
+        let events =
+            WatchResponse { events: events[skipped..].to_vec(), ..WatchResponse::default() };
+        let text = json::message("WatchResponse", &events);
+        let list = text.strip_prefix("{\"events\":").and_then(|rest| rest.strip_suffix('}'));
+        println!("{}", list.unwrap_or("[]"));
+        return Ok(());
+    }
+    if events.is_empty() {
+        println!("There is no version of this key since the last compaction.");
+    }
+    if skipped > 0 {
+        println!("({skipped} earlier changes)\n");
+    }
+    events[skipped..].iter().for_each(|event| print(described(event).as_bytes()));
+    Ok(())
+}
+
+/// Reads all changes since the last compaction, up to now.
+async fn read(mut client: Client, key: Bytes) -> Result<Vec<Event>> {
+    let options = client.options.clone();
+    let send = |channel, request| async { kv(channel, &options).range(request).await };
+    let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+    let now = client.read(request, send).await?;
+    // Without a change after this one, nothing would come that tells the end.
+    let last = now.kvs.first().map(|kv| kv.mod_revision);
+    let revision = now.header.unwrap_or_default().revision;
+    let mut start_revision = 1;
+    loop {
+        let create = WatchCreateRequest {
+            key: key.clone(),
+            start_revision,
+            prev_kv: true,
+            ..WatchCreateRequest::default()
+        };
+        let (questions, asked) = mpsc::unbounded_channel();
+        let mut answers = open(&client, create, asked).await?;
+        let mut events: Vec<Event> = Vec::new();
+        loop {
+            let Some(answer) = answers.message().await? else {
+                return Err(Failure::of("the server has ended the watch"));
+            };
+            if answer.canceled && answer.compact_revision > 0 {
+                start_revision = answer.compact_revision;
+                break;
+            }
+            if answer.canceled {
+                return Err(Failure::of(answer.cancel_reason));
+            }
+            let reached = answer.header.map_or(0, |header| header.revision);
+            let is_report = answer.events.is_empty() && !answer.created;
+            events.extend(answer.events);
+            let newest = events.last().and_then(|event| event.kv.as_ref());
+            let has_last = newest.is_some_and(|kv| Some(kv.mod_revision) >= last && last.is_some());
+            if has_last || is_report && reached >= revision {
+                return Ok(events);
+            }
+            drop(questions.send(crate::watch::progress_request()));
+        }
+    }
+}
+
+fn described(event: &Event) -> String {
+    let kv = event.kv.clone().unwrap_or_default();
+    let before = event.prev_kv.as_ref();
+    if event.r#type() == EventType::Delete {
+        return format!("revision {}  deleted\n\n", kv.mod_revision);
+    }
+    let KeyValue { mod_revision, version, lease, value, .. } = &kv;
+    let lease = if *lease == 0 { String::new() } else { format!("  lease {lease:016x}") };
+    let bytes = value.len();
+    let title = format!("revision {mod_revision}  version {version}  {bytes} bytes{lease}\n");
+    let old = before.map(|kv| lines(&kv.value)).unwrap_or_default();
+    let new = lines(value);
+    if old == new && before.is_some() {
+        return format!("{title}  (the same text)\n\n");
+    }
+    let diff = TextDiff::from_lines(&old, &new);
+    let diff = diff.unified_diff().context_radius(1).to_string();
+    let changed = diff.lines().filter(|line| !line.starts_with("@@"));
+    let changed: String = changed.map(|line| format!("  {line}\n")).collect();
+    format!("{title}{changed}\n")
+}
+
+/// A value as lines that can be compared: JSON with one field a line, other text as it is, and the
+/// readable parts of anything else.
+fn lines(value: &[u8]) -> String {
+    if let Ok(json) = serde_json::from_slice::<serde_json::Value>(value)
+        && (json.is_object() || json.is_array())
+    {
+        return format!("{json:#}\n");
+    }
+    if let Ok(text) = std::str::from_utf8(value)
+        && !text.chars().any(|c| c.is_control() && !c.is_whitespace())
+    {
+        return format!("{text}\n");
+    }
+    let readable = value.split(|byte| !(b' '..=b'~').contains(byte));
+    let readable = readable.filter(|part| part.len() >= TEXT_BYTES_MIN);
+    readable.map(|part| String::from_utf8_lossy(part).into_owned() + "\n").collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_shows_the_lines_that_differ() {
+        let kv = |value: &'static str, version| KeyValue {
+            value: value.into(),
+            version,
+            mod_revision: 7,
+            ..KeyValue::default()
+        };
+        let put = |old, new| Event { kv: Some(kv(new, 2)), prev_kv: Some(kv(old, 1)), r#type: 0 };
+        let text = described(&put(r#"{"a":1,"b":2}"#, r#"{"a":1,"b":3}"#));
+        assert!(text.starts_with("revision 7  version 2  13 bytes\n"), "{text}");
+        assert!(text.contains("  -  \"b\": 2\n  +  \"b\": 3\n"), "{text}");
+        assert!(described(&put("x", "x")).contains("the same text"));
+        let binary = described(&put(
+            "k8s\0\n\u{3}v1\u{12}\u{3}Pod old-name\0",
+            "k8s\0\n\u{3}v1\u{12}\u{3}Pod new-name\0",
+        ));
+        assert!(binary.contains("-Pod old-name\n  +Pod new-name"), "{binary}");
+        let deleted = Event { kv: Some(kv("", 0)), prev_kv: None, r#type: 1 };
+        assert_eq!(described(&deleted), "revision 7  deleted\n\n");
+    }
+}

@@ -1,0 +1,221 @@
+//! `lease`: grants leases, renews them, and shows them.
+
+use crate::args::{Args, command, group, parse_decimal, switch};
+use crate::client::{Client, as_bad_connection, lease};
+use crate::failure::{Failure, Result};
+use crate::options::Options;
+use crate::output::{Format, json, print};
+use clap::{ArgMatches, Command};
+use detcd_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, ResponseHeader,
+};
+use futures::stream;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::Status;
+
+const NOT_FOUND: &str = "etcdserver: requested lease not found";
+
+pub fn lease_command() -> Command {
+    group(
+        "lease",
+        "Keys that are deleted when nobody renews their lease",
+        vec![
+            command("grant", "SECONDS", "Makes a lease that ends after so many seconds"),
+            command("revoke", "LEASE", "Ends a lease and deletes its keys"),
+            command("timetolive", "LEASE", "Prints how long a lease lasts")
+                .arg(switch("keys", "Print its keys too")),
+            command("list", "", "Lists all leases"),
+            command("keep-alive", "LEASE", "Renews a lease until this command is stopped")
+                .arg(switch("once", "Renew it once")),
+        ],
+    )
+}
+
+/// The id of a lease, which is written in hexadecimal.
+fn id(text: &str) -> Result<i64> {
+    i64::from_str_radix(text, 16).map_err(|_| {
+        let reason = format!("strconv.ParseInt: parsing {text:?}: invalid syntax");
+        Failure::misuse(format!("bad lease ID arg ({reason}), expecting ID in Hex"))
+    })
+}
+
+/// etcdctl prints types of its library here, with the fields of the header beside their own.
+fn flat(header: Option<&ResponseHeader>, fields: &[(&str, String)]) -> String {
+    let (header, fields) = (json::header_fields(header), json::object(fields));
+    let separator = if header.is_empty() { "" } else { "," };
+    format!("{{{header}{separator}{}\n", &fields[1..])
+}
+
+pub async fn run(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    options.output.refuse_table()?;
+    let (name, matches) = matches.subcommand().expect("it is required");
+    let args = Args(matches);
+    match name {
+        "grant" => grant(args, options).await,
+        "revoke" => revoke(args, options).await,
+        "timetolive" => time_to_live(args, options).await,
+        "list" => list(options).await,
+        _ => keep_alive(args, options).await,
+    }
+}
+
+async fn grant(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+    let ttl = args.only_word("lease grant command needs TTL argument")?;
+    let ttl = parse_decimal(&ttl).map_err(|text| Failure::misuse(format!("bad TTL ({text})")))?;
+    let mut client = Client::connect(options).await?;
+    let request = LeaseGrantRequest { ttl, id: 0 };
+    let send = |channel, request| async { lease(channel).lease_grant(request).await };
+    let answer = client.write(request, send).await;
+    let answer = answer.map_err(|failure| failure.within("failed to grant lease ({})"))?;
+    if options.output.format == Format::Json {
+        let fields = [
+            ("ID", answer.id.to_string()),
+            ("TTL", answer.ttl.to_string()),
+            ("Error", json::string(&answer.error)),
+        ];
+        print(flat(answer.header.as_ref(), &fields).as_bytes());
+        return Ok(());
+    }
+    let simple = || format!("lease {:016x} granted with TTL({}s)\n", answer.id, answer.ttl);
+    options.output.print("LeaseGrantResponse", &answer, simple, |fields| {
+        fields.header(answer.header.as_ref());
+        fields.lease("ID", answer.id);
+        fields.line("TTL", answer.ttl);
+    });
+    Ok(())
+}
+
+async fn revoke(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+    let id = id(&args.only_word("lease revoke command needs 1 argument")?)?;
+    let mut client = Client::connect(options).await?;
+    let send = |channel, request| async { lease(channel).lease_revoke(request).await };
+    let answer = client.write(LeaseRevokeRequest { id }, send).await;
+    let answer = answer.map_err(|failure| failure.within("failed to revoke lease ({})"))?;
+    let simple = || format!("lease {id:016x} revoked\n");
+    let fields = |fields: &mut crate::output::fields::Fields| {
+        fields.header(answer.header.as_ref());
+    };
+    options.output.print("LeaseRevokeResponse", &answer, simple, fields);
+    Ok(())
+}
+
+async fn time_to_live(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+    let id = id(&args.only_word("lease timetolive command needs lease ID as argument")?)?;
+    let mut client = Client::connect(options).await?;
+    let request = LeaseTimeToLiveRequest { id, keys: args.is("keys") };
+    let send = |channel, request| async { lease(channel).lease_time_to_live(request).await };
+    let answer = client.read(request, send).await.map_err(as_bad_connection)?;
+    if options.output.format == Format::Json {
+        let keys = json::list(answer.keys.iter().map(|key| json::base64(key)));
+        let fields = [
+            ("id", answer.id.to_string()),
+            ("ttl", answer.ttl.to_string()),
+            ("granted-ttl", answer.granted_ttl.to_string()),
+            ("keys", if answer.keys.is_empty() { "null".to_string() } else { keys }),
+        ];
+        print(flat(answer.header.as_ref(), &fields).as_bytes());
+        return Ok(());
+    }
+    let simple = || {
+        if answer.granted_ttl == 0 && answer.ttl == -1 {
+            return format!("lease {:016x} already expired\n", answer.id).into_bytes();
+        }
+        let mut text = format!(
+            "lease {:016x} granted with TTL({}s), remaining({}s)",
+            answer.id, answer.granted_ttl, answer.ttl
+        )
+        .into_bytes();
+        if args.is("keys") {
+            let keys = answer.keys.join(&b' ');
+            text.extend([b", attached keys([", &keys[..], b"])"].concat());
+        }
+        text.push(b'\n');
+        text
+    };
+    options.output.print("LeaseTimeToLiveResponse", &answer, simple, |fields| {
+        fields.header(answer.header.as_ref());
+        fields.lease("ID", answer.id);
+        fields.line("TTL", answer.ttl);
+        fields.line("GrantedTTL", answer.granted_ttl);
+        answer.keys.iter().for_each(|key| fields.quoted("Key", key));
+    });
+    Ok(())
+}
+
+async fn list(options: &Arc<Options>) -> Result<()> {
+    let mut client = Client::connect(options).await?;
+    let send = |channel, request| async { lease(channel).lease_leases(request).await };
+    let answer = client.read(LeaseLeasesRequest {}, send).await.map_err(as_bad_connection)?;
+    if options.output.format == Format::Json {
+        let leases = answer.leases.iter();
+        let leases = leases.map(|lease| json::object(&[("id", lease.id.to_string())]));
+        let fields = [("leases", json::list(leases))];
+        print(flat(answer.header.as_ref(), &fields).as_bytes());
+        return Ok(());
+    }
+    let simple = || {
+        let mut text = format!("found {} leases\n", answer.leases.len());
+        answer.leases.iter().for_each(|lease| text.push_str(&format!("{:016x}\n", lease.id)));
+        text
+    };
+    options.output.print("LeaseLeasesResponse", &answer, simple, |fields| {
+        fields.header(answer.header.as_ref());
+        answer.leases.iter().for_each(|lease| fields.lease("ID", lease.id));
+    });
+    Ok(())
+}
+
+/// Renews a lease once. Returns `None` if it does not exist any more.
+pub async fn renew(client: &Client, id: i64) -> Result<Option<LeaseKeepAliveResponse>> {
+    let requests = stream::once(async move { LeaseKeepAliveRequest { id } });
+    let mut leases = lease(client.channel());
+    let mut answers = leases.lease_keep_alive(client.request(requests)).await?.into_inner();
+    let answer = answers.message().await?;
+    Ok(answer.filter(|answer| answer.ttl > 0))
+}
+
+/// Renews a lease three times in each life, until it ends.
+pub async fn renew_until_end(client: &mut Client, id: i64, each: impl Fn(&LeaseKeepAliveResponse)) {
+    loop {
+        match renew(client, id).await {
+            Ok(Some(answer)) => {
+                each(&answer);
+                let ttl = Duration::from_secs(u64::try_from(answer.ttl).unwrap_or(0));
+                tokio::time::sleep(ttl / 3).await;
+            }
+            Ok(None) => return,
+            // Another member may know more.
+            Err(_) => client.reconnect().await,
+        }
+    }
+}
+
+async fn keep_alive(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+    let id = id(&args.only_word("lease keep-alive command needs lease ID as argument")?)?;
+    let output = options.output;
+    let mut client = Client::connect(options).await?;
+    let show = |answer: &LeaseKeepAliveResponse| {
+        if output.format == Format::Json {
+            let fields = [("ID", answer.id.to_string()), ("TTL", answer.ttl.to_string())];
+            return print(flat(answer.header.as_ref(), &fields).as_bytes());
+        }
+        let simple = || format!("lease {:016x} keepalived with TTL({})\n", answer.id, answer.ttl);
+        output.print("LeaseKeepAliveResponse", answer, simple, |fields| {
+            fields.header(answer.header.as_ref());
+            fields.lease("ID", answer.id);
+            fields.line("TTL", answer.ttl);
+        });
+    };
+    if args.is("once") {
+        let missing = || as_bad_connection(Status::not_found(NOT_FOUND).into());
+        show(&renew(&client, id).await.map_err(as_bad_connection)?.ok_or_else(missing)?);
+        return Ok(());
+    }
+    renew_until_end(&mut client, id, show).await;
+    if output.format == Format::Simple {
+        println!("lease {id:016x} expired or revoked.");
+    }
+    Ok(())
+}

@@ -1,0 +1,222 @@
+//! `lock` and `elect`: only one holder at a time, for as long as this command runs.
+
+use crate::args::{Args, command, number};
+use crate::client::{Client, kv, lease};
+use crate::failure::{ERROR, Failure, Result};
+use crate::keys::print_range;
+use crate::lease::renew_until_end;
+use crate::options::Options;
+use bytes::Bytes;
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use detcd_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, RangeResponse,
+};
+use detcd_proto::v3electionpb::election_client::ElectionClient;
+use detcd_proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
+use detcd_proto::v3lockpb::lock_client::LockClient;
+use detcd_proto::v3lockpb::{LockRequest, UnlockRequest};
+use std::os::unix::process::ExitStatusExt;
+use std::sync::Arc;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The seconds for which an election is kept when this process dies.
+const ELECTION_TTL: i64 = 60;
+
+pub fn lock_command() -> Command {
+    let usage = "NAME [PROGRAM [ARGUMENT]...]";
+    command("lock", usage, "Holds a lock until this command is stopped, or while a program runs")
+        .arg(number("ttl", "10", "Seconds for which the lock stays if this process dies"))
+        .after_help("Arguments that begin with a dash come after two dashes: lock NAME -- ls -l")
+}
+
+pub fn elect_command() -> Command {
+    let listen = Arg::new("listen").short('l').long("listen").action(ArgAction::SetTrue);
+    command("elect", "NAME [VALUE]", "Takes part in an election, or prints who leads")
+        .arg(listen.help("Print each leader, without taking part"))
+}
+
+/// A lease that is renewed while this process runs.
+struct Session {
+    client: Client,
+    lease: i64,
+    end: tokio::task::JoinHandle<()>,
+}
+
+impl Session {
+    async fn begin(client: &Client, ttl: i64) -> Result<Session> {
+        let mut client = client.clone();
+        let send = |channel, request| async { lease(channel).lease_grant(request).await };
+        let id = client.write(LeaseGrantRequest { ttl, id: 0 }, send).await?.id;
+        let mut renewing = client.clone();
+        let end = tokio::spawn(async move { renew_until_end(&mut renewing, id, |_| {}).await });
+        Ok(Session { client, lease: id, end })
+    }
+
+    /// Ends the lease, so that nobody waits for it.
+    async fn finish(mut self) {
+        self.end.abort();
+        let send = |channel, request| async { lease(channel).lease_revoke(request).await };
+        drop(self.client.write(LeaseRevokeRequest { id: self.lease }, send).await);
+    }
+}
+
+/// Completes when somebody stops this process.
+async fn stopped() {
+    let expect = "the kernel knows this signal";
+    let mut interrupt = signal(SignalKind::interrupt()).expect(expect);
+    let mut terminate = signal(SignalKind::terminate()).expect(expect);
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+}
+
+/// Prints a key as `get` does.
+async fn show(client: &mut Client, key: &Bytes, lost: &str) -> Result<()> {
+    let options = client.options.clone();
+    let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+    let send = |channel, request| async { kv(channel, &options).range(request).await };
+    let answer = client.read(request, send).await?;
+    if answer.kvs.is_empty() {
+        return Err(Failure::new(ERROR, lost));
+    }
+    print_range(options.output, &answer, false);
+    Ok(())
+}
+
+pub async fn lock(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    let args = Args(matches);
+    let mut words = args.bytes().into_iter();
+    let Some(name) = words.next() else {
+        let text = "lock takes a lock name argument and an optional command to execute";
+        return Err(Failure::misuse(text));
+    };
+    options.output.refuse_table()?;
+    let program: Vec<String> = args.words().split_off(1);
+    let mut client = Client::connect(options).await?;
+    let mut session = Session::begin(&client, args.number("ttl")).await?;
+    let request = client.request(LockRequest { name, lease: session.lease });
+    let mut locks = LockClient::new(client.channel());
+    let locked = tokio::select! {
+        biased;
+        () = stopped() => {
+            session.finish().await;
+            return Err(Failure::of("context canceled"));
+        }
+        locked = locks.lock(request) => locked,
+    };
+    let locked = match locked {
+        Ok(locked) => locked.into_inner(),
+        Err(status) => {
+            session.finish().await;
+            return Err(status.into());
+        }
+    };
+    let revision = locked.header.map_or(0, |header| header.revision);
+    let outcome = match program.is_empty() {
+        false => run(&program, &locked.key, revision).await,
+        true => hold(&mut client, &locked.key, &mut session).await,
+    };
+    let unlock = client.request(UnlockRequest { key: locked.key });
+    drop(locks.unlock(unlock).await);
+    session.finish().await;
+    outcome
+}
+
+/// Holds the lock until somebody stops this process.
+async fn hold(client: &mut Client, key: &Bytes, session: &mut Session) -> Result<()> {
+    show(client, key, "lock lost on init").await?;
+    tokio::select! {
+        biased;
+        () = stopped() => Ok(()),
+        _ = &mut session.end => Err(Failure::of("session expired")),
+    }
+}
+
+/// Runs a program while the lock is held. Its exit code becomes that of this command.
+async fn run(program: &[String], key: &Bytes, revision: i64) -> Result<()> {
+    let status = tokio::process::Command::new(&program[0])
+        .args(&program[1..])
+        .env("ETCD_LOCK_KEY", String::from_utf8_lossy(key).as_ref())
+        .env("ETCD_LOCK_REV", revision.to_string())
+        .status()
+        .await;
+    let status = status.map_err(|error| Failure::of(format!("{}: {error}", program[0])))?;
+    if status.success() {
+        return Ok(());
+    }
+    let text = match status.signal() {
+        Some(signal) => format!("signal: {signal}"),
+        None => format!("exit status {}", status.code().unwrap_or(1)),
+    };
+    Err(Failure::new(u8::try_from(status.code().unwrap_or(1)).unwrap_or(ERROR), text))
+}
+
+pub async fn elect(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    let (words, listens) = (Args(matches).bytes(), matches.get_flag("listen"));
+    let refusal = match words.len() {
+        1 if !listens => "no proposal argument but -l not set",
+        2 if listens => "proposal given but -l is set",
+        1 | 2 => "",
+        _ => "elect takes one election name argument and an optional proposal argument",
+    };
+    if !refusal.is_empty() {
+        return Err(Failure::misuse(refusal));
+    }
+    options.output.refuse_table()?;
+    let client = Client::connect(options).await?;
+    if listens {
+        return observe(&client, words[0].clone()).await;
+    }
+    campaign(client, words[0].clone(), words[1].clone()).await
+}
+
+async fn observe(client: &Client, name: Bytes) -> Result<()> {
+    let mut elections = ElectionClient::new(client.channel());
+    let request = client.request(LeaderRequest { name });
+    let mut leaders = elections.observe(request).await?.into_inner();
+    loop {
+        let leader = tokio::select! {
+            biased;
+            () = stopped() => return Ok(()),
+            leader = leaders.message() => leader?,
+        };
+        let Some(leader) = leader else { return Err(Failure::of("elect: observer lost")) };
+        let kvs = leader.kv.into_iter().collect();
+        let answer = RangeResponse { header: leader.header, kvs, ..RangeResponse::default() };
+        print_range(client.options.output, &answer, false);
+    }
+}
+
+async fn campaign(mut client: Client, name: Bytes, value: Bytes) -> Result<()> {
+    let mut session = Session::begin(&client, ELECTION_TTL).await?;
+    let mut elections = ElectionClient::new(client.channel());
+    let request = client.request(CampaignRequest { name, lease: session.lease, value });
+    let won = tokio::select! {
+        biased;
+        () = stopped() => {
+            session.finish().await;
+            return Err(Failure::of("context canceled"));
+        }
+        won = elections.campaign(request) => won,
+    };
+    let leader = match won {
+        Ok(won) => won.into_inner().leader.unwrap_or_default(),
+        Err(status) => {
+            session.finish().await;
+            return Err(status.into());
+        }
+    };
+    let shown = show(&mut client, &leader.key, "elect: session expired").await;
+    let ended = tokio::select! {
+        biased;
+        () = stopped() => Ok(()),
+        _ = &mut session.end => Err(Failure::of("elect: session expired")),
+    };
+    let resigned = elections.resign(client.request(ResignRequest { leader: Some(leader) })).await;
+    session.finish().await;
+    shown.and(ended)?;
+    resigned?;
+    Ok(())
+}

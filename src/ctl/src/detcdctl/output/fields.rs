@@ -1,0 +1,98 @@
+//! The form `fields`: one line for each field, as `"Name" : value`.
+
+use crate::quoting::quote;
+use detcd_proto::etcdserverpb::response_op::Response;
+use detcd_proto::etcdserverpb::{
+    DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, TxnResponse,
+};
+use detcd_proto::mvccpb::KeyValue;
+use std::fmt::{Display, Write};
+
+pub struct Fields {
+    pub text: String,
+    hex: bool,
+}
+
+impl Fields {
+    pub fn new(hex: bool) -> Fields {
+        Fields { text: String::new(), hex }
+    }
+
+    pub fn line(&mut self, name: &str, value: impl Display) {
+        writeln!(self.text, "\"{name}\" : {value}").expect("a string takes all");
+    }
+
+    pub fn quoted(&mut self, name: &str, value: &[u8]) {
+        self.line(name, quote(value));
+    }
+
+    /// The id of a member or a cluster.
+    pub fn id(&mut self, name: &str, id: u64) {
+        if self.hex { self.line(name, format_args!("{id:x}")) } else { self.line(name, id) }
+    }
+
+    pub fn lease(&mut self, name: &str, id: i64) {
+        if self.hex { self.line(name, format_args!("{id:016x}")) } else { self.line(name, id) }
+    }
+
+    /// An empty line ends an element of a list.
+    pub fn end(&mut self) {
+        self.text.push('\n');
+    }
+
+    pub fn header(&mut self, header: Option<&ResponseHeader>) {
+        let header = header.copied().unwrap_or_default();
+        self.id("ClusterID", header.cluster_id);
+        self.id("MemberID", header.member_id);
+        // Only answers about keys have one.
+        if header.revision > 0 {
+            self.line("Revision", header.revision);
+        }
+        self.line("RaftTerm", header.raft_term);
+    }
+
+    /// A version of a key; `prefix` begins the names of its fields.
+    pub fn key_value(&mut self, prefix: &str, kv: &KeyValue) {
+        self.quoted(&format!("{prefix}Key"), &kv.key);
+        self.line(&format!("{prefix}CreateRevision"), kv.create_revision);
+        self.line(&format!("{prefix}ModRevision"), kv.mod_revision);
+        self.line(&format!("{prefix}Version"), kv.version);
+        self.quoted(&format!("{prefix}Value"), &kv.value);
+        self.lease(&format!("{prefix}Lease"), kv.lease);
+    }
+}
+
+/// Answers that are also parts of a transaction's answer.
+impl Fields {
+    pub fn range(&mut self, answer: &RangeResponse) {
+        self.header(answer.header.as_ref());
+        answer.kvs.iter().for_each(|kv| self.key_value("", kv));
+        self.line("More", answer.more);
+        self.line("Count", answer.count);
+    }
+
+    pub fn put(&mut self, answer: &PutResponse) {
+        self.header(answer.header.as_ref());
+        answer.prev_kv.iter().for_each(|kv| self.key_value("Prev", kv));
+    }
+
+    pub fn deletion(&mut self, answer: &DeleteRangeResponse) {
+        self.header(answer.header.as_ref());
+        self.line("Deleted", answer.deleted);
+        answer.prev_kvs.iter().for_each(|kv| self.key_value("Prev", kv));
+    }
+
+    pub fn transaction(&mut self, answer: &TxnResponse) {
+        self.header(answer.header.as_ref());
+        self.line("Succeeded", answer.succeeded);
+        for op in &answer.responses {
+            match &op.response {
+                Some(Response::ResponseRange(range)) => self.range(range),
+                Some(Response::ResponsePut(put)) => self.put(put),
+                Some(Response::ResponseDeleteRange(deletion)) => self.deletion(deletion),
+                Some(Response::ResponseTxn(inner)) => self.transaction(inner),
+                None => {}
+            }
+        }
+    }
+}

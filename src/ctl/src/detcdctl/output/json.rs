@@ -1,0 +1,88 @@
+//! The form `json`, as Go's library writes the messages of etcd: fields by their protobuf names, no
+//! zero values, plain numbers, and bytes in base64.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use detcd_proto::DESCRIPTORS;
+use detcd_proto::etcdserverpb::ResponseHeader;
+use prost::Message;
+use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
+
+/// A message of the package `etcdserverpb`.
+pub fn message<M: Message>(name: &str, message: &M) -> String {
+    let pool = DescriptorPool::decode(DESCRIPTORS).expect("the descriptors were made by the build");
+    let kind = pool.get_message_by_name(&format!("etcdserverpb.{name}"));
+    let kind = kind.expect("the name is that of a message");
+    let message = DynamicMessage::decode(kind, &message.encode_to_vec()[..]);
+    let mut text = String::new();
+    write_message(&mut text, &message.expect("it was just encoded"));
+    text
+}
+
+/// A text in quotes. Go also escapes what could end a script in a web page.
+pub fn string(text: &str) -> String {
+    let quoted = serde_json::Value::from(text).to_string();
+    quoted.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")
+}
+
+pub fn base64(bytes: &[u8]) -> String {
+    format!("\"{}\"", BASE64.encode(bytes))
+}
+
+/// The fields of a header, without braces: answers about leases have them beside their own.
+pub fn header_fields(header: Option<&ResponseHeader>) -> String {
+    let text = message("ResponseHeader", &header.copied().unwrap_or_default());
+    text[1..text.len() - 1].to_string()
+}
+
+/// Joins the fields of an object.
+pub fn object(fields: &[(&str, String)]) -> String {
+    let fields: Vec<_> = fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
+    format!("{{{}}}", fields.join(","))
+}
+
+pub fn list(elements: impl Iterator<Item = String>) -> String {
+    format!("[{}]", elements.collect::<Vec<_>>().join(","))
+}
+
+fn write_message(text: &mut String, message: &DynamicMessage) {
+    // The one list of alternatives that users see is wrapped once more.
+    let is_operation = message.descriptor().name() == "ResponseOp";
+    text.push_str(if is_operation { "{\"Response\":{" } else { "{" });
+    let mut fields: Vec<_> = message.fields().collect();
+    fields.sort_by_key(|(field, _)| field.number());
+    for (at, (field, value)) in fields.into_iter().enumerate() {
+        if at > 0 {
+            text.push(',');
+        }
+        text.push_str(&format!("\"{}\":", field.name()));
+        write_value(text, value);
+    }
+    text.push_str(if is_operation { "}}" } else { "}" });
+}
+
+fn write_value(text: &mut String, value: &Value) {
+    match value {
+        Value::Bool(value) => text.push_str(&value.to_string()),
+        Value::I32(value) | Value::EnumNumber(value) => text.push_str(&value.to_string()),
+        Value::I64(value) => text.push_str(&value.to_string()),
+        Value::U32(value) => text.push_str(&value.to_string()),
+        Value::U64(value) => text.push_str(&value.to_string()),
+        Value::F32(value) => text.push_str(&value.to_string()),
+        Value::F64(value) => text.push_str(&value.to_string()),
+        Value::String(value) => text.push_str(&string(value)),
+        Value::Bytes(value) => text.push_str(&base64(value)),
+        Value::Message(value) => write_message(text, value),
+        Value::List(values) => {
+            text.push('[');
+            for (at, value) in values.iter().enumerate() {
+                if at > 0 {
+                    text.push(',');
+                }
+                write_value(text, value);
+            }
+            text.push(']');
+        }
+        Value::Map(_) => unreachable!("etcd's messages have no maps"),
+    }
+}

@@ -1,0 +1,69 @@
+//! The form `simple`, for the messages that several commands print.
+
+use crate::output::Output;
+use detcd_proto::etcdserverpb::response_op::Response;
+use detcd_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse};
+use detcd_proto::mvccpb::KeyValue;
+use std::fmt::Write;
+
+/// Writes keys and values as they are, or as `\x61` with `--hex`. They may be any bytes.
+pub struct Texts {
+    pub bytes: Vec<u8>,
+    pub hex: bool,
+    pub values_only: bool,
+}
+
+impl Texts {
+    pub fn new(output: Output) -> Texts {
+        Texts { bytes: Vec::new(), hex: output.hex, values_only: false }
+    }
+
+    pub fn line(&mut self, text: &[u8]) {
+        self.bytes.extend_from_slice(text);
+        self.bytes.push(b'\n');
+    }
+
+    fn shown(&mut self, text: &[u8]) {
+        if !self.hex {
+            return self.line(text);
+        }
+        let mut shown = String::new();
+        text.iter().for_each(|byte| write!(shown, "\\x{byte:02x}").expect("a string takes all"));
+        self.line(shown.as_bytes());
+    }
+
+    pub fn key_value(&mut self, kv: &KeyValue) {
+        if !self.values_only {
+            self.shown(&kv.key);
+        }
+        self.shown(&kv.value);
+    }
+
+    pub fn range(&mut self, answer: &RangeResponse) {
+        answer.kvs.iter().for_each(|kv| self.key_value(kv));
+    }
+
+    pub fn put(&mut self, answer: &PutResponse) {
+        self.line(b"OK");
+        answer.prev_kv.iter().for_each(|kv| self.key_value(kv));
+    }
+
+    pub fn deletion(&mut self, answer: &DeleteRangeResponse) {
+        self.line(answer.deleted.to_string().as_bytes());
+        answer.prev_kvs.iter().for_each(|kv| self.key_value(kv));
+    }
+
+    pub fn transaction(&mut self, answer: &TxnResponse) {
+        self.line(if answer.succeeded { b"SUCCESS" } else { b"FAILURE" });
+        for op in &answer.responses {
+            self.line(b"");
+            match &op.response {
+                Some(Response::ResponseRange(range)) => self.range(range),
+                Some(Response::ResponsePut(put)) => self.put(put),
+                Some(Response::ResponseDeleteRange(deletion)) => self.deletion(deletion),
+                Some(Response::ResponseTxn(inner)) => self.transaction(inner),
+                None => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Looks at all members of a cluster at once: their status, their metrics and their clocks. It
+//! needs no leader, and no more than one member that answers.
+
+use crate::client::{Client, cluster, maintenance, within};
+use crate::connector::{Connector, connectors};
+use crate::failure::Result;
+use crate::metrics::Metrics;
+use crate::obstacle::Obstacle;
+use crate::options::Options;
+use crate::status_page::{StatusPage, id};
+use detcd_proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
+use futures::future::{join, join_all};
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tokio::time::timeout;
+
+/// A slower response says too little about the member's clock.
+const CLOCK_RESPONSE_MAX: Duration = Duration::from_secs(1);
+
+/// One member as it was seen, or an endpoint at which none was found.
+pub struct Seen {
+    pub address: String,
+    /// From the list of members; unknown if no member could be asked for it.
+    pub member: Option<Member>,
+    /// Its answers by gRPC, or the reason why there are none.
+    pub answers: std::result::Result<Answers, Unreached>,
+    /// These two need no login and no leader, so they may be there without the answers.
+    pub page: Option<StatusPage>,
+    pub metrics: Option<Metrics>,
+    /// How far the member's clock is ahead of the clock here, in seconds.
+    pub clock_ahead: Option<f64>,
+}
+
+pub struct Answers {
+    pub status: StatusResponse,
+    pub members: Vec<Member>,
+    pub is_secure: bool,
+}
+
+/// Why a member gave no answers.
+#[derive(Debug)]
+pub struct Unreached {
+    pub obstacle: Obstacle,
+    pub text: String,
+}
+
+impl Seen {
+    /// An address about which nothing is known.
+    pub fn unreached(address: &str, obstacle: Obstacle, text: &str) -> Seen {
+        Seen {
+            address: address.to_string(),
+            member: None,
+            answers: Err(Unreached { obstacle, text: text.to_string() }),
+            page: None,
+            metrics: None,
+            clock_ahead: None,
+        }
+    }
+
+    pub fn name(&self) -> &str {
+        let listed = self.member.iter().map(|member| &member.name);
+        let mut names = listed.chain(self.page.iter().map(|page| &page.name));
+        names.find(|name| !name.is_empty()).unwrap_or(&self.address)
+    }
+
+    /// 0 if it is unknown.
+    pub fn id(&self) -> u64 {
+        self.member.as_ref().map(|member| member.id).or(self.own_id()).unwrap_or(0)
+    }
+
+    /// The id that the server at this address gives itself.
+    fn own_id(&self) -> Option<u64> {
+        let header = self.answers.as_ref().ok().and_then(|answers| answers.status.header);
+        header.map(|header| header.member_id).or_else(|| id(&self.page.as_ref()?.member_id))
+    }
+
+    pub fn cluster_id(&self) -> Option<u64> {
+        let header = self.answers.as_ref().ok().and_then(|answers| answers.status.header);
+        header.map(|header| header.cluster_id).or_else(|| id(&self.page.as_ref()?.cluster_id))
+    }
+
+    /// Whether a member has answered in any way.
+    pub fn responds(&self) -> bool {
+        self.page.is_some() || self.has_leader().is_some()
+    }
+
+    /// Whether it has said why it takes no calls.
+    pub fn is_excused(&self) -> bool {
+        self.page.as_ref().is_some_and(|page| !page.serves())
+    }
+
+    /// What the member itself says; `None` if it says nothing, or is in no position to know.
+    pub fn has_leader(&self) -> Option<bool> {
+        match (&self.answers, &self.page) {
+            (Ok(answers), _) => Some(answers.status.leader != 0),
+            (Err(_), Some(page)) => {
+                let has_left = ["removed", "stopping", "stopped"].contains(&page.state.as_str());
+                let has_leader = id(&page.leader)? != 0;
+                (!has_left && (has_leader || page.voters > 0)).then_some(has_leader)
+            }
+            (Err(_), None) => Some(self.metrics.as_ref()?.value("etcd_server_has_leader")? > 0.0),
+        }
+    }
+}
+
+/// Asks the given endpoints, and the members that they know of. Each member is in the result once.
+///
+/// # Errors
+/// When the options are wrong.
+pub async fn look(options: &Arc<Options>) -> Result<Vec<Seen>> {
+    let given = connectors(&options.endpoints, options)?;
+    let mut seen = join_all(given.iter().map(|connector| ask(connector, options))).await;
+    // A member that is cut off may have an old list.
+    let answers = seen.iter().filter_map(|one| one.answers.as_ref().ok());
+    let answers = answers.filter(|answers| !answers.members.is_empty());
+    let newest = answers.rev().max_by_key(|answers| answers.status.raft_applied_index);
+    let members = newest.map(|answers| answers.members.clone()).unwrap_or_default();
+    for one in &mut seen {
+        let is_here = |member: &&Member| match one.own_id() {
+            Some(id) => member.id == id,
+            None => member.client_ur_ls.iter().any(|url| is_same_port(url, &one.address)),
+        };
+        one.member = members.iter().find(is_here).cloned();
+    }
+    let others = members.iter().filter(|member| seen.iter().all(|one| one.id() != member.id));
+    let others = join_all(others.map(|member| ask_member(member, options))).await;
+    seen.extend(others);
+    // One member may have several addresses. One at which it answers counts.
+    seen.sort_by_key(|one| (one.answers.is_err(), !one.responds()));
+    let (mut ids, mut clusters) = (BTreeSet::new(), BTreeSet::new());
+    seen.retain(|one| {
+        let is_new_cluster = one.cluster_id().is_some_and(|id| clusters.insert(id));
+        ids.insert(one.id()) || one.id() == 0 || is_new_cluster
+    });
+    seen.sort_by(|a, b| a.name().cmp(b.name()));
+    Ok(seen)
+}
+
+/// Whether an endpoint means this URL. It may lack the scheme, or have the wrong one.
+fn is_same_port(url: &str, endpoint: &str) -> bool {
+    let bare = |text: &str| text.trim_end_matches('/').rsplit("://").next().map(str::to_string);
+    bare(url) == bare(endpoint)
+}
+
+/// Asks a member at all its client URLs.
+async fn ask_member(member: &Member, options: &Arc<Options>) -> Seen {
+    let asked = member.client_ur_ls.iter().map(async |url| {
+        let seen = match connectors(std::slice::from_ref(url), options) {
+            Ok(connectors) => ask(&connectors[0], options).await,
+            Err(failure) => Seen::unreached(url, Obstacle::UnknownHost, &failure.text),
+        };
+        match seen.own_id().is_some_and(|id| id != member.id) {
+            true => Seen::unreached(url, Obstacle::OtherMember, "another member is at its URL"),
+            false => seen,
+        }
+    });
+    let asked = join_all(asked).await.into_iter();
+    let best = asked.min_by_key(|one| (one.answers.is_err(), !one.responds()));
+    let peer_urls = member.peer_ur_ls.join(",");
+    let unstarted = || Seen::unreached(&peer_urls, Obstacle::NotStarted, "it has not started yet");
+    Seen { member: Some(member.clone()), ..best.unwrap_or_else(unstarted) }
+}
+
+async fn ask(connector: &Connector, options: &Arc<Options>) -> Seen {
+    let limit = options.command_timeout;
+    let calls = async {
+        let failed = |text: String| Unreached { obstacle: Obstacle::of(&text), text };
+        within(limit, call(&connector.address, options)).await.map_err(|e| failed(e.text))
+    };
+    let status = async {
+        let mut page = pin!(async { timeout(limit, StatusPage::read(connector)).await.ok()? });
+        let mut calls = pin!(calls);
+        // A member that does not serve may hold the connection of the calls for a while.
+        let (page, answers) = tokio::select! {
+            biased;
+            page = &mut page => (page, None),
+            answers = &mut calls => (page.await, Some(answers)),
+        };
+        match (page.as_ref().filter(|page| !page.serves()), answers) {
+            (Some(it), _) => {
+                (Err(Unreached { obstacle: Obstacle::NotServing, text: it.excuse() }), page)
+            }
+            (None, Some(answers)) => (answers, page),
+            (None, None) => (calls.await, page),
+        }
+    };
+    let metrics = async {
+        let begin = SystemTime::now();
+        let metrics = timeout(limit, Metrics::read(connector)).await.ok()?.ok()?;
+        Some((ahead(&metrics, begin), metrics))
+    };
+    let ((answers, page), metrics) = join(status, metrics).await;
+    let (clock_ahead, metrics) = metrics.unzip();
+    let (address, clock_ahead) = (connector.address.clone(), clock_ahead.flatten());
+    Seen { address, member: None, answers, page, metrics, clock_ahead }
+}
+
+/// Makes each call once, so that its own error shows.
+async fn call(address: &str, options: &Arc<Options>) -> Result<Answers> {
+    let mut client = Client::attempt(address, options).await?;
+    let send = |channel, request| async { maintenance(channel).status(request).await };
+    let status = client.write(StatusRequest {}, send).await?;
+    let send = |channel, request| async { cluster(channel).member_list(request).await };
+    let listed = client.write(MemberListRequest { linearizable: false }, send).await;
+    // A learner of etcd tells its status, and refuses the list.
+    let members = match listed {
+        Err(_) if status.is_learner => Vec::new(),
+        listed => listed?.members,
+    };
+    Ok(Answers { status, members, is_secure: client.connector().is_secure() })
+}
+
+/// Compares the member's clock with the one here. HTTP writes whole seconds, so half a second is
+/// added.
+fn ahead(metrics: &Metrics, begin: SystemTime) -> Option<f64> {
+    let there = httpdate::parse_http_date(metrics.date.as_ref()?).ok()?;
+    let there = there + Duration::from_millis(500);
+    let took = SystemTime::now().duration_since(begin).ok();
+    let here = begin + took.filter(|took| *took <= CLOCK_RESPONSE_MAX)? / 2;
+    Some(match there.duration_since(here) {
+        Ok(ahead) => ahead.as_secs_f64(),
+        Err(behind) => -behind.duration().as_secs_f64(),
+    })
+}

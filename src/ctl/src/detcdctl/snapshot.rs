@@ -1,0 +1,81 @@
+//! `snapshot save`: writes a backup to a file.
+
+use crate::args::{Args, command};
+use crate::client::{Client, maintenance, within};
+use crate::failure::{Failure, INTERRUPTED, Result};
+use crate::options::Options;
+use crate::progress::Progress;
+use clap::{ArgMatches, Command};
+use detcd_proto::etcdserverpb::SnapshotRequest;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::Arc;
+
+/// A backup ends with a checksum of this length, after a multiple of `SECTOR_BYTES`.
+const CHECKSUM_BYTES: u64 = 32;
+const SECTOR_BYTES: u64 = 512;
+
+pub fn save_command() -> Command {
+    command("save", "FILE", "Writes a backup of one member to a file")
+}
+
+pub async fn save(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    let path = Args(matches).only_word("snapshot save expects one argument <filename>")?;
+    if options.endpoints.len() != 1 {
+        let endpoints = options.endpoints.join(" ");
+        let text =
+            format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
+        return Err(Failure::new(INTERRUPTED, text));
+    }
+    let client = Client::connect(options).await?;
+    // A member that stops during the backup leaves no file that looks complete.
+    let part = format!("{path}.part");
+    let written = async {
+        let version = write(&client, Path::new(&part)).await?;
+        fs::rename(&part, &path)?;
+        Ok(version)
+    };
+    let version = match options.limits_long_commands {
+        true => within(options.command_timeout, written).await,
+        false => written.await,
+    };
+    let version = version.map_err(|failure| {
+        drop(fs::remove_file(&part));
+        failure.with_code(INTERRUPTED)
+    })?;
+    println!("Snapshot saved at {path}");
+    if !version.is_empty() {
+        println!("Server version {version}");
+    }
+    Ok(())
+}
+
+/// Writes a backup of the member to a file. Returns the version of its format.
+pub async fn write(client: &Client, part: &Path) -> Result<String> {
+    let named = |error: std::io::Error| Failure::of(format!("{}: {error}", part.display()));
+    let mut pieces = maintenance(client.channel())
+        .snapshot(client.request(SnapshotRequest {}))
+        .await?
+        .into_inner();
+    // It holds all data of the cluster.
+    let mut open = File::options();
+    open.write(true).create(true).truncate(true).mode(0o600);
+    let mut file = open.open(part).map_err(named)?;
+    let (mut written, mut version) = (0, String::new());
+    let mut progress = Progress::begin("bytes");
+    while let Some(piece) = pieces.message().await? {
+        file.write_all(&piece.blob).map_err(named)?;
+        written += piece.blob.len() as u64;
+        progress.show(written, written + piece.remaining_bytes);
+        version = piece.version;
+    }
+    progress.end();
+    if written % SECTOR_BYTES != CHECKSUM_BYTES {
+        let text = "sha256 checksum not found [bytes: {}]";
+        return Err(Failure::of(text.replace("{}", &written.to_string())));
+    }
+    file.sync_all().map_err(named)?;
+    Ok(version)
+}

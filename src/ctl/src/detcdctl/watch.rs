@@ -1,0 +1,297 @@
+//! `watch`: prints the changes of keys as they happen, or runs a program for each.
+
+use crate::args::{Args, command, number, parse_words, switch};
+use crate::client::Client;
+use crate::failure::{BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
+use crate::keys::below;
+use crate::options::Options;
+use crate::output::simple::Texts;
+use crate::output::{Format, Output, json, print};
+use crate::quoting::{quote, split};
+use bytes::Bytes;
+use clap::builder::OsStringValueParser;
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::{
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use detcd_proto::mvccpb::Event;
+use detcd_proto::mvccpb::event::EventType;
+use futures::{StreamExt, stream};
+use prost::Message;
+use std::env;
+use std::ffi::OsString;
+use std::sync::Arc;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::sync::mpsc;
+use tonic::{Code, Status, Streaming};
+
+const PROGRAM: &str = "program";
+
+pub fn watch_command() -> Command {
+    command("watch", "KEY [END]", "Prints changes of a key, or of the keys from KEY up to END")
+        .arg(
+            Arg::new(PROGRAM)
+                .last(true)
+                .num_args(0..)
+                .value_name("PROGRAM [ARGUMENT]...")
+                .value_parser(OsStringValueParser::new())
+                .help("Run this for each change; the variables ETCD_WATCH_... describe it"),
+        )
+        .arg(switch("prefix", "All keys that begin with KEY"))
+        .arg(number("rev", "0", "Begin with the changes of this revision; 0 for new ones only"))
+        .arg(switch("prev-kv", "Print the version before too"))
+        .arg(switch("progress-notify", "Also print from time to time up to where all was seen"))
+        .arg(
+            Arg::new("interactive")
+                .short('i')
+                .long("interactive")
+                .action(ArgAction::SetTrue)
+                .help("Read `watch ...` and `progress` from the input, one a line"),
+        )
+}
+
+/// A watch, and the program to run for each change.
+#[derive(Clone, Debug, PartialEq)]
+struct Wanted {
+    create: WatchCreateRequest,
+    program: Vec<OsString>,
+}
+
+/// Reads the words and the variables `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
+fn wanted(matches: &ArgMatches, key: Option<&str>, end: Option<&str>) -> Result<Wanted> {
+    let args = Args(matches);
+    let program: Option<Vec<OsString>> =
+        matches.get_many(PROGRAM).map(|words| words.cloned().collect());
+    if program.as_ref().is_some_and(Vec::is_empty) {
+        let text = "bad number of arguments (found separator --, but no commands)";
+        return Err(Failure::misuse(text));
+    }
+    let mut words = args.bytes();
+    if let Some(key) = key {
+        if !words.is_empty() {
+            let text = "bad number of arguments (found conflicting environment key)";
+            return Err(Failure::misuse(text));
+        }
+        words = [Some(key), end].into_iter().flatten().map(|w| w.to_string().into()).collect();
+    }
+    if words.is_empty() || words.len() > 2 {
+        return Err(Failure::misuse("bad number of arguments"));
+    }
+    let mut range_end = if words.len() == 2 { words.remove(1) } else { Bytes::new() };
+    let mut key = words.remove(0);
+    if args.is("prefix") {
+        if !range_end.is_empty() {
+            let text = "`range_end` and `--prefix` are mutually exclusive";
+            return Err(Failure::misuse(text));
+        }
+        (key, range_end) = below(&key);
+    }
+    let create = WatchCreateRequest {
+        key,
+        range_end,
+        start_revision: args.number("rev"),
+        progress_notify: args.is("progress-notify"),
+        prev_kv: args.is("prev-kv"),
+        ..WatchCreateRequest::default()
+    };
+    Ok(Wanted { create, program: program.unwrap_or_default() })
+}
+
+pub async fn watch(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+    options.output.refuse_table()?;
+    let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+    let (key, end) = (variable("ETCDCTL_WATCH_KEY"), variable("ETCDCTL_WATCH_RANGE_END"));
+    if let (None, Some(end)) = (&key, &end) {
+        let text = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end:?}");
+        return Err(Failure::misuse(text));
+    }
+    if matches.get_flag("interactive") {
+        return interactive(options, key.as_deref(), end.as_deref()).await;
+    }
+    let wanted = wanted(matches, key.as_deref(), end.as_deref())?;
+    let client = Client::connect(options).await?;
+    follow(client, wanted, None).await?;
+    Err(Failure::new(INTERRUPTED, "watch is canceled by the server"))
+}
+
+/// Asks all open watches for their progress.
+type Progress = mpsc::UnboundedSender<()>;
+
+async fn interactive(options: &Arc<Options>, key: Option<&str>, end: Option<&str>) -> Result<()> {
+    let client = Client::connect(options).await?;
+    let mut lines = BufReader::new(tokio::io::stdin()).lines();
+    let mut watches: Vec<Progress> = Vec::new();
+    while let Some(line) = lines.next_line().await? {
+        let words = split(&line).map_err(|text| Failure::new(BAD_INPUT, text))?;
+        match words.first().map(Vec::as_slice) {
+            Some(b"watch") => {
+                let parser = watch_command().args_override_self(true);
+                let parsed = parse_words(parser, words[1..].to_vec());
+                let parsed = parsed.map_err(|error| Failure::misuse(error.kind().to_string()));
+                match parsed.and_then(|matches| wanted(&matches, key, end)) {
+                    Ok(wanted) => {
+                        let (progress, asked) = mpsc::unbounded_channel();
+                        watches.push(progress);
+                        tokio::spawn(follow(client.clone(), wanted, Some(asked)));
+                    }
+                    Err(failure) => eprintln!("Invalid command {line} ({})", failure.text),
+                }
+            }
+            Some(b"progress") => watches.retain(|watch| watch.send(()).is_ok()),
+            _ => eprintln!("Invalid command {line} (only support watch)"),
+        }
+    }
+    Err(Failure::new(BAD_INPUT, "error reading watch request line: EOF"))
+}
+
+/// Opens a stream with one watch. Also sends a question for each element of `asked`.
+pub async fn open(
+    client: &Client,
+    create: WatchCreateRequest,
+    mut asked: mpsc::UnboundedReceiver<WatchRequest>,
+) -> std::result::Result<Streaming<WatchResponse>, Status> {
+    let first = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let others = stream::poll_fn(move |cx| asked.poll_recv(cx));
+    let requests = stream::once(async { first }).chain(others);
+    let mut watches = WatchClient::new(client.channel()).max_decoding_message_size(usize::MAX);
+    Ok(watches.watch(client.request_with_leader(requests)).await?.into_inner())
+}
+
+pub fn progress_request() -> WatchRequest {
+    let request = WatchProgressRequest {};
+    WatchRequest { request_union: Some(RequestUnion::ProgressRequest(request)) }
+}
+
+/// Prints the events of a watch until the server ends it. After a lost connection it continues at
+/// another member, behind the last event.
+async fn follow(
+    mut client: Client,
+    mut wanted: Wanted,
+    mut asked: Option<mpsc::UnboundedReceiver<()>>,
+) -> Result<()> {
+    loop {
+        let (questions, receiver) = mpsc::unbounded_channel();
+        let opened = open(&client, wanted.create.clone(), receiver).await;
+        let mut answers = match opened {
+            Ok(answers) => answers,
+            Err(status) if status.code() == Code::Unavailable => {
+                client.reconnect().await;
+                continue;
+            }
+            Err(status) => return Err(status.into()),
+        };
+        loop {
+            let answer = tokio::select! {
+                biased;
+                Some(()) = async { asked.as_mut()?.recv().await }, if asked.is_some() => {
+                    // If the stream has ended, the next one reports its progress by itself.
+                    drop(questions.send(progress_request()));
+                    continue;
+                }
+                answer = answers.message() => answer,
+            };
+            let Ok(Some(answer)) = answer else { break };
+            if answer.canceled {
+                show_end(&answer);
+                show(client.options.output, &answer);
+                return Ok(());
+            }
+            if answer.created && answer.events.is_empty() {
+                let revision = answer.header.map_or(0, |header| header.revision);
+                if wanted.create.start_revision == 0 {
+                    wanted.create.start_revision = revision + 1;
+                }
+                continue;
+            }
+            show(client.options.output, &answer);
+            if !wanted.program.is_empty() {
+                run(&wanted.program, &answer)?;
+            }
+            if let Some(last) = answer.events.last().and_then(|event| event.kv.as_ref()) {
+                wanted.create.start_revision = last.mod_revision + 1;
+            }
+        }
+        client.reconnect().await;
+    }
+}
+
+/// Says why the server ended a watch.
+fn show_end(answer: &WatchResponse) {
+    let reason = match answer.compact_revision {
+        0 if answer.cancel_reason.is_empty() => {
+            "etcdserver: mvcc: required revision is a future revision".to_string()
+        }
+        0 => answer.cancel_reason.clone(),
+        _ => "etcdserver: mvcc: required revision has been compacted".to_string(),
+    };
+    eprintln!("watch was canceled ({reason})");
+}
+
+fn show(output: Output, answer: &WatchResponse) {
+    let revision = answer.header.map_or(0, |header| header.revision);
+    let is_report = answer.events.is_empty() && !answer.canceled;
+    if is_report && output.format != Format::Protobuf {
+        println!("progress notify: {revision}");
+    }
+    match output.format {
+        Format::Simple => {
+            let mut texts = Texts::new(output);
+            for event in &answer.events {
+                texts.line(event.r#type().as_str_name().as_bytes());
+                event.prev_kv.iter().chain(&event.kv).for_each(|kv| texts.key_value(kv));
+            }
+            print(&texts.bytes);
+        }
+        Format::Json => println!("{}", shown_as_json(answer)),
+        Format::Protobuf => print(&answer.encode_to_vec()),
+        Format::Fields | Format::Table => output.print("WatchResponse", answer, String::new, |f| {
+            f.header(answer.header.as_ref());
+            for event in &answer.events {
+                f.line("Type", event.r#type().as_str_name());
+                event.prev_kv.iter().for_each(|kv| f.key_value("Prev", kv));
+                event.kv.iter().for_each(|kv| f.key_value("", kv));
+            }
+        }),
+    }
+}
+
+/// etcdctl prints a type of its library here, whose fields have other names.
+fn shown_as_json(answer: &WatchResponse) -> String {
+    let header = json::message("ResponseHeader", &answer.header.unwrap_or_default());
+    let events = WatchResponse { events: answer.events.clone(), ..WatchResponse::default() };
+    let events = json::message("WatchResponse", &events);
+    let events = events.strip_prefix("{\"events\":").and_then(|rest| rest.strip_suffix('}'));
+    json::object(&[
+        ("Header", header),
+        ("Events", events.unwrap_or("null").to_string()),
+        ("CompactRevision", answer.compact_revision.to_string()),
+        ("Canceled", answer.canceled.to_string()),
+        ("Created", answer.created.to_string()),
+        ("CancelReason", json::string(&answer.cancel_reason)),
+    ])
+}
+
+/// Runs the program once for each event.
+fn run(program: &[OsString], answer: &WatchResponse) -> Result<()> {
+    let revision = answer.header.map_or(0, |header| header.revision);
+    for Event { kv, r#type, .. } in &answer.events {
+        let kv = kv.clone().unwrap_or_default();
+        let kind = EventType::try_from(*r#type).unwrap_or_default().as_str_name();
+        let status = std::process::Command::new(&program[0])
+            .args(&program[1..])
+            .env("ETCD_WATCH_REVISION", revision.to_string())
+            .env("ETCD_WATCH_EVENT_TYPE", format!("{kind:?}"))
+            .env("ETCD_WATCH_KEY", quote(&kv.key))
+            .env("ETCD_WATCH_VALUE", quote(&kv.value))
+            .status();
+        let failure = match status {
+            Ok(status) if status.success() => continue,
+            Ok(status) => status.to_string(),
+            Err(error) => error.to_string(),
+        };
+        return Err(Failure::new(ERROR, format!("command {program:?} error ({failure})")));
+    }
+    Ok(())
+}

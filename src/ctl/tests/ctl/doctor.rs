@@ -1,0 +1,265 @@
+//! Real members in trouble: `doctor` must name the cause.
+
+use crate::{printed, run, start, words};
+use process::certificates::Certificates;
+use process::{Cluster, faults, scratch_dir};
+use std::fs::{self, OpenOptions};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// Generous, because the machine may be busy.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The output of `doctor`, and its exit code.
+fn diagnosis(endpoints: &str) -> (String, Option<i32>) {
+    let output = run(endpoints, &["doctor".to_string()], "");
+    (String::from_utf8_lossy(&output.stdout).into_owned(), output.status.code())
+}
+
+/// Repeats `work` until the doctor says this.
+fn finds(endpoints: &str, words: &str, mut work: impl FnMut()) -> String {
+    let begin = Instant::now();
+    loop {
+        work();
+        let (found, _) = diagnosis(endpoints);
+        if found.contains(words) {
+            return found;
+        }
+        assert!(begin.elapsed() < PATIENCE, "no {words:?} in\n{found}");
+    }
+}
+
+/// Puts a key by the JSON gateway.
+fn put(endpoint: &str) {
+    let body = r#"{"key": "YQ==", "value": "YQ=="}"#;
+    let address = endpoint.rsplit('/').next().expect("a part");
+    let mut stream = TcpStream::connect(address).expect("the member listens");
+    let length = body.len();
+    write!(stream, "POST /v3/kv/put HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}")
+        .expect("it reads");
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).expect("it answers");
+    assert!(answer.contains("revision"), "{answer}");
+}
+
+fn prepare(count: usize, flags: &[&str]) -> Cluster {
+    let program = Path::new(process::binary("detcd"));
+    Cluster::prepare(program, count, flags).expect("a directory")
+}
+
+fn start_all(cluster: &mut Cluster) {
+    let count = cluster.members.len();
+    (0..count).for_each(|index| cluster.spawn(index).expect("it starts"));
+    (0..count).for_each(|index| cluster.wait_ready(index, PATIENCE).expect("it serves"));
+}
+
+#[test]
+fn members_that_are_down_and_a_quota_that_is_exceeded() {
+    let mut cluster = start(3, &["--quota-backend-bytes=200000"]);
+    let all = cluster.endpoints().join(",");
+    let (healthy, code) = diagnosis(&all);
+    assert_eq!((healthy.contains("BROKEN"), code), (false, Some(0)), "{healthy}");
+    assert!(healthy.contains("Everybody who reaches a client port"), "{healthy}");
+    assert!(healthy.contains("are not encrypted"), "{healthy}");
+
+    for (size, share) in [(50_000, "% of the quota is used"), (5_000, ""), (500, "")] {
+        let put = ["put".to_string(), "a".to_string(), "x".repeat(size)];
+        while run(&all, &put, "").status.success() {}
+        assert!(diagnosis(&all).0.contains(share), "no {share:?}");
+    }
+    let (full, code) = diagnosis(&all);
+    assert_eq!((full.contains("BROKEN   The quota is exceeded"), code), (true, Some(1)), "{full}");
+
+    let other = start(1, &[]);
+    let (mixed, _) = diagnosis(&format!("{},{all}", other.endpoints()[0]));
+    assert!(mixed.contains("belong to different clusters"), "{mixed}");
+
+    cluster.kill(1).expect("it runs");
+    let first = cluster.endpoints().remove(0);
+    finds(&first, "0 more may fail before writes stop", || {});
+    cluster.kill(2).expect("it runs");
+    finds(&first, "BROKEN   No quorum: 2 of 3 voting members do not answer", || {});
+    let (two_down, code) = diagnosis(&first);
+    assert_eq!((is_drastic(&two_down), code), (false, Some(1)), "{two_down}");
+}
+
+/// Whether the advice could cost data.
+fn is_drastic(found: &str) -> bool {
+    ["restore", "replace"].iter().any(|word| found.to_lowercase().contains(word))
+}
+
+/// Checks that the doctor admits that it sees nothing, and gives this advice.
+fn is_blind(endpoint: &str, flags: &str, advice: &str) {
+    let output = run(endpoint, &words(format!("doctor --dial-timeout=20s {flags}").trim()), "");
+    let found = String::from_utf8_lossy(&output.stdout);
+    let admits = found.contains("UNKNOWN  I can't see the cluster") && found.contains(advice);
+    let guesses = found.contains("BROKEN") || is_drastic(&found);
+    assert_eq!((admits, guesses, output.status.code()), (true, false, Some(2)), "{flags}: {found}");
+}
+
+#[test]
+fn a_healthy_cluster_that_cannot_be_seen() {
+    let (ours, others) = (Certificates::new().expect("made"), Certificates::new().expect("made"));
+    let program = Path::new(process::binary("detcd"));
+    let secure = ours.start(program, 1, true).expect("a member starts");
+    let url = secure.endpoints().remove(0);
+    let trust = |of: &Certificates| format!("--cacert={}", of.authority());
+    is_blind(&url, &trust(&others), "Name its CA with --cacert");
+    is_blind(&url, &trust(&ours), "with --cert and --key");
+    let foreign =
+        format!("{} --cert={} --key={}", trust(&ours), others.certificate(), others.key());
+    is_blind(&url, &foreign, "with --cert and --key");
+    is_blind(&url.replace("https:", "http:"), "", "whether it needs https://");
+
+    let mut plain = start(1, &[]);
+    let url = plain.endpoints().remove(0);
+    is_blind(&url.replace("http:", "https:"), "", "Try http://");
+    is_blind(&plain.members[0].peer_url, "", "that it is a client port");
+    for line in ["user add root:secret", "auth enable"] {
+        printed(&url, line, "");
+    }
+    is_blind(&url, "", "Log in with --user");
+    is_blind(&url, "--user=root:wrong", "Log in with --user");
+    plain.kill(0).expect("it runs");
+    is_blind(&url, "", "Nothing listens there");
+}
+
+#[test]
+fn members_that_are_only_out_of_reach_from_here() {
+    let mut cluster = prepare(3, &[]);
+    for index in 0..3 {
+        let hidden = format!("--advertise-client-urls=http://127.0.0.1:{}", index + 1);
+        cluster.spawn_with(index, &[&hidden]).expect("it starts");
+    }
+    (0..3).for_each(|index| cluster.wait_ready(index, PATIENCE).expect("it serves"));
+    let words = "But 3 of 3 voting members are in contact with each other";
+    let found = finds(&cluster.endpoints()[0], words, || {});
+    assert!(!found.contains("BROKEN") && !is_drastic(&found), "{found}");
+}
+
+#[test]
+fn the_first_member_after_a_power_cut_is_not_called_damaged() {
+    let mut cluster = start(3, &["--feature-gates=InitialCorruptCheck=true"]);
+    let (all, first) = (cluster.endpoints().join(","), cluster.endpoints().remove(0));
+    (0..3).for_each(|index| cluster.kill(index).expect("it runs"));
+    cluster.spawn(0).expect("it starts");
+    let reason = "it waits for the others to compare its data";
+    for endpoints in [&all, &first] {
+        let found = finds(endpoints, &format!("m0 serves no clients: {reason}"), || {});
+        assert!(found.contains("BROKEN   No quorum at m0"), "{found}");
+        assert!(!found.contains("damaged") && !is_drastic(&found), "{found}");
+    }
+    // Other commands give the reason too.
+    let begin = Instant::now();
+    let status = words("endpoint status --dial-timeout=200ms --command-timeout=1s");
+    while !String::from_utf8_lossy(&run(&first, &status, "").stderr).contains(reason) {
+        assert!(begin.elapsed() < PATIENCE, "endpoint status gives no reason");
+    }
+    cluster.spawn(1).expect("it starts");
+    finds(&all, "2 of 3 members answer", || {});
+}
+
+#[test]
+fn a_member_that_takes_no_calls_costs_no_write() {
+    let (cluster, mut lonely) = (start(1, &[]), prepare(3, &[]));
+    lonely.spawn(0).expect("it starts");
+    let closed = lonely.endpoints().remove(0);
+    finds(&closed, "m0 serves no clients", || {});
+    for _ in 0..5 {
+        printed(&format!("{closed},{}", cluster.endpoints()[0]), "put key value", "");
+    }
+}
+
+#[test]
+fn a_slow_disk_and_a_wrong_clock() {
+    let dir = scratch_dir("faults").expect("a directory");
+    let library = faults::library(&dir).expect("a compiler");
+    let mut cluster = prepare(3, &[]);
+    cluster.members[1].launcher = faults::launcher(&library, "SYNC_MS=15");
+    cluster.members[2].launcher = faults::launcher(&library, "CLOCK_AHEAD_S=60");
+    start_all(&mut cluster);
+    let all = cluster.endpoints().join(",");
+    let first = cluster.endpoints().remove(0);
+    let found = finds(&all, "m1: its disk is slow", || (0..100).for_each(|_| put(&first)));
+    // The members write whole seconds.
+    let says = |seconds| format!("The clock of m2 is about {seconds} s ahead of that of m");
+    assert!((59..=61).any(|seconds| found.contains(&says(seconds))), "{found}");
+    fs::remove_dir_all(dir).expect("it was made here");
+}
+
+#[test]
+fn leaders_that_change_and_connections_that_stay() {
+    let cluster = start(3, &[]);
+    let all = cluster.endpoints().join(",");
+    let ids = run(&all, &words("member list"), "").stdout;
+    let ids = String::from_utf8_lossy(&ids).into_owned();
+    let ids: Vec<&str> = ids.lines().filter_map(|line| line.split(',').next()).collect();
+    finds(&all, "changes of leader in 1 hours", || {
+        for id in &ids {
+            // The leader itself is refused.
+            run(&all, &["move-leader".to_string(), (*id).to_string()], "");
+        }
+    });
+    // Hardly more files than are open now.
+    let pid = cluster.pids()[0].to_string();
+    let open = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").count();
+    let limit = format!("--nofile={}", open + 5);
+    let limited = Command::new("prlimit").args(["--pid", &pid, &limit]).status();
+    assert!(limited.expect("there is prlimit").success());
+    finds(&all, "files and connections are open, of", || {});
+}
+
+#[test]
+fn members_that_do_not_reach_each_other() {
+    let mut cluster = prepare(3, &[]);
+    for index in 0..3 {
+        // Each believes that it belongs to another cluster.
+        let token = format!("--initial-cluster-token={index}");
+        cluster.spawn_with(index, &[&token]).expect("it starts");
+    }
+    let found = finds(&cluster.endpoints().join(","), "BROKEN   No leader", || {});
+    assert!(found.contains("belong to different clusters"), "{found}");
+}
+
+#[test]
+fn a_full_disk() {
+    let mut cluster = prepare(1, &["--disk-reserve-bytes=1000000000000000"]);
+    cluster.spawn(0).expect("it starts");
+    finds(&cluster.endpoints()[0], "BROKEN   m0: its disk is full", || {});
+}
+
+#[test]
+fn a_damaged_file() {
+    let cluster = start(1, &["--snapshot-count=50", "--resident-bytes=0"]);
+    let endpoint = cluster.endpoints().remove(0);
+    let runs = cluster.members[0].dir.join("member/runs");
+    let found = finds(&endpoint, "BROKEN   m0: files are damaged", || {
+        (0..60).for_each(|_| put(&endpoint));
+        let files = fs::read_dir(&runs).into_iter().flatten().flatten();
+        for file in files.filter(|file| file.path().extension().is_some_and(|end| end == "run")) {
+            // It may just have been removed.
+            if let Ok(file) = OpenOptions::new().write(true).open(file.path()) {
+                file.write_all_at(&[0x55; 10], 100).expect("the disk takes it");
+            }
+        }
+        run(&endpoint, &words("get a"), "");
+    });
+    assert!(found.contains("docs/runbooks/corruption.md"), "{found}");
+}
+
+#[test]
+fn a_certificate_that_ends_soon() {
+    let time = Duration::from_secs(5 * 86_400 + 3600);
+    let certificates = Certificates::valid_for(Some(time)).expect("certificates");
+    let program = Path::new(process::binary("detcd"));
+    let cluster = certificates.start(program, 1, false).expect("a member starts");
+    let authority = certificates.authority();
+    let doctor = ["doctor".to_string(), "--cacert".to_string(), authority];
+    let output = run(&cluster.endpoints()[0], &doctor, "");
+    let found = String::from_utf8_lossy(&output.stdout);
+    assert!(found.contains("WARNING  m0: a certificate ends in 5 days."), "{found}");
+}

@@ -1,0 +1,192 @@
+//! Tests of the client `detcdctl` on real processes: what it prints, the commands of the guide that
+//! users of etcd know, and what its `doctor` finds.
+//!
+//! `testdata/commands.txt` has commands and what they must print (`!` for the error output, `=` for
+//! the exit code). The same texts came from etcdctl 3.7.1. `REWRITE=1` writes the file anew.
+
+mod doctor;
+
+use process::{Cluster, scratch_dir};
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+const TESTDATA: &str = "tests/ctl/testdata/commands.txt";
+
+fn start(count: usize, flags: &[&str]) -> Cluster {
+    let program = Path::new(process::binary("detcd"));
+    Cluster::start(program, count, flags).expect("members start")
+}
+
+/// Runs the client with some input.
+fn run(endpoints: &str, words: &[String], input: &str) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
+    command.args(["--endpoints", endpoints]).args(words);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().expect("the client starts");
+    // A client that reads no input may already have ended.
+    let _ = child.stdin.take().expect("a pipe").write_all(input.as_bytes());
+    child.wait_with_output().expect("it ends")
+}
+
+fn printed(endpoints: &str, line: &str, input: &str) -> String {
+    let output = run(endpoints, &words(line), input);
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+    text(&output.stdout)
+}
+
+/// Splits a line at spaces, except within double quotes.
+fn words(line: &str) -> Vec<String> {
+    let (mut words, mut is_open) = (Vec::new(), false);
+    for part in line.split(' ') {
+        let quotes = part.matches('"').count();
+        let text = part.replace('"', "");
+        if is_open {
+            let last: &mut String = words.last_mut().expect("it was opened");
+            last.push(' ');
+            last.push_str(&text);
+        } else {
+            words.push(text);
+        }
+        is_open ^= quotes % 2 == 1;
+    }
+    words
+}
+
+/// Masks what differs from run to run: ids, ports, sizes and times.
+fn masked(text: &str) -> String {
+    let mut masked = String::new();
+    let mut word = String::new();
+    for letter in text.chars().chain(['\n']) {
+        if letter.is_ascii_alphanumeric() {
+            word.push(letter);
+            continue;
+        }
+        let is_number = word.len() > 4 && word.bytes().all(|byte| byte.is_ascii_digit());
+        // Ids are printed without leading zeros, so they may have fewer than 16 digits.
+        let is_id = word.len() > 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        masked.push_str(if is_number || is_id { "_" } else { &word });
+        word.clear();
+        masked.push(letter);
+    }
+    masked.pop();
+    let masked = masked.replace('\0', "(zero)");
+    // The widths of a table depend on the ids.
+    let rule = |line: &str| line.starts_with("+-");
+    let lines = masked.lines().map(|line| match rule(line) {
+        true => "+--".to_string(),
+        // Members write some entries by themselves, at moments of their own.
+        false if line.contains("Raft") => line.split(" : ").next().unwrap_or(line).to_string(),
+        false if line.starts_with('|') => line.split_whitespace().collect::<Vec<_>>().join(" "),
+        false => line.to_string(),
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn an_id_that_begins_with_zeros_is_masked_too() {
+    let line = format!(r#""cluster_id":"{:x}","raft_term":2"#, 0x00ab_cdef_0123_4567_u64);
+    assert_eq!(masked(&line), r#""cluster_id":"_","raft_term":2"#);
+}
+
+#[test]
+fn commands_print_what_etcdctl_prints() {
+    let cluster = start(1, &[]);
+    let endpoint = cluster.endpoints().remove(0);
+    let address = endpoint.rsplit('/').next().expect("a part").to_string();
+    let expected = std::fs::read_to_string(TESTDATA).expect("it is there");
+    let mut found = String::new();
+    for line in expected.lines().filter_map(|line| line.strip_prefix("$ ")) {
+        let output = run(&address, &words(line), "");
+        found.push_str(&format!("$ {line}\n"));
+        for (mark, bytes) in [("  ", &output.stdout), ("! ", &output.stderr)] {
+            let text = masked(&String::from_utf8_lossy(bytes));
+            for line in text.lines() {
+                found.push_str(format!("{mark}{line}").trim_end());
+                found.push('\n');
+            }
+        }
+        match output.status.code() {
+            Some(0) => {}
+            code => found.push_str(&format!("= {}\n", code.expect("it ends by itself"))),
+        }
+    }
+    if std::env::var_os("REWRITE").is_some() {
+        std::fs::write(TESTDATA, &found).expect("it can be written");
+        return;
+    }
+    let differs = expected.lines().zip(found.lines()).position(|(a, b)| a != b);
+    if let Some(at) = differs {
+        let around = |text: &str| {
+            text.lines().skip(at.saturating_sub(3)).take(6).collect::<Vec<_>>().join("\n")
+        };
+        panic!("line {}:\n{}\n---- is now\n{}", at + 1, around(&expected), around(&found));
+    }
+    assert_eq!(expected.len(), found.len());
+}
+
+/// The commands of the guide, as they are written there.
+#[test]
+fn the_guide_works_as_it_is_written() {
+    let cluster = start(3, &[]);
+    let endpoint = cluster.endpoints().remove(0);
+    let ctl = |line: &str| printed(&endpoint, line, "");
+    ctl("put /config/db/url \"jdbc:mysql://mysql:3306/orders\"");
+    ctl("put /config/db/password \"secret123\"");
+    assert_eq!(ctl("get /config/db/url"), "/config/db/url\njdbc:mysql://mysql:3306/orders\n");
+    assert_eq!(ctl("get /config/ --prefix").lines().count(), 4);
+    assert_eq!(ctl("del /config/db/password"), "1\n");
+    let txn = "compares:\nvalue(\"/lock/order\") = \"\"\nsuccess:\nput /lock/order \"node1\"\n\
+               failure:\nget /lock/order\n";
+    assert_eq!(printed(&endpoint, "txn", txn), "FAILURE\n\n");
+    ctl("put /lock/order \"\"");
+    assert_eq!(printed(&endpoint, "txn", txn), "SUCCESS\n\nOK\n");
+
+    let granted = ctl("lease grant 30");
+    let lease = granted.split(' ').nth(1).expect("awk '{print $2}'");
+    ctl(&format!("put /lock/order \"node1\" --lease={lease}"));
+    assert!(ctl(&format!("lease keep-alive --once {lease}")).contains("keepalived with TTL(30)"));
+    ctl(&format!("lease revoke {lease}"));
+    assert_eq!(ctl("get /lock/order"), "");
+
+    assert!(ctl("member list -w table").contains("| started |"));
+    // Members must know each other for five seconds before another one may join.
+    let add = words("member add etcd4 --peer-urls=http://127.0.0.1:1");
+    let begin = Instant::now();
+    let added = loop {
+        let output = run(&endpoint, &add, "");
+        if output.status.success() {
+            break String::from_utf8_lossy(&output.stdout).into_owned();
+        }
+        assert!(begin.elapsed() < Duration::from_secs(30), "{output:?}");
+        std::thread::sleep(Duration::from_millis(200));
+    };
+    assert!(added.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""), "{added}");
+    let id = added.split_whitespace().nth(1).expect("an id");
+    ctl(&format!("member update {id} --peer-urls=http://127.0.0.1:2"));
+    ctl(&format!("member remove {id}"));
+
+    let dir = scratch_dir("ctl").expect("a directory");
+    let backup = dir.join("etcd-snapshot.db").display().to_string();
+    ctl(&format!("snapshot save {backup}"));
+    assert!(ctl(&format!("snapshot status {backup} -w table")).contains("| TOTAL KEYS |"));
+    let restored = dir.join("restored").display().to_string();
+    ctl(&format!(
+        "snapshot restore {backup} --name etcd1 --initial-cluster \
+         \"etcd1=http://127.0.0.1:1,etcd2=http://127.0.0.1:2\" --initial-cluster-token t \
+         --initial-advertise-peer-urls http://127.0.0.1:1 --data-dir {restored}"
+    ));
+    std::fs::remove_dir_all(dir).expect("it was made here");
+
+    // The guide's line of Python reads [0]['Status']['header']['revision'].
+    let status = ctl("endpoint status --write-out=\"json\"");
+    let revision = status.split("\"revision\":").nth(1).and_then(|rest| rest.split(',').next());
+    let revision = revision.expect("a number");
+    assert!(status.starts_with("[{\"Endpoint\":"), "{status}");
+    assert_eq!(ctl(&format!("compact {revision}")), format!("compacted revision {revision}\n"));
+    assert_eq!(ctl("defrag --cluster").lines().count(), 3);
+    assert_eq!(ctl("endpoint health --cluster").matches(" is healthy").count(), 3);
+    ctl("alarm disarm");
+}

@@ -1,0 +1,239 @@
+//! The lines of a flight recording. Each is a JSON object.
+//!
+//! A line contains states, counts and durations, but no keys or values. Ids are hexadecimal
+//! strings, as everywhere else in detcd, because JSON numbers lose digits beyond 2^53.
+
+use crate::recorder::{RoleName, Standing};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The version of the format. A reader refuses newer versions.
+pub const FORMAT: u32 = 1;
+
+/// One line of a recording.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Line {
+    /// The wall clock, in microseconds since the Unix epoch.
+    pub wall_us: u64,
+    /// The monotonic clock, in microseconds since the start of the process.
+    pub mono_us: u64,
+    #[serde(flatten)]
+    pub what: What,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub enum What {
+    /// The start of a file, with a description of the member that writes it.
+    Segment(Writer),
+    /// The member has recovered its state from the disk.
+    Start {
+        member: String,
+        term: u64,
+        last_index: u64,
+        commit: u64,
+        applied: u64,
+    },
+    /// The role, the term or the known leader has changed. `leader` is empty if there is none.
+    Role {
+        role: String,
+        term: u64,
+        leader: String,
+    },
+    /// A new term or vote is durable.
+    Vote {
+        term: u64,
+        vote: String,
+    },
+    /// The counts since the last summary, about a second ago. It is written even if nothing has
+    /// happened, and so shows that the member was running.
+    Summary(Summary),
+    /// An fsync took long.
+    SlowSync {
+        took_us: u64,
+    },
+    /// An fsync has not returned yet.
+    SyncOutstanding {
+        for_us: u64,
+    },
+    /// Messages to this peer are lost, or it does not answer.
+    PeerLost {
+        peer: String,
+    },
+    /// The address of this peer refuses connections, so its process has ended.
+    PeerGone {
+        peer: String,
+    },
+    /// This peer was heard from again.
+    PeerBack {
+        peer: String,
+    },
+    Alarm {
+        member: String,
+        alarm: String,
+        raised: bool,
+    },
+    /// The disk has become too full for the log, or has space again.
+    DiskFull {
+        full: bool,
+    },
+    /// The wall clock has jumped relative to the monotonic clock.
+    ClockJump {
+        by_us: i64,
+    },
+    /// The process did not run for this long: it was paused, or got no processor time.
+    NotRunning {
+        for_us: u64,
+    },
+    Checkpoint {
+        index: u64,
+        took_us: u64,
+    },
+    Installed {
+        index: u64,
+        term: u64,
+    },
+    /// The new standing of the state: trusted, unverified or quarantined.
+    Standing {
+        standing: String,
+        index: u64,
+    },
+    /// A run is damaged.
+    Damaged {
+        run: String,
+    },
+    /// An undamaged run has replaced the damaged one.
+    Repaired {
+        run: String,
+    },
+    /// The recorder could not write for this long, and `lines` lines were lost.
+    NotWritten {
+        for_us: u64,
+        lines: u64,
+        why: String,
+    },
+    Stop {
+        reason: String,
+    },
+}
+
+/// The member that writes a recording.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Writer {
+    pub format: u32,
+    pub name: String,
+    /// The number of members in its initial cluster.
+    pub members: usize,
+    pub heartbeat_ms: u64,
+    pub election_ms: u64,
+}
+
+/// The counts and durations of about one second.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// Requests that this member has proposed, itself or through the leader.
+    pub proposals: u64,
+    pub commit: u64,
+    pub applied: u64,
+    pub revision: i64,
+    pub syncs: u64,
+    pub sync_mean_us: u64,
+    pub sync_max_us: u64,
+    /// The round trips to other members, by their ids.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub round_trips: BTreeMap<String, RoundTrips>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoundTrips {
+    pub count: u64,
+    pub mean_us: u64,
+    pub max_us: u64,
+}
+
+/// An id as text. The id 0 means none, and its text is empty.
+pub fn id_text(id: u64) -> String {
+    if id == 0 { String::new() } else { format!("{id:x}") }
+}
+
+/// The inverse of [`id_text`]; 0 for a text that is not an id.
+pub fn id_of(text: &str) -> u64 {
+    u64::from_str_radix(text, 16).unwrap_or(0)
+}
+
+/// A role as text.
+pub fn role_text(role: RoleName) -> &'static str {
+    match role {
+        RoleName::Follower => "follower",
+        RoleName::PreCandidate => "pre-candidate",
+        RoleName::Candidate => "candidate",
+        RoleName::Leader => "leader",
+    }
+}
+
+/// A standing as text.
+pub fn standing_text(standing: Standing) -> &'static str {
+    match standing {
+        Standing::Trusted => "trusted",
+        Standing::Unverified => "unverified",
+        Standing::Quarantined => "quarantined",
+    }
+}
+
+/// The inverse of [`standing_text`].
+pub fn standing_of(text: &str) -> Option<Standing> {
+    let all = [Standing::Trusted, Standing::Unverified, Standing::Quarantined];
+    all.into_iter().find(|standing| standing_text(*standing) == text)
+}
+
+/// The inverse of [`role_text`].
+pub fn role_of(text: &str) -> Option<RoleName> {
+    let roles = [RoleName::Follower, RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader];
+    roles.into_iter().find(|role| role_text(*role) == text)
+}
+
+impl Line {
+    /// The line as text, with a newline.
+    pub fn to_text(&self) -> String {
+        let mut text = serde_json::to_string(self).expect("a line consists of what JSON has");
+        text.push('\n');
+        text
+    }
+
+    /// Parses a line; `None` if it is incomplete or of an unknown kind.
+    pub fn from_text(text: &str) -> Option<Line> {
+        serde_json::from_str(text).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_survives_its_text_and_a_torn_one_is_none() {
+        let round_trips = BTreeMap::from([("8e9e".to_string(), RoundTrips::default())]);
+        let summary = Summary { proposals: 3, round_trips, ..Summary::default() };
+        for what in [
+            What::Segment(Writer { format: FORMAT, name: "m0".into(), ..Writer::default() }),
+            What::Summary(summary),
+            What::Role { role: "leader".into(), term: 7, leader: id_text(u64::MAX) },
+            What::ClockJump { by_us: -5 },
+        ] {
+            let line = Line { wall_us: u64::MAX, mono_us: 1, what };
+            let text = line.to_text();
+            assert_eq!(Line::from_text(&text), Some(line), "{text}");
+            assert_eq!(Line::from_text(&text[..text.len() / 2]), None);
+        }
+        assert_eq!(id_of(&id_text(0x8e9e_05c5_2164_694d)), 0x8e9e_05c5_2164_694d);
+        assert_eq!((id_of(""), id_text(0)), (0, String::new()));
+    }
+
+    #[test]
+    fn the_text_is_what_the_documentation_shows() {
+        let what = What::Role { role: "leader".into(), term: 7, leader: "8e9e".into() };
+        let text = Line { wall_us: 5, mono_us: 2, what }.to_text();
+        let shown = r#"{"wall_us":5,"mono_us":2,"kind":"role","role":"leader","term":7,"#;
+        assert_eq!(text, format!("{shown}\"leader\":\"8e9e\"}}\n"));
+    }
+}

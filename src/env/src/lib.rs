@@ -1,0 +1,61 @@
+//! The interfaces to the outside world: clock, disk, random seed and secrets.
+//!
+//! Apart from the network, a server gets all its input through an `Env`. The real server uses a
+//! `clock::RealClock` and a `real_disk::RealDisk`. The simulator gives each node a clock with
+//! its own speed and a disk that can lose power. Unit tests use `clock::ManualClock` and
+//! `mem_disk::MemDisk`.
+//!
+//! All faults happen behind these traits, so the code that uses them is the same in all three
+//! cases. Only this folder uses the blocking pool, threads and `std::fs`.
+
+pub mod appender;
+pub mod clock;
+pub mod descriptors;
+pub mod disk;
+pub mod flight;
+pub mod line_file;
+pub mod locks;
+mod long_files;
+pub mod mem_disk;
+pub mod names;
+pub mod pace;
+pub mod passwords;
+pub mod rarely;
+pub mod real_disk;
+pub mod recorder;
+pub mod secrets;
+pub mod signal;
+pub mod sync_thread;
+mod uncached;
+pub mod wakes;
+
+use crate::clock::Clock;
+use crate::disk::Disk;
+use crate::recorder::Recorder;
+use crate::secrets::Secrets;
+use std::sync::Arc;
+
+/// The outside world of one server.
+#[derive(Clone)]
+pub struct Env {
+    pub clock: Arc<dyn Clock>,
+    pub disk: Arc<dyn Disk>,
+    /// The seed of the random numbers that are no secret: election timeouts, ids and sampling.
+    pub seed: u64,
+    /// The source of tokens and salts.
+    pub secrets: Arc<dyn Secrets>,
+    /// Receives the events of this server, without keys and values.
+    pub recorder: Arc<dyn Recorder>,
+}
+
+/// Does work that takes long on a thread of the blocking pool. In the simulator it is done at once:
+/// the simulated runtime marks the pool as deprecated, because it blocks the simulation.
+#[allow(deprecated)]
+pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.expect("the work does not panic")
+}
+
+/// Lets other tasks run. For loops over much data that never wait for anything else.
+pub async fn yield_now() {
+    tokio::task::yield_now().await;
+}

@@ -1,0 +1,102 @@
+//! Slows background work down, so that it does not delay requests of clients.
+
+use super::clock::{Clock, Mono};
+use super::yield_now;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long background work may run before it must pause. Shorter work adds up. The pause must be a
+/// real sleep: the operating system often puts a thread that this one has woken (the fsync thread,
+/// or a client on the same machine) on the same core, where it waits until this thread sleeps.
+pub const BURST: Duration = Duration::from_micros(300);
+/// The shortest pause. Timers are not more precise.
+const REST_MIN: Duration = Duration::from_millis(1);
+/// The longest pause. A stall of the disk also counts as work, but must not cause a long pause.
+const REST_MAX: Duration = Duration::from_millis(50);
+
+/// Pauses for at least as long as the work before took, so that background work uses at most half
+/// of the disk and of the processor.
+pub struct Pace {
+    clock: Arc<dyn Clock>,
+    burst: Duration,
+    /// When the current work started.
+    begun: Mono,
+    /// The work since the last pause.
+    worked: Duration,
+}
+
+impl Pace {
+    pub fn new(clock: Arc<dyn Clock>) -> Pace {
+        Pace::with_bursts(clock, BURST)
+    }
+
+    /// For more urgent work, which may run for `burst` before a pause.
+    pub fn with_bursts(clock: Arc<dyn Clock>, burst: Duration) -> Pace {
+        let begun = clock.now();
+        Pace { clock, burst, begun, worked: Duration::ZERO }
+    }
+
+    /// Must be awaited between two steps of the work. A step should be shorter than a burst if
+    /// possible.
+    pub async fn rest(&mut self) {
+        self.worked += self.clock.now() - self.begun;
+        if self.worked < self.burst {
+            yield_now().await;
+        } else {
+            let worked = std::mem::take(&mut self.worked);
+            self.clock.sleep(worked.clamp(REST_MIN, REST_MAX)).await;
+        }
+        self.begun = self.clock.now();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::ManualClock;
+    use futures::FutureExt;
+
+    #[test]
+    fn a_rest_is_as_long_as_the_work_before_it() {
+        let clock = ManualClock::new();
+        let mut pace = Pace::new(Arc::new(clock.clone()));
+        clock.advance(Duration::from_millis(9));
+        let mut rest = Box::pin(pace.rest());
+        assert!(rest.as_mut().now_or_never().is_none());
+        clock.advance(Duration::from_millis(8));
+        assert!(rest.as_mut().now_or_never().is_none());
+        clock.advance(Duration::from_millis(1));
+        assert!(rest.now_or_never().is_some());
+        // No work was done since.
+        assert_eq!((pace.begun, pace.worked), (clock.now(), Duration::ZERO));
+    }
+
+    #[test]
+    fn short_work_adds_up_to_a_burst() {
+        let clock = ManualClock::new();
+        let mut pace = Pace::new(Arc::new(clock.clone()));
+        clock.advance(BURST / 2);
+        // This only yields: it is ready at the next poll.
+        let mut yielded = Box::pin(pace.rest());
+        assert!(yielded.as_mut().now_or_never().is_none());
+        assert!(yielded.now_or_never().is_some());
+        clock.advance(BURST / 2);
+        let mut rest = Box::pin(pace.rest());
+        assert!(rest.as_mut().now_or_never().is_none());
+        clock.advance(REST_MIN - Duration::from_micros(1));
+        assert!(rest.as_mut().now_or_never().is_none());
+        clock.advance(Duration::from_micros(1));
+        assert!(rest.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_stall_is_not_made_up_for() {
+        let clock = ManualClock::new();
+        let mut pace = Pace::new(Arc::new(clock.clone()));
+        clock.advance(Duration::from_secs(9));
+        let mut rest = Box::pin(pace.rest());
+        assert!(rest.as_mut().now_or_never().is_none());
+        clock.advance(REST_MAX);
+        assert!(rest.now_or_never().is_some());
+    }
+}

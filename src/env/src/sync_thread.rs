@@ -1,0 +1,120 @@
+//! A thread that writes and syncs one file.
+
+use crate::appender::Appender;
+use crate::locks::{Condvar, Mutex};
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::thread;
+use tokio::sync::oneshot;
+
+/// Writes and syncs one open file, and ends with it.
+///
+/// The log syncs after every batch. At a low load, switching to another thread and back is a large
+/// part of the cost of a write. This thread is woken by one system call, and its lock is free then.
+/// The blocking pool wakes its threads while it holds their lock, so they must wait again.
+pub struct SyncThread {
+    queue: Arc<Queue>,
+}
+
+struct Queue {
+    jobs: Mutex<Jobs>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Jobs {
+    waiting: VecDeque<Job>,
+    ended: bool,
+}
+
+struct Job {
+    offset: u64,
+    data: Bytes,
+    done: oneshot::Sender<io::Result<()>>,
+}
+
+impl SyncThread {
+    /// Starts the thread.
+    pub fn start(file: Arc<File>) -> io::Result<SyncThread> {
+        let queue = Arc::new(Queue { jobs: Mutex::default(), changed: Condvar::new() });
+        let jobs = queue.clone();
+        let mut appender = Appender::new(file.clone())?;
+        thread::Builder::new().name("sync".to_string()).spawn(move || {
+            while let Some(Job { offset, data, done }) = jobs.next() {
+                let written = appender.write(offset, &data);
+                // The caller can reuse the buffer once no other reference to it is left.
+                drop(data);
+                // The caller may be gone; then the result is dropped.
+                let _gone = done.send(written.and_then(|()| file.sync_data()));
+            }
+        })?;
+        Ok(SyncThread { queue })
+    }
+
+    /// Writes the bytes at `offset` and makes the file durable.
+    pub fn write_and_sync(&self, offset: u64, data: Bytes) -> Synced {
+        let (done, result) = oneshot::channel();
+        self.queue.change(|jobs| jobs.waiting.push_back(Job { offset, data, done }));
+        Synced(result)
+    }
+}
+
+/// A write that is not durable yet.
+pub struct Synced(oneshot::Receiver<io::Result<()>>);
+
+impl Synced {
+    /// Waits until it is durable.
+    pub async fn done(self) -> io::Result<()> {
+        self.0.await.unwrap_or_else(|_| Err(io::Error::other("the thread that syncs has ended")))
+    }
+}
+
+impl Drop for SyncThread {
+    fn drop(&mut self) {
+        self.queue.change(|jobs| jobs.ended = true);
+    }
+}
+
+impl Queue {
+    fn change(&self, change: impl FnOnce(&mut Jobs)) {
+        change(&mut self.jobs.lock().expect("nobody panics with the lock"));
+        self.changed.notify_one();
+    }
+
+    /// The next job; `None` after the file was closed.
+    fn next(&self) -> Option<Job> {
+        let jobs = self.jobs.lock().expect("nobody panics with the lock");
+        let idle = |jobs: &mut Jobs| jobs.waiting.is_empty() && !jobs.ended;
+        let woken = self.changed.wait_while(jobs, idle);
+        woken.expect("nobody panics with the lock").waiting.pop_front()
+    }
+}
+
+#[cfg(all(test, feature = "shuttle"))]
+mod thread_orders {
+    use super::*;
+    use shuttle::thread;
+
+    #[test]
+    fn each_job_is_done_once_and_then_the_thread_ends() {
+        let order = || {
+            let queue = Arc::new(Queue { jobs: Mutex::default(), changed: Condvar::new() });
+            let jobs = queue.clone();
+            let worker = thread::spawn(move || {
+                let next = || jobs.next().map(|job| job.offset);
+                std::iter::from_fn(next).collect::<Vec<_>>()
+            });
+            for offset in 0..3 {
+                let (done, _result) = oneshot::channel();
+                let job = Job { offset, data: Bytes::new(), done };
+                queue.change(|jobs| jobs.waiting.push_back(job));
+            }
+            queue.change(|jobs| jobs.ended = true);
+            assert_eq!(worker.join().expect("it ends"), [0, 1, 2]);
+        };
+        shuttle::check_dfs(order, None);
+    }
+}

@@ -1,0 +1,92 @@
+//! Reads that leave the page cache as it is.
+//!
+//! A backup reads every run once. Through the page cache, these gigabytes would displace the data
+//! that clients ask for. The kernel would also read ahead in long requests, and a sync of the log
+//! would wait behind each of them.
+
+use bytes::Bytes;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+
+/// Offset, length and memory address of a direct read are multiples of this.
+const BLOCK_BYTES: usize = 4096;
+/// A multiple of every page size.
+const PAGE_BYTES_MAX: u64 = 64 << 10;
+/// Further than the kernel usually reads ahead.
+const FAR_BYTES: u64 = 16 << 20;
+
+/// Whether the page cache seems to have the file from `offset` on. A wrong answer only costs time.
+///
+/// The next page alone does not tell: each ordinary read makes the kernel fetch the next pages.
+pub fn seems_cached(file: &File, offset: u64) -> bool {
+    let left = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(offset));
+    has_page(file, offset) && has_page(file, offset + FAR_BYTES.min(left / 2))
+}
+
+/// Asks without reading. Even a read that does not wait would make the kernel fetch the page.
+fn has_page(file: &File, offset: u64) -> bool {
+    let Ok(start) = libc::off_t::try_from(offset - offset % PAGE_BYTES_MAX) else { return false };
+    let (anywhere, fd, mut state) = (std::ptr::null_mut(), file.as_raw_fd(), 0);
+    // SAFETY: the mapping has one page, which nothing touches, and `state` has room for its state.
+    unsafe {
+        let page = libc::mmap(anywhere, 1, libc::PROT_NONE, libc::MAP_SHARED, fd, start);
+        if page != libc::MAP_FAILED {
+            libc::mincore(page, 1, &mut state);
+            libc::munmap(page, 1);
+        }
+    }
+    state & 1 == 1
+}
+
+/// Reads from the device, and waits for it.
+///
+/// # Errors
+/// Those of any read. Also when the file system refuses direct reads, or too many files are open.
+pub fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path)?;
+    let earlier = (offset % BLOCK_BYTES as u64) as usize;
+    let blocks_bytes = (earlier + length).next_multiple_of(BLOCK_BYTES);
+    let mut memory = vec![0; blocks_bytes + BLOCK_BYTES];
+    let start = memory.as_ptr().align_offset(BLOCK_BYTES);
+    let read = direct.read_at(&mut memory[start..start + blocks_bytes], offset - earlier as u64)?;
+    if read < earlier + length {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(Bytes::from(memory).slice(start + earlier..start + earlier + length))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Disk;
+    use crate::real_disk::RealDisk;
+
+    #[tokio::test]
+    async fn a_file_that_is_read_once_stays_out_of_the_page_cache() -> io::Result<()> {
+        let dir = process::scratch_dir("uncached")?;
+        let path = dir.join("file");
+        let data: Vec<u8> = (0..100_001_u32).flat_map(u32::to_le_bytes).collect();
+        std::fs::write(&path, &data)?;
+        let file = File::open(&path)?;
+        assert!(seems_cached(&file, 5));
+        file.sync_all()?;
+        // SAFETY: the descriptor is open, and the other arguments are numbers.
+        unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+        let is_evicted = || (0..data.len() as u64).step_by(4096).all(|at| !has_page(&file, at));
+        // Some file systems keep all files in memory, or refuse direct reads.
+        let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&path);
+        let can_bypass = is_evicted() && direct.is_ok();
+
+        let reader = RealDisk::default().open_to_read(&path)?;
+        for part in [0..4096, 1..2, 4095..4097, 70_001..300_000, 399_000..data.len(), 9..9] {
+            assert_eq!(reader.read_once(part.start as u64, part.len()).await?, data[part]);
+        }
+        assert!(is_evicted() || !can_bypass);
+        let beyond = reader.read_once(data.len() as u64 - 1, 2).await;
+        assert_eq!(beyond.map_err(|error| error.kind()), Err(io::ErrorKind::UnexpectedEof));
+        std::fs::remove_dir_all(dir)
+    }
+}

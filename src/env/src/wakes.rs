@@ -1,0 +1,168 @@
+//! Wakes tasks on other threads in batches.
+//!
+//! The runtime makes a system call for each task that another thread wakes. Here a thread first
+//! runs its tasks that are ready, and collects the tasks that they wake. Then it passes these to
+//! their threads. So the ring is woken once for the requests of many calls, and a thread for
+//! connections once for many answers.
+//!
+//! Only threads that run `relay` take part. With a single thread, nothing here has any effect.
+//!
+//! Invariant: while a list of a `Mailbox` is not empty, its `relay` is running or has been woken.
+
+use crate::locks::{Mutex, MutexGuard, thread_local};
+use std::cell::RefCell;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+
+thread_local! {
+    /// The mailbox of this thread. A waker has no other way to learn which thread calls it.
+    static HERE: RefCell<Option<Arc<Mailbox>>> = const { RefCell::new(None) };
+}
+
+/// The wakes that leave one thread, and those that arrive there.
+#[derive(Default)]
+struct Mailbox(Mutex<Lists>);
+
+#[derive(Default)]
+struct Lists {
+    leaving: Vec<Arc<Sleeper>>,
+    arrived: Vec<Arc<Sleeper>>,
+    /// `None` once the relay has been woken.
+    relay: Option<Waker>,
+}
+
+/// A task, and the mailbox of its thread.
+struct Sleeper {
+    task: Waker,
+    home: Arc<Mailbox>,
+}
+
+/// Passes on the wakes of the present thread. It must run for as long as the thread does.
+pub async fn relay() {
+    let mailbox = Arc::new(Mailbox::default());
+    HERE.with(|here| here.replace(Some(mailbox.clone())));
+    poll_fn(|cx| {
+        let empty = Lists { relay: Some(cx.waker().clone()), ..Lists::default() };
+        let Lists { mut leaving, arrived, .. } = std::mem::replace(&mut *mailbox.lock(), empty);
+        while let Some(home) = leaving.first().map(|sleeper| sleeper.home.clone()) {
+            let batch = leaving.extract_if(.., |sleeper| Arc::ptr_eq(&sleeper.home, &home));
+            home.add(|lists| lists.arrived.extend(batch));
+        }
+        arrived.iter().for_each(|sleeper| sleeper.task.wake_by_ref());
+        Poll::Pending
+    })
+    .await
+}
+
+/// Makes other threads wake `work` in batches. The result must be polled by one task only.
+pub fn batched<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
+    let mut waker = None;
+    poll_fn(move |cx| {
+        if waker.is_none() {
+            let sleeper = |home| Waker::from(Arc::new(Sleeper { task: cx.waker().clone(), home }));
+            waker = HERE.with(|here| here.borrow().clone()).map(sleeper);
+        }
+        Pin::new(&mut work).poll(&mut Context::from_waker(waker.as_ref().unwrap_or(cx.waker())))
+    })
+}
+
+impl Mailbox {
+    fn lock(&self) -> MutexGuard<'_, Lists> {
+        self.0.lock().expect("no holder of a mailbox panics and goes on")
+    }
+
+    fn add(&self, add: impl FnOnce(&mut Lists)) {
+        let relay = {
+            let mut lists = self.lock();
+            add(&mut lists);
+            lists.relay.take()
+        };
+        relay.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Wake for Sleeper {
+    fn wake(self: Arc<Sleeper>) {
+        // A thread that is ending has no mailbox any more.
+        match HERE.try_with(|here| here.borrow().clone()) {
+            Ok(Some(here)) if !Arc::ptr_eq(&here, &self.home) => {
+                here.add(|lists| lists.leaving.push(self));
+            }
+            Ok(_) | Err(_) => self.task.wake_by_ref(),
+        }
+    }
+}
+
+#[cfg(all(test, feature = "shuttle"))]
+mod thread_orders {
+    use super::*;
+    use futures::FutureExt;
+    use futures::channel::oneshot;
+    use futures::future::{join_all, select};
+    use shuttle::future::block_on;
+    use shuttle::thread;
+    use std::pin::pin;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    /// Runs the tasks beside a relay. At the end, it passes on the last wakes.
+    fn run<F: Future<Output = ()>>(tasks: impl Iterator<Item = F>) {
+        let tasks = join_all(tasks.map(|task| batched(Box::pin(task))));
+        let mut relay = pin!(relay());
+        block_on(select(relay.as_mut(), tasks));
+        assert!(relay.now_or_never().is_none());
+    }
+
+    /// A lost wake leaves a thread asleep, and `shuttle` reports that.
+    #[test]
+    fn no_wake_is_lost() {
+        let order = || {
+            let (mut questions, mut threads) = (Vec::new(), Vec::new());
+            for _ in 0..2 {
+                let (asks, asked): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
+                questions.extend(asked);
+                let call = async |ask: oneshot::Sender<oneshot::Sender<u8>>| {
+                    let (reply, answer) = oneshot::channel();
+                    ask.send(reply).expect("the other thread listens");
+                    assert_eq!(answer.await, Ok(7));
+                };
+                threads.push(thread::spawn(move || run(asks.into_iter().map(call))));
+            }
+            run(questions.into_iter().map(|question| {
+                question.map(|reply| reply.expect("it is asked").send(7).expect("it waits"))
+            }));
+            threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
+        };
+        shuttle::check_random_with_seed(order, 1, 2000);
+    }
+
+    #[derive(Default)]
+    struct Count(AtomicUsize);
+
+    impl Wake for Count {
+        fn wake(self: Arc<Count>) {
+            self.0.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    #[test]
+    fn a_hundred_answers_wake_a_thread_once() {
+        let order = || {
+            let count = Arc::new(Count::default());
+            let waker = Waker::from(count.clone());
+            let (mut cx, mut relay) = (Context::from_waker(&waker), pin!(relay()));
+            assert!(relay.as_mut().poll(&mut cx).is_pending());
+            let channels = (0..100).map(|_| oneshot::channel());
+            let (replies, mut calls): (Vec<_>, Vec<_>) =
+                channels.map(|(reply, answer)| (reply, batched(answer))).unzip();
+            assert!(calls.iter_mut().all(|call| call.poll_unpin(&mut cx).is_pending()));
+            let answer = async |reply: oneshot::Sender<()>| reply.send(()).expect("it waits");
+            thread::spawn(move || run(replies.into_iter().map(answer))).join().expect("it ends");
+            assert_eq!(count.0.load(Ordering::SeqCst), 1);
+            assert!(relay.poll(&mut cx).is_pending());
+            assert_eq!(count.0.load(Ordering::SeqCst), 101);
+        };
+        shuttle::check_random_with_seed(order, 1, 1);
+    }
+}

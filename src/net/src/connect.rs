@@ -1,0 +1,19 @@
+//! The interface for opening connections to other members.
+
+use futures::future::BoxFuture;
+use std::time::Duration;
+use tonic::transport::Channel;
+
+/// Turns a URL into a channel. The daemon has its own implementation, which knows TLS and sockets
+/// in the file system (`tls/dialer.rs`).
+pub trait Connect: Send + Sync {
+    /// A channel that opens its connections with the first call, each within `timeout`; `None` if
+    /// the URL is not valid.
+    fn channel(&self, url: &str, timeout: Duration) -> Option<Channel>;
+
+    /// The body of the response to `GET /version` in HTTP/1, which etcd's peer port answers too;
+    /// `None` if there is none. The caller limits the time.
+    fn version_page(&self, _url: &str) -> BoxFuture<'static, Option<Vec<u8>>> {
+        Box::pin(std::future::ready(None))
+    }
+}

@@ -1,0 +1,7 @@
+//! HTTP/2, TLS, listeners and dialers. The simulated build has only the dialer's interface.
+
+pub mod connect;
+#[cfg(not(madsim))]
+pub mod http2;
+#[cfg(not(madsim))]
+pub mod tls;

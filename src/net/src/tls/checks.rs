@@ -1,0 +1,274 @@
+//! Judges the certificate of the other side: its signature, its dates, its names, and whether it
+//! was revoked.
+//!
+//! A client, a member that connects and a member that is called are judged alike, as in etcd
+//! (`client/pkg/transport/listener.go`, `listener_tls.go`).
+
+use crate::tls::certificate::{self, Certificate, SubjectNames, Usage};
+use crate::tls::chain::{Refusal, Roots};
+use crate::tls::reloaded::Reloaded;
+use crate::tls::{provider, signature};
+use detcd_config::tls::PortTls;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+};
+
+/// The authorities in a file.
+#[derive(Debug)]
+pub struct Trusted(Roots);
+
+impl Trusted {
+    fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Trusted, String> {
+        Roots::new(certificates).map(Trusted)
+    }
+
+    /// The authorities that the system trusts.
+    fn of_system() -> Result<Trusted, String> {
+        let mut found = rustls_native_certs::load_native_certs().certs;
+        found.retain(|one| Certificate::parse(one).is_ok());
+        Trusted::new(found)
+    }
+
+    /// The validity of the certificate that ends first.
+    pub fn validity(&self) -> Option<(i64, i64)> {
+        self.0.all().map(|one| one.validity()).min_by_key(|(_, end)| *end)
+    }
+}
+
+/// Where trust comes from.
+#[derive(Debug)]
+enum Authorities {
+    /// Any server is accepted: `--peer-auto-tls` has no authorities.
+    None,
+    /// Those of the system, as in Go. They are read when the first certificate is judged, because
+    /// most servers never need them.
+    System(Mutex<Option<Arc<Trusted>>>),
+    File(Arc<Reloaded<Trusted>>),
+}
+
+/// What the certificate of the other side must meet.
+#[derive(Debug)]
+pub struct Checks {
+    authorities: Authorities,
+    revoked: Option<Reloaded<BTreeSet<Vec<u8>>>>,
+    /// Common names, or URIs such as SPIFFE ids.
+    allowed_names: Vec<String>,
+    allowed_hostnames: Vec<ServerName<'static>>,
+}
+
+impl Checks {
+    pub fn new(settings: &PortTls) -> Result<Checks, String> {
+        let is_of_members = !settings.prefix.is_empty();
+        let (ca, crl) = match is_of_members {
+            true => ("--peer-trusted-ca-file", "--peer-crl-file"),
+            false => ("--trusted-ca-file", "--client-crl-file"),
+        };
+        let authorities = if !settings.trusted_ca_file.is_empty() {
+            let file = settings.trusted_ca_file.clone().into();
+            let read = |files: &[Vec<u8>]| Trusted::new(certificate::read_all(&files[0])?);
+            Authorities::File(Arc::new(Reloaded::new(ca, vec![file], read)?))
+        } else if settings.auto && is_of_members {
+            Authorities::None
+        } else {
+            Authorities::System(Mutex::default())
+        };
+        let revoked = (!settings.crl_file.is_empty()).then(|| {
+            let file = settings.crl_file.clone().into();
+            Reloaded::new(crl, vec![file], |files| certificate::revoked(&files[0]))
+        });
+        let host = |name: &String| {
+            ServerName::try_from(name.clone()).map_err(|_| format!("{name:?} is no host name"))
+        };
+        Ok(Checks {
+            authorities,
+            revoked: revoked.transpose()?,
+            allowed_names: settings.allowed_names.clone(),
+            allowed_hostnames: settings
+                .allowed_hostnames
+                .iter()
+                .map(host)
+                .collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// The file of authorities, if there is one.
+    pub fn file(&self) -> Option<&Arc<Reloaded<Trusted>>> {
+        match &self.authorities {
+            Authorities::File(file) => Some(file),
+            Authorities::None | Authorities::System(_) => None,
+        }
+    }
+
+    fn trusted(&self) -> Result<Option<Arc<Trusted>>, Error> {
+        match &self.authorities {
+            Authorities::None => Ok(None),
+            Authorities::File(file) => Ok(Some(file.current())),
+            Authorities::System(read) => {
+                let mut read = read.lock().expect("no holder panics and goes on");
+                if read.is_none() {
+                    *read = Some(Arc::new(Trusted::of_system().map_err(refusal)?));
+                }
+                Ok(read.clone())
+            }
+        }
+    }
+
+    /// Checks that hold for clients and servers. Returns the certificate.
+    fn check<'a>(
+        &self,
+        trusted: &Trusted,
+        (certificate, others): (&'a CertificateDer<'_>, &'a [CertificateDer<'_>]),
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<Certificate<'a>, Error> {
+        let read = |der| Certificate::parse(der).map_err(|_| CertificateError::BadEncoding);
+        let certificate = read(certificate)?;
+        let others: Vec<Certificate<'_>> = others.iter().map(read).collect::<Result<_, _>>()?;
+        let end = u64::try_from(certificate.validity().1).unwrap_or(0);
+        if end < now.as_secs() {
+            // The other side is told this reason.
+            let not_after = UnixTime::since_unix_epoch(Duration::from_secs(end));
+            return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
+        }
+        match trusted.0.verify(&certificate, &others, usage, now.as_secs()) {
+            Ok(()) => {}
+            Err(Refusal::UnknownIssuer) => return Err(CertificateError::UnknownIssuer.into()),
+            Err(Refusal::Invalid(text)) => return Err(refusal(text)),
+        }
+        if let Some(revoked) = &self.revoked {
+            let revoked = revoked.current();
+            if [&certificate].into_iter().chain(&others).any(|one| revoked.contains(&one.serial()))
+            {
+                return Err(CertificateError::Revoked.into());
+            }
+        }
+        let (names, hosts) = (&self.allowed_names, &self.allowed_hostnames);
+        if !names.is_empty() {
+            let SubjectNames { common_name, uris } = certificate.name();
+            if !names.contains(&common_name) && !uris.iter().any(|uri| names.contains(uri)) {
+                tracing::info!(common_name, ?uris, "a certificate has no allowed name");
+                return Err(CertificateError::NotValidForName.into());
+            }
+        }
+        if !hosts.is_empty() && !hosts.iter().any(|host| certificate.is_valid_for(host)) {
+            return Err(CertificateError::NotValidForName.into());
+        }
+        Ok(certificate)
+    }
+}
+
+/// Why a certificate is refused. rustls shows it with `Debug`.
+struct Reason(String);
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl fmt::Debug for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Reason {}
+
+fn refusal(text: String) -> Error {
+    CertificateError::Other(OtherError(Arc::new(Reason(text)))).into()
+}
+
+impl ClientCertVerifier for Checks {
+    /// Empty: the client sends the certificate that it has. The list could not change with its
+    /// file.
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let Some(trusted) = self.trusted()? else {
+            return Err(CertificateError::UnknownIssuer.into());
+        };
+        self.check(&trusted, (certificate, others), Usage::Client, now)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        signature::verify_tls12(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        signature::verify_tls13(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        provider::all().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+impl ServerCertVerifier for Checks {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Some(trusted) = self.trusted()? else { return Ok(ServerCertVerified::assertion()) };
+        let certificate = self.check(&trusted, (certificate, others), Usage::Server, now)?;
+        if !certificate.is_valid_for(name) {
+            let (addresses, mut presented) = certificate.hosts();
+            presented.extend(addresses.iter().map(ToString::to_string));
+            let expected = name.to_owned();
+            return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        ClientCertVerifier::verify_tls12_signature(self, message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        ClientCertVerifier::verify_tls13_signature(self, message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        ClientCertVerifier::supported_verify_schemes(self)
+    }
+}

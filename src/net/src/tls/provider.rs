@@ -1,0 +1,53 @@
+//! The cryptography that TLS uses here, limited to the chosen suites and versions.
+
+use crate::tls::p521::{Keys, and_p521};
+use detcd_config::tls::{Tls, Version};
+use std::sync::Arc;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::version::{TLS12, TLS13};
+use tokio_rustls::rustls::{SupportedCipherSuite, SupportedProtocolVersion};
+
+/// All algorithms, for keys and for signatures of certificates.
+pub fn all() -> CryptoProvider {
+    // It is marked as deprecated because it has no algorithms against quantum computers. The other
+    // provider takes minutes to build.
+    #[expect(deprecated)]
+    let ring = ring::default_provider();
+    let signature_verification_algorithms = and_p521(ring.signature_verification_algorithms);
+    CryptoProvider { signature_verification_algorithms, key_provider: &Keys, ..ring }
+}
+
+/// The algorithms for connections.
+pub fn chosen(settings: &Tls) -> Arc<CryptoProvider> {
+    let mut provider = all();
+    let is_chosen = |suite: &SupportedCipherSuite| {
+        let name = suite.suite().as_str().unwrap_or_default();
+        let names = &settings.cipher_suites;
+        suite.tls13().is_some() || names.is_empty() || names.iter().any(|chosen| chosen == name)
+    };
+    provider.cipher_suites.retain(is_chosen);
+    Arc::new(provider)
+}
+
+/// The allowed versions.
+pub fn versions(settings: &Tls) -> Vec<&'static SupportedProtocolVersion> {
+    let all = [(Version::Tls13, &TLS13), (Version::Tls12, &TLS12)];
+    let allowed = all.into_iter().filter(|(v, _)| (settings.min..=settings.max).contains(v));
+    allowed.map(|(_, version)| version).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_config::tls::SUITES;
+
+    #[test]
+    fn the_names_of_all_suites_are_known() {
+        let all = chosen(&Tls::default()).cipher_suites.len();
+        assert_eq!(all, SUITES.len() + 3);
+        for name in SUITES {
+            let settings = Tls { cipher_suites: vec![name.to_string()], ..Tls::default() };
+            assert_eq!(chosen(&settings).cipher_suites.len(), 1 + 3, "{name}");
+        }
+    }
+}

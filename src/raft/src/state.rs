@@ -1,0 +1,349 @@
+//! `State`: the fields of one member, and what its roles share (terms, timers, outboxes).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::log::Log;
+use crate::message::{ConfState, Entry, HardState, Index, Message, NodeId, Payload, Term};
+use crate::progress::Progress;
+use crate::read_index::ReadQueue;
+use crate::ready::{ReadState, RoleKind, SnapshotOffer, SoftState};
+use crate::violation::Violation;
+
+/// The settings of one member. Ticks are the driver's unit of time.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub id: NodeId,
+    /// A follower that hears from no leader campaigns after one to two times this many ticks, or
+    /// earlier if a quorum misses the leader.
+    pub election_ticks: u32,
+    pub heartbeat_ticks: u32,
+    /// Limit for the entries in one append. A single larger entry is sent all the same.
+    pub max_append_bytes: usize,
+    /// Limit for the appends in flight to one follower.
+    pub max_inflight_messages: usize,
+    pub max_inflight_bytes: usize,
+    /// Before a campaign, ask whether the election could be won. Otherwise a member that can't win
+    /// would disturb the others with a higher term.
+    pub pre_vote: bool,
+    /// Let the first election timeout be nearly over when the member starts: it only has to wait
+    /// for a heartbeat, in case there is a leader.
+    pub initial_tick_advance: bool,
+    /// A leader that hears from no quorum for an election timeout steps down. A member that hears
+    /// from a leader refuses to vote for another one.
+    pub check_quorum: bool,
+    /// Decides the election timeouts and nothing else. It differs from member to member.
+    pub seed: u64,
+    /// The leader refuses proposals beyond this much uncommitted data.
+    pub max_uncommitted_bytes: usize,
+    /// Limit for the committed entries in one `Ready`. A single larger entry is handed out all the
+    /// same.
+    pub max_ready_bytes: usize,
+}
+
+/// The content of stable storage when the member started.
+///
+/// A founding member starts with the founders in `conf_state`. A member that joins later starts
+/// empty. If the founders start at `snapshot_index` 1 and `applied` 1, a joining member always
+/// begins with a snapshot, and so gets the configuration, which the log does not contain.
+#[derive(Clone, Debug, Default)]
+pub struct Recovered {
+    pub hard_state: HardState,
+    /// The configuration as of `applied`.
+    pub conf_state: ConfState,
+    /// The log begins after this index; 0 for a complete log.
+    pub snapshot_index: Index,
+    pub snapshot_term: Term,
+    /// All durable entries, contiguous. They may begin before the snapshot.
+    pub entries: Vec<Entry>,
+    /// The last index that the recovered state machine has applied. At least `snapshot_index`.
+    pub applied: Index,
+}
+
+/// A seeded random generator: SplitMix64 (Steele, Lea, Flood 2014).
+#[derive(Clone, Debug)]
+pub(super) struct Chance(u64);
+
+impl Chance {
+    pub(super) fn new(seed: u64) -> Chance {
+        Chance(seed)
+    }
+
+    fn next(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.0;
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    }
+
+    /// A random number below `bound`, which must not be 0.
+    pub(super) fn below(&mut self, bound: u32) -> u32 {
+        ((u128::from(self.next()) * u128::from(bound)) >> 64) as u32
+    }
+}
+
+/// A read that a follower forwarded to the leader, with the tick at which it gives up.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ForwardedRead {
+    pub(super) ctx: u64,
+    pub(super) deadline: u64,
+}
+
+/// The data that a leader keeps for the length of its term.
+pub(super) struct Leader {
+    /// Every member of the configuration except the leader itself.
+    pub(super) progress: BTreeMap<NodeId, Progress>,
+    pub(super) heartbeat_elapsed: u32,
+    /// The first entry of the term, which is empty.
+    pub(super) first_of_term: Index,
+    /// No change of membership is proposed before this index is applied.
+    pub(super) last_conf_change: Index,
+    pub(super) uncommitted_bytes: usize,
+    /// The member that is to take over leadership, or 0.
+    pub(super) transfer_to: NodeId,
+    /// The members that `hand_over` has asked to take over, in this order; the tick of the last
+    /// request.
+    pub(super) asked: Vec<NodeId>,
+    pub(super) asked_at: u64,
+    pub(super) reads: ReadQueue,
+    /// Something may have to be sent. This is checked when the driver takes the next `Ready`, so
+    /// that all inputs of one turn share their messages.
+    pub(super) dirty: bool,
+    /// A buffer for counting quorums, kept to save an allocation for each answer.
+    pub(super) scratch: Vec<u64>,
+}
+
+/// The role of a member, with the data of that role.
+pub(super) enum Role {
+    /// `leader` is 0 if no leader is known.
+    Follower {
+        leader: NodeId,
+        reads: VecDeque<ForwardedRead>,
+    },
+    PreCandidate {
+        votes: BTreeMap<NodeId, bool>,
+    },
+    Candidate {
+        votes: BTreeMap<NodeId, bool>,
+        /// The leader asked this member to take over.
+        transfer: bool,
+    },
+    Leader(Box<Leader>),
+}
+
+/// The state of one member.
+///
+/// Invariants:
+/// - `term` never falls; `vote` changes only from 0 within a term;
+/// - a leader or candidate has voted for itself in `term`;
+/// - a leader's vote and term are durable.
+pub(super) struct State {
+    pub(super) config: Config,
+    pub(super) term: Term,
+    pub(super) vote: NodeId,
+    pub(super) log: Log,
+    pub(super) conf: ConfState,
+    pub(super) role: Role,
+    pub(super) ticks: u64,
+    pub(super) election_elapsed: u32,
+    pub(super) election_timeout: u32,
+    chance: Chance,
+    /// Messages that may leave at once.
+    pub(super) outbox: Vec<Message>,
+    /// Messages that leave once everything decided so far is durable.
+    pub(super) outbox_after_write: Vec<Message>,
+    pub(super) read_states: Vec<ReadState>,
+    pub(super) snapshot_offer: Option<SnapshotOffer>,
+    /// Set between `prepare_install` and `install_snapshot`: no entries are handed out for
+    /// applying.
+    pub(super) installing: bool,
+    pub(super) disk_stalled: bool,
+    pub(super) violations: Vec<Violation>,
+    /// This member has proof that its log can't be trusted, and takes no part any more.
+    pub(super) halted: bool,
+    /// The last pre-vote request that this member ignored because it still heard from its leader:
+    /// the candidate, the candidate's term, and its last index and term.
+    pub(super) passed_over: Option<(NodeId, Term, (Index, Term))>,
+    /// The last hard state that a write carried.
+    pub(super) written: HardState,
+    /// The commit index when the configuration last changed.
+    pub(super) conf_commit: Index,
+    /// Terms and votes in the writes that are in flight, by sequence number.
+    pub(super) votes_in_flight: VecDeque<(u64, Term, NodeId)>,
+    /// The term and the vote that are durable.
+    pub(super) durable_vote: (Term, NodeId),
+    pub(super) write_seq: u64,
+    pub(super) soft_state_told: SoftState,
+}
+
+impl State {
+    pub(super) fn new(config: Config, recovered: Recovered) -> State {
+        assert!(config.id != 0, "a member has an id");
+        assert!(config.heartbeat_ticks > 0, "heartbeats need a tick");
+        let (election, heartbeat) = (config.election_ticks, config.heartbeat_ticks);
+        assert!(election > heartbeat, "election {election} <= heartbeat {heartbeat}");
+        let hard = recovered.hard_state;
+        let log = Log::new(
+            recovered.snapshot_index,
+            recovered.snapshot_term,
+            recovered.entries,
+            hard.commit,
+            recovered.applied,
+        );
+        // A torn write can leave entries without the hard state beside them. This member has seen
+        // their term, but it can't have sent a vote in that term.
+        let (term, vote) = match hard.term.cmp(&log.last_term()) {
+            std::cmp::Ordering::Less => (log.last_term(), 0),
+            std::cmp::Ordering::Equal | std::cmp::Ordering::Greater => (hard.term, hard.vote),
+        };
+        let mut state = State {
+            chance: Chance::new(config.seed ^ config.id.rotate_left(32)),
+            config,
+            term,
+            vote,
+            log,
+            conf: recovered.conf_state,
+            role: Role::Follower { leader: 0, reads: VecDeque::new() },
+            ticks: 0,
+            election_elapsed: 0,
+            election_timeout: 0,
+            outbox: Vec::new(),
+            outbox_after_write: Vec::new(),
+            read_states: Vec::new(),
+            snapshot_offer: None,
+            installing: false,
+            disk_stalled: false,
+            violations: Vec::new(),
+            halted: false,
+            passed_over: None,
+            conf_commit: 0,
+            written: hard,
+            votes_in_flight: VecDeque::new(),
+            durable_vote: (hard.term, hard.vote),
+            write_seq: 0,
+            soft_state_told: SoftState { leader: 0, role: RoleKind::Follower, term: hard.term },
+        };
+        state.shorten_first_wait();
+        state
+    }
+
+    /// Starts the election timer of a member that has just started. It follows no leader yet, and
+    /// if there is one, its heartbeat arrives within a heartbeat interval.
+    fn shorten_first_wait(&mut self) {
+        self.reset_election_timer();
+        if self.config.initial_tick_advance {
+            let rest = 2 * self.config.heartbeat_ticks;
+            self.election_elapsed = self.config.election_ticks.saturating_sub(rest);
+        }
+    }
+
+    pub(super) fn id(&self) -> NodeId {
+        self.config.id
+    }
+
+    pub(super) fn hard_state(&self) -> HardState {
+        HardState { term: self.term, vote: self.vote, commit: self.log.commit() }
+    }
+
+    pub(super) fn soft_state(&self) -> SoftState {
+        SoftState { leader: self.leader(), role: self.role_kind(), term: self.term }
+    }
+
+    pub(super) fn role_kind(&self) -> RoleKind {
+        match self.role {
+            Role::Follower { .. } => RoleKind::Follower,
+            Role::PreCandidate { .. } => RoleKind::PreCandidate,
+            Role::Candidate { .. } => RoleKind::Candidate,
+            Role::Leader(_) => RoleKind::Leader,
+        }
+    }
+
+    /// The leader as far as this member knows, or 0. Candidates and pre-candidates know no leader:
+    /// otherwise they would refuse each other their votes because of a leader that is gone.
+    pub(super) fn leader(&self) -> NodeId {
+        match self.role {
+            Role::Follower { leader, .. } => leader,
+            Role::PreCandidate { .. } | Role::Candidate { .. } => 0,
+            Role::Leader(_) => self.id(),
+        }
+    }
+
+    /// Whether this member may campaign at all.
+    pub(super) fn is_promotable(&self) -> bool {
+        self.conf.voters.contains(&self.id())
+    }
+
+    /// Whether this member is the only voter.
+    pub(super) fn is_alone(&self) -> bool {
+        self.conf.voters.iter().eq([&self.id()])
+    }
+
+    /// How long a follower waits for its leader until it asks the others whether they miss it too.
+    /// With pre-votes this is less than an election timeout, because a leader that a quorum still
+    /// hears can't lose its office by that.
+    pub(super) fn patience(&self) -> u32 {
+        let Config { election_ticks, heartbeat_ticks, pre_vote, .. } = self.config;
+        let early = (election_ticks / 5 * 3).max(3 * heartbeat_ticks).min(election_ticks);
+        if pre_vote { early } else { election_ticks }
+    }
+
+    pub(super) fn reset_election_timer(&mut self) {
+        let ticks = self.config.election_ticks;
+        self.election_elapsed = 0;
+        self.election_timeout = ticks + self.chance.below(ticks);
+    }
+
+    /// Sends a message without waiting for a write.
+    pub(super) fn send(&mut self, to: NodeId, payload: Payload) {
+        self.send_in_term(to, self.term, payload);
+    }
+
+    pub(super) fn send_in_term(&mut self, to: NodeId, term: Term, payload: Payload) {
+        assert!(to != self.id() && to != 0, "a message from {} to {to}", self.id());
+        self.outbox.push(Message { from: self.id(), to, term, payload });
+    }
+
+    /// Sends a message once everything decided so far is durable. It is for messages that promise
+    /// something which a crash must not take back.
+    pub(super) fn send_after_write(&mut self, to: NodeId, payload: Payload) {
+        assert!(to != self.id() && to != 0, "a message from {} to {to}", self.id());
+        let message = Message { from: self.id(), to, term: self.term, payload };
+        self.outbox_after_write.push(message);
+    }
+
+    /// Reports a broken guarantee to the driver, and halts if it demands that.
+    pub(super) fn violated(&mut self, violation: Violation) {
+        self.violations.push(violation);
+        if violation.halts() {
+            self.halted = true;
+            self.leave_role();
+        }
+    }
+
+    /// Ends the present role, and refuses the reads that can't be served any more.
+    pub(super) fn leave_role(&mut self) {
+        let nobody = Role::Follower { leader: 0, reads: VecDeque::new() };
+        match std::mem::replace(&mut self.role, nobody) {
+            Role::Follower { reads, .. } => {
+                let refused = reads.iter().map(|read| ReadState { ctx: read.ctx, index: None });
+                self.read_states.extend(refused);
+            }
+            Role::PreCandidate { .. } | Role::Candidate { .. } => {}
+            Role::Leader(mut leader) => {
+                for read in leader.reads.expire(u64::MAX) {
+                    self.answer_read(read.from, read.ctx, 0);
+                }
+            }
+        }
+    }
+
+    /// Answers a read, on this member or at the follower that asked. Index 0 refuses it.
+    pub(super) fn answer_read(&mut self, from: NodeId, ctx: u64, index: Index) {
+        if from == self.id() {
+            let index = (index != 0).then_some(index);
+            self.read_states.push(ReadState { ctx, index });
+        } else {
+            self.send(from, Payload::ReadIndexResponse { ctx, index });
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Proofs that a guarantee of Raft is broken. Late, repeated and lost messages never cause one.
+//!
+//! Raft assumes that stable storage keeps what was written to it. A disk that goes back to an
+//! earlier copy breaks this assumption, and a member that goes on with such a disk can make the
+//! cluster lose committed entries. etcd/raft panics in these cases (`raftLog.commitTo`).
+
+use crate::message::{Index, NodeId, Term};
+
+/// A broken guarantee, as one member has found it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Violation {
+    /// This member has acknowledged the entries up to `acknowledged` to `leader`, and its log no
+    /// longer has them. It may have lost a vote too.
+    LostEntries { leader: NodeId, acknowledged: Index, last_index: Index },
+    /// The entries that this member has committed, up to `commit`, are not those of the member
+    /// `other`. So the cluster has two histories.
+    Diverged { other: NodeId, commit: Index },
+    /// This member's log says that it is the only voter, and `leader` leads the same cluster. Only
+    /// this member could have let another one vote, so it has lost the entries that did.
+    UnknownLeader { leader: NodeId },
+    /// `follower` has found one of the above, and takes no part any more.
+    FollowerHalted { follower: NodeId, last_index: Index },
+    /// `follower` has committed entries up to `index`, and the log of this leader ends before.
+    FollowerAhead { follower: NodeId, index: Index },
+    /// `other` is a second leader of `term`.
+    TwoLeaders { other: NodeId, term: Term },
+    /// A message of `from` contradicts itself. It is ignored.
+    Malformed { from: NodeId },
+}
+
+impl Violation {
+    /// Whether the core halts: it votes, acknowledges and campaigns no more. The driver must keep
+    /// the member from starting again, because a later leader can't repeat the proof.
+    pub fn halts(self) -> bool {
+        match self {
+            Violation::LostEntries { .. }
+            | Violation::Diverged { .. }
+            | Violation::UnknownLeader { .. } => true,
+            Violation::FollowerHalted { .. }
+            | Violation::FollowerAhead { .. }
+            | Violation::TwoLeaders { .. }
+            | Violation::Malformed { .. } => false,
+        }
+    }
+}

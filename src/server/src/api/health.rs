@@ -1,0 +1,81 @@
+//! The gRPC health service: whether this server accepts requests.
+
+use crate::api::front::Front;
+use crate::member::state::Calls;
+use crate::metrics::Call;
+use crate::service::handle::Handle;
+use detcd_proto::health::health_check_response::ServingStatus;
+use detcd_proto::health::health_server::Health;
+use detcd_proto::health::{HealthCheckRequest, HealthCheckResponse};
+use futures::stream::{self, BoxStream, StreamExt};
+use tonic::{Request, Response, Status};
+
+pub struct HealthService {
+    front: Front,
+    check: Call,
+    watch: Call,
+}
+
+impl HealthService {
+    pub fn new(front: Front) -> HealthService {
+        let call = |name| front.call("grpc.health.v1.Health", name);
+        HealthService { check: call("Check"), watch: call("Watch"), front }
+    }
+}
+
+/// As in etcd, only the empty name is known. It stands for the whole server.
+fn is_known(request: &HealthCheckRequest) -> bool {
+    request.service.is_empty()
+}
+
+fn answer(status: ServingStatus) -> HealthCheckResponse {
+    HealthCheckResponse { status: status as i32 }
+}
+
+fn status_of(handle: &Handle) -> ServingStatus {
+    match handle.shared().member_state().rules().calls {
+        Calls::Served => ServingStatus::Serving,
+        Calls::Delayed | Calls::Drained | Calls::Refused => ServingStatus::NotServing,
+    }
+}
+
+#[tonic::async_trait]
+impl Health for HealthService {
+    async fn check(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<HealthCheckResponse>, Status> {
+        let handle = &self.front.handle;
+        let work = async move |_, request| {
+            if !is_known(&request) {
+                return Err(Status::not_found("unknown service"));
+            }
+            Ok(answer(status_of(handle)))
+        };
+        self.front.unary_status(&self.check, request, work).await
+    }
+
+    type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
+
+    /// Sends the current status, and another message when the member goes out of service. Its
+    /// connections end then.
+    async fn watch(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        self.watch.begin();
+        self.watch.end(0);
+        let handle = self.front.handle.clone();
+        if !is_known(request.get_ref()) {
+            let unknown = stream::iter([Ok(answer(ServingStatus::ServiceUnknown))]);
+            let closing = async move { handle.shared().closing().await };
+            return Ok(Response::new(unknown.chain(stream::pending().take_until(closing)).boxed()));
+        }
+        let first = answer(status_of(&handle));
+        let stopped = stream::once(async move {
+            handle.shared().closing().await;
+            Ok(answer(ServingStatus::NotServing))
+        });
+        Ok(Response::new(stream::iter([Ok(first)]).chain(stopped).boxed()))
+    }
+}

@@ -1,0 +1,172 @@
+//! The Lease service.
+
+use crate::api::audit::Origin;
+use crate::api::front::{Front, proof, split};
+use crate::metrics::Call;
+use crate::service::handle::{Caller, Handle};
+use detcd_proto::etcdserverpb::lease_server::Lease;
+use detcd_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use detcd_proto::status::to_status;
+use detcd_state::auth::identity::Proof;
+use futures::stream::{self, BoxStream, Stream, StreamExt};
+use prost::Message;
+use std::sync::Arc;
+use tonic::{Request, Response, Status, Streaming};
+
+/// The most keep-alives of one stream that are processed at once. The answers are in the order of
+/// the requests.
+const KEEP_ALIVES_UNDER_WAY: usize = 256;
+
+pub struct LeaseService {
+    front: Front,
+    grant: Call,
+    revoke: Call,
+    keep_alive: Call,
+    time_to_live: Call,
+    leases: Call,
+}
+
+impl LeaseService {
+    pub fn new(front: Front) -> LeaseService {
+        let call = |name| front.call("etcdserverpb.Lease", name);
+        LeaseService {
+            grant: call("LeaseGrant"),
+            revoke: call("LeaseRevoke"),
+            keep_alive: call("LeaseKeepAlive"),
+            time_to_live: call("LeaseTimeToLive"),
+            leases: call("LeaseLeases"),
+            front,
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Lease for LeaseService {
+    async fn lease_grant(
+        &self,
+        request: Request<LeaseGrantRequest>,
+    ) -> Result<Response<LeaseGrantResponse>, Status> {
+        let handle = &self.front.handle;
+        let work = async move |caller, request| handle.lease_grant(&caller, request).await;
+        self.front.unary(&self.grant, request, work).await
+    }
+
+    async fn lease_revoke(
+        &self,
+        request: Request<LeaseRevokeRequest>,
+    ) -> Result<Response<LeaseRevokeResponse>, Status> {
+        let handle = &self.front.handle;
+        let work = async move |caller, request| handle.lease_revoke(&caller, request).await;
+        self.front.unary(&self.revoke, request, work).await
+    }
+
+    type LeaseKeepAliveStream = BoxStream<'static, Result<LeaseKeepAliveResponse, Status>>;
+
+    async fn lease_keep_alive(
+        &self,
+        request: Request<Streaming<LeaseKeepAliveRequest>>,
+    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+        let (front, call) = (self.front.clone(), self.keep_alive.clone());
+        let (proof, origin) = (proof(&request), Origin::of(&request));
+        let (head, requests) = split(request);
+        let caller = self.front.open_stream(&call, head, |caller, ()| async { Ok(caller) }).await?;
+        let stream = Arc::new(KeepAlives { front, call, caller, proof, origin });
+        let handle = self.front.handle.clone();
+        let stopping = handle.clone();
+        let ended = Ended(self.keep_alive.clone());
+        ended.0.begin();
+        let failures = &handle.metrics().server_stream_failures_total;
+        let failures = failures.with_label_values(&["receive", "lease-keepalive"]);
+        let answers = until_closing(requests, stopping)
+            .map(move |request| keep_alive(stream.clone(), request))
+            .buffered(KEEP_ALIVES_UNDER_WAY)
+            .inspect(move |answer| match answer {
+                Ok(answer) => {
+                    // A request contains only the id, so its size can be computed from the answer.
+                    ended.0.received(LeaseKeepAliveRequest { id: answer.id }.encoded_len());
+                    ended.0.sent(answer.encoded_len());
+                }
+                Err(_) => failures.inc(),
+            });
+        Ok(Response::new(answers.boxed()))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<LeaseTimeToLiveRequest>,
+    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
+        let handle = &self.front.handle;
+        let work = async move |caller, request| handle.lease_time_to_live(&caller, request).await;
+        self.front.unary(&self.time_to_live, request, work).await
+    }
+
+    async fn lease_leases(
+        &self,
+        request: Request<LeaseLeasesRequest>,
+    ) -> Result<Response<LeaseLeasesResponse>, Status> {
+        let handle = &self.front.handle;
+        let work = async move |caller, _| handle.lease_leases(&caller).await;
+        self.front.unary(&self.leases, request, work).await
+    }
+}
+
+/// The requests of a stream, and an error in place of the rest once the member goes out of service.
+fn until_closing(
+    requests: Streaming<LeaseKeepAliveRequest>,
+    handle: Handle,
+) -> impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> {
+    let closing = Box::pin(async move { handle.shared().closing().await });
+    stream::unfold(Some((requests, closing)), |open| async {
+        let (mut requests, mut closing) = open?;
+        tokio::select! {
+            biased;
+            error = &mut closing => Some((Err(to_status(error)), None)),
+            request = requests.next() => Some((request?, Some((requests, closing)))),
+        }
+    })
+}
+
+/// Counts the end of a stream.
+struct Ended(Call);
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        self.0.end(0);
+    }
+}
+
+/// What the keep-alives of one stream share.
+struct KeepAlives {
+    front: Front,
+    call: Call,
+    caller: Caller,
+    proof: Proof,
+    origin: Origin,
+}
+
+/// Answers one keep-alive. As in etcd, the header is taken before the renewal, so its revision is
+/// never later than the state that the answer describes.
+async fn keep_alive(
+    stream: Arc<KeepAlives>,
+    request: Result<LeaseKeepAliveRequest, Status>,
+) -> Result<LeaseKeepAliveResponse, Status> {
+    let (request, handle) = (request?, &stream.front.handle);
+    let (id, header) = (request.id, Some(handle.header()));
+    // The stream may be older than the newest permissions.
+    let caller = Caller { who: handle.identify(&stream.proof), ..stream.caller };
+    let renewed = handle.lease_renew(&caller, id).await.map_err(to_status);
+    // Renewals are too frequent to be recorded, unless they fail.
+    if let Err(refusal) = &renewed
+        && let Some(mut record) =
+            stream.front.record(&stream.call, &request, || stream.origin.clone())
+    {
+        record.by(&caller.who);
+        record.end(Some(refusal));
+    }
+    let ttl = renewed?;
+    Ok(LeaseKeepAliveResponse { header, id, ttl })
+}

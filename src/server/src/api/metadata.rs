@@ -1,0 +1,95 @@
+//! The headers of a call that this server looks at.
+
+use detcd_state::auth::certificate::CertificateName;
+use detcd_state::auth::identity::Proof;
+use tonic::Extensions;
+use tonic::metadata::MetadataMap;
+
+/// The first value of each header that matters.
+#[derive(Default)]
+pub struct Metadata<'a> {
+    version: Option<&'a [u8]>,
+    hasleader: Option<&'a [u8]>,
+    token: Option<&'a [u8]>,
+    authorization: Option<&'a [u8]>,
+}
+
+impl<'a> Metadata<'a> {
+    /// Looks through the names and values of all headers.
+    pub fn new(headers: impl Iterator<Item = (&'a str, &'a [u8])>) -> Metadata<'a> {
+        let mut metadata = Metadata::default();
+        for (name, value) in headers {
+            let field = match name {
+                "client-api-version" => &mut metadata.version,
+                "hasleader" => &mut metadata.hasleader,
+                "token" => &mut metadata.token,
+                "authorization" => &mut metadata.authorization,
+                _ => continue,
+            };
+            field.get_or_insert(value);
+        }
+        metadata
+    }
+
+    pub fn of(map: &'a MetadataMap) -> Metadata<'a> {
+        Metadata::new(map.as_ref().iter().map(|(name, value)| (name.as_str(), value.as_bytes())))
+    }
+
+    /// Whether the client wants an error at once when there is no leader.
+    pub fn requires_leader(&self) -> bool {
+        self.hasleader == Some(b"true")
+    }
+
+    /// The client's version of the API as a metric label; `None` if it is no text. Labels stay in
+    /// memory, so a text that does not look like a version becomes `unknown`.
+    pub fn version(&self) -> Option<&'a str> {
+        let version = ascii(self.version.unwrap_or_default())?;
+        let (major, minor) = version.split_once('.').unwrap_or(("", ""));
+        let digits = |part: &str| {
+            (1..=2).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
+        };
+        Some(if digits(major) && digits(minor) { version } else { "unknown" })
+    }
+
+    /// The caller's proofs of identity. The token comes from a gRPC client or from the header of a
+    /// JSON call.
+    pub fn proof(&self, extensions: &Extensions) -> Proof {
+        // A token that is no text is a wrong one, and is not taken for none.
+        let token = self.token.or(self.authorization).map(|token| ascii(token).unwrap_or("?"));
+        let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_string());
+        Proof { token, certificate: extensions.get::<CertificateName>().cloned() }
+    }
+}
+
+fn ascii(value: &[u8]) -> Option<&str> {
+    str::from_utf8(value).ok().filter(|text| text.is_ascii())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn metadata<'a>(headers: &'a [(&str, &str)]) -> Metadata<'a> {
+        Metadata::new(headers.iter().map(|(name, value)| (*name, value.as_bytes())))
+    }
+
+    #[test]
+    fn labels_are_versions_or_one_word() {
+        assert_eq!(metadata(&[("client-api-version", "3.6")]).version(), Some("3.6"));
+        assert_eq!(metadata(&[("client-api-version", "3.\u{e9}")]).version(), None);
+        for strange in ["", "3", "3.", "3.6.5", "x.y", "333.1", "3.6\n"] {
+            let headers = [("client-api-version", strange)];
+            assert_eq!(metadata(&headers).version(), Some("unknown"), "{strange:?}");
+        }
+    }
+
+    #[test]
+    fn tokens_come_from_either_header() {
+        let headers = [("authorization", "Bearer abc.7"), ("token", "def.8"), ("token", "ghi.9")];
+        let token = |count: usize| metadata(&headers[..count]).proof(&Extensions::new()).token;
+        assert_eq!(token(0), None);
+        assert_eq!(token(1).as_deref(), Some("abc.7"));
+        assert_eq!(token(3).as_deref(), Some("def.8"));
+        assert!(metadata(&[("token", "\u{e9}")]).proof(&Extensions::new()).token.is_some());
+    }
+}

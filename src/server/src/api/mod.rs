@@ -1,0 +1,85 @@
+//! The gRPC services of the client port, one file per service.
+//!
+//! Each call first passes `front`, which reads its metadata and counts it. The handle of the
+//! server then checks the request and does the work. `status` turns errors into etcd's codes and
+//! texts. The simulator serves these services with `serve_clients`, and the real server with
+//! `http/`.
+
+pub mod audit;
+pub mod auth;
+pub mod cluster;
+pub mod election;
+pub mod front;
+pub mod health;
+pub mod kv;
+pub mod lease;
+pub mod lock;
+pub mod maintenance;
+pub mod metadata;
+pub mod watch;
+
+use crate::api::auth::AuthService;
+use crate::api::cluster::ClusterService;
+use crate::api::election::ElectionService;
+use crate::api::front::Front;
+use crate::api::health::HealthService;
+use crate::api::kv::KvService;
+use crate::api::lease::LeaseService;
+use crate::api::lock::LockService;
+use crate::api::maintenance::MaintenanceService;
+use crate::api::watch::WatchService;
+use crate::service::handle::Handle;
+use detcd_proto::etcdserverpb::auth_server::AuthServer;
+use detcd_proto::etcdserverpb::cluster_server::ClusterServer;
+use detcd_proto::etcdserverpb::kv_server::KvServer;
+use detcd_proto::etcdserverpb::lease_server::LeaseServer;
+use detcd_proto::etcdserverpb::maintenance_server::MaintenanceServer;
+use detcd_proto::etcdserverpb::watch_server::WatchServer;
+use detcd_proto::health::health_server::HealthServer;
+use detcd_proto::v3electionpb::election_server::ElectionServer;
+use detcd_proto::v3lockpb::lock_server::LockServer;
+use std::future::Future;
+use std::net::SocketAddr;
+
+/// How much longer a message may be than the request in it (etcd, `v3rpc/grpc.go`).
+const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
+
+/// The longest message that the client port accepts.
+pub fn max_message_bytes(handle: &Handle) -> usize {
+    handle.limits().max_request_bytes + MESSAGE_OVERHEAD_BYTES
+}
+
+/// Serves only gRPC on the client port, until `shutdown` completes.
+///
+/// # Errors
+/// When the address can't be listened on.
+pub async fn serve_clients(
+    handle: Handle,
+    addr: SocketAddr,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), tonic::transport::Error> {
+    let bytes = max_message_bytes(&handle);
+    let front = Front::new(handle);
+    // The types of these services differ between the two builds, so none is named here.
+    let kv = KvServer::new(KvService::new(front.clone()));
+    let cluster = ClusterServer::new(ClusterService::new(front.clone()));
+    let maintenance = MaintenanceServer::new(MaintenanceService::new(front.clone()));
+    let auth = AuthServer::new(AuthService::new(front.clone()));
+    let watch = WatchServer::new(WatchService::new(front.clone()));
+    let lease = LeaseServer::new(LeaseService::new(front.clone()));
+    let lock = LockServer::new(LockService::new(front.clone()));
+    let election = ElectionServer::new(ElectionService::new(front.clone()));
+    let health = HealthServer::new(HealthService::new(front));
+    tonic::transport::Server::builder()
+        .add_service(kv.max_decoding_message_size(bytes))
+        .add_service(cluster.max_decoding_message_size(bytes))
+        .add_service(maintenance.max_decoding_message_size(bytes))
+        .add_service(auth.max_decoding_message_size(bytes))
+        .add_service(watch.max_decoding_message_size(bytes))
+        .add_service(lease)
+        .add_service(lock.max_decoding_message_size(bytes))
+        .add_service(election.max_decoding_message_size(bytes))
+        .add_service(health)
+        .serve_with_shutdown(addr, shutdown)
+        .await
+}

@@ -1,0 +1,144 @@
+//! The Watch service: a stream of requests in, and a stream of responses out.
+
+use crate::api::audit::Origin;
+use crate::api::front::{Front, proof, split};
+use crate::metrics::Call;
+use crate::service::handle::Caller;
+use crate::service::watch_stream::WatchSession;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::watch_server::Watch;
+use detcd_proto::etcdserverpb::{WatchRequest, WatchResponse};
+use detcd_proto::status::to_status;
+use detcd_state::auth::identity::Proof;
+use futures::Stream;
+use prometheus::IntCounter;
+use prost::Message;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tonic::{Code, Request, Response, Status, Streaming};
+
+pub struct WatchService {
+    front: Front,
+    watch: Call,
+}
+
+impl WatchService {
+    pub fn new(front: Front) -> WatchService {
+        let watch = front.call("etcdserverpb.Watch", "Watch");
+        WatchService { front, watch }
+    }
+}
+
+#[tonic::async_trait]
+impl Watch for WatchService {
+    type WatchStream = Responses;
+
+    async fn watch(
+        &self,
+        request: Request<Streaming<WatchRequest>>,
+    ) -> Result<Response<Responses>, Status> {
+        let (front, proof, origin) = (self.front.clone(), proof(&request), Origin::of(&request));
+        let (head, requests) = split(request);
+        let open = |caller: Caller, ()| async move {
+            self.front.handle.watch(caller.require_leader).map_err(to_status)
+        };
+        let session = self.front.open_stream(&self.watch, head, open).await?;
+        self.watch.begin();
+        let requests = Some(requests);
+        let failures = &self.front.handle.metrics().server_stream_failures_total;
+        let failures = failures.with_label_values(&["receive", "watch"]);
+        let call = self.watch.clone();
+        // Unless the stream ends otherwise.
+        let code = Code::Cancelled as i32;
+        Ok(Response::new(Responses {
+            front,
+            proof,
+            origin,
+            session,
+            requests,
+            call,
+            failures,
+            code,
+        }))
+    }
+}
+
+/// The responses of one stream. Requests are read only when a response is polled. So a single task
+/// does both, and the server stops reading requests from a client that does not read responses.
+pub struct Responses {
+    front: Front,
+    /// Each new watcher is judged by what the client is permitted then.
+    proof: Proof,
+    origin: Origin,
+    session: WatchSession,
+    /// `None` once the client has closed its sending side.
+    requests: Option<Streaming<WatchRequest>>,
+    call: Call,
+    /// Counts the streams whose requests could not be read.
+    failures: IntCounter,
+    code: i32,
+}
+
+impl Responses {
+    /// Takes the requests that have arrived.
+    fn read_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+        while let Some(requests) = &mut self.requests {
+            if self.session.is_congested() {
+                return Ok(());
+            }
+            match Pin::new(requests).poll_next(cx) {
+                Poll::Pending => return Ok(()),
+                Poll::Ready(None) => self.requests = None,
+                Poll::Ready(Some(request)) => self.take(request?),
+            }
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, request: WatchRequest) {
+        self.call.received(request.encoded_len());
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => {
+                let record = self.front.record(&self.call, &create, || self.origin.clone());
+                let who = self.front.handle.identify(&self.proof);
+                let refusal = self.session.create(&who, &create).map(to_status);
+                if let Some(mut record) = record {
+                    record.by(&who);
+                    record.end(refusal.as_ref());
+                }
+            }
+            Some(RequestUnion::CancelRequest(cancel)) => self.session.cancel(cancel.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => self.session.request_progress(),
+            // A request of a later API version. etcd ignores it too.
+            None => {}
+        }
+    }
+}
+
+impl Stream for Responses {
+    type Item = Result<WatchResponse, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = &mut *self;
+        let refused = this.read_requests(cx).err();
+        let response = match refused {
+            Some(status) => {
+                this.failures.inc();
+                Some(Err(status))
+            }
+            None => ready!(this.session.poll_next(cx)).map(|response| response.map_err(to_status)),
+        };
+        match &response {
+            Some(Ok(response)) => this.call.sent(response.encoded_len()),
+            Some(Err(status)) => this.code = status.code() as i32,
+            None => this.code = Code::Ok as i32,
+        }
+        Poll::Ready(response)
+    }
+}
+
+impl Drop for Responses {
+    fn drop(&mut self) {
+        self.call.end(self.code);
+    }
+}

@@ -1,0 +1,448 @@
+//! Compares this member's state with the other members', and checks its memory for damage.
+//!
+//! Every member judges only itself. About once a second it asks the others for the hash of their
+//! state after an entry that it applied some time ago. If a majority of the voters agrees on
+//! another state, this member is damaged. It is then quarantined, transfers leadership if it leads,
+//! and is rebuilt from a member of that majority.
+//!
+//! A leader that finds damage in its own memory transfers leadership at once. It sends no
+//! checkpoints any more, and the members whose answers it needs may be waiting for one.
+//!
+//! If no state can get a majority, it is unknown which one is right. Then no member is rebuilt, and
+//! the alarm CORRUPT is raised for the cluster, as in etcd (`etcdserver/corrupt.go`).
+//!
+//! A member that started without a state (`lost_state`) is rebuilt first, from any other member.
+//! One that is still joining knows no voters, and compares nothing.
+
+use crate::member::event::Event;
+use crate::member::shared::Shared;
+use crate::service::handle::Handle;
+use crate::transport::streams::{NO_STATE, Peers};
+use detcd_env::recorder::Standing;
+use detcd_env::yield_now;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use detcd_proto::raftpb::peer_client::PeerClient;
+use detcd_proto::raftpb::{InfoRequest, StateHashRequest};
+use detcd_raft::message::{Index, NodeId};
+use detcd_state::apply::request::Op;
+use detcd_state::mvcc::revision::Revision;
+use detcd_state::mvcc::store::STATE_HASH_VERSION;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tonic::transport::Channel;
+
+/// The time between two comparisons. It is four times shorter while the state is not trusted,
+/// because clients wait for the result.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How often the members that have not answered are asked again for the same index.
+const ROUNDS_MAX: u32 = 3;
+/// The target of a transfer to any member. The core chooses the most up-to-date one.
+const ANYBODY: NodeId = 0;
+/// How many attempts to get a state pass between two checks whether any member has a usable one.
+const LOST_TURNS: usize = 20;
+/// Records checked in one step, while the state is locked.
+const STEP_RECORDS: usize = 512;
+
+/// A request to rebuild this member from the state of the member `from`.
+#[derive(Clone, Copy, Debug)]
+pub struct Rebuild {
+    pub from: NodeId,
+}
+
+/// The result of a comparison for the member that made it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// A majority of the voters has the same state as this member.
+    Sound,
+    /// A majority of the voters agrees on another state. These members have it.
+    Damaged(Vec<NodeId>),
+    /// No state can get a majority, whatever the missing answers are.
+    NoMajority,
+    /// Too few members have answered.
+    Open,
+}
+
+/// Judges this member by the voters' hashes at one index. `own` is `None` if it is known to be
+/// damaged.
+pub fn judge(
+    voters: &[NodeId],
+    me: NodeId,
+    own: Option<u64>,
+    answers: &BTreeMap<NodeId, u64>,
+) -> Verdict {
+    let majority = voters.len() / 2 + 1;
+    let mut unknown = 0;
+    let mut groups: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
+    for voter in voters {
+        let hash = if *voter == me { own } else { answers.get(voter).copied() };
+        match hash {
+            Some(hash) => groups.entry(hash).or_default().push(*voter),
+            None if *voter == me => {}
+            None => unknown += 1,
+        }
+    }
+    if let Some((hash, agreeing)) = groups.iter().find(|(_, group)| group.len() >= majority) {
+        return match own == Some(*hash) {
+            true => Verdict::Sound,
+            false => Verdict::Damaged(agreeing.clone()),
+        };
+    }
+    let most = groups.values().map(Vec::len).max().unwrap_or(0);
+    if most + unknown >= majority { Verdict::Open } else { Verdict::NoMajority }
+}
+
+/// An index at which hashes are compared, and the answers so far.
+struct Question {
+    index: Index,
+    own: u64,
+    answers: BTreeMap<NodeId, u64>,
+    rounds: u32,
+    /// The value of `Shared::swaps` for the state that the question is about.
+    swaps: u64,
+}
+
+/// Compares states until the server stops.
+pub async fn run(handle: Handle, rebuilds: mpsc::Sender<Rebuild>) {
+    let (shared, peers) = (handle.shared().clone(), handle.peers().clone());
+    let mut checker = StateChecker {
+        handle,
+        shared,
+        peers,
+        rebuilds,
+        clients: BTreeMap::new(),
+        question: None,
+        asked_at: 0,
+        sound_at: 0,
+        turns: 0,
+    };
+    while checker.shared.stop_reason().is_none() {
+        checker.round().await;
+        let pause = if checker.shared.is_trusted() { INTERVAL } else { INTERVAL / 4 };
+        checker.shared.env.clock.sleep(pause).await;
+    }
+}
+
+struct StateChecker {
+    handle: Handle,
+    shared: Arc<Shared>,
+    peers: Arc<Peers>,
+    rebuilds: mpsc::Sender<Rebuild>,
+    clients: BTreeMap<NodeId, PeerClient<Channel>>,
+    question: Option<Question>,
+    /// The index of the last question, answered or not. The next one is chosen from there: members
+    /// that have restarted since may never be able to answer this one.
+    asked_at: Index,
+    /// The last index at which a majority had the same state as this member.
+    sound_at: Index,
+    /// The number of rebuilds that were requested, so that each one tries another member.
+    turns: usize,
+}
+
+impl StateChecker {
+    /// Asks the question of the last round, so that all members have reached its index.
+    async fn round(&mut self) {
+        if self.shared.state().is_lost() {
+            return self.replace_lost().await;
+        }
+        let voters = self.shared.known().map(|known| known.voters());
+        let Some(voters) = voters else { return };
+        if let Some(mut question) = self.question.take()
+            && question.swaps == self.shared.swaps.get()
+        {
+            self.asked_at = question.index;
+            self.ask(&voters, &mut question).await;
+            let is_damaged = self.shared.state().store.is_damaged();
+            let own = (!is_damaged).then_some(question.own);
+            let me = self.shared.member_id;
+            // The state may have been replaced meanwhile; then the answers are about the old one.
+            if question.swaps == self.shared.swaps.get() {
+                let verdict = judge(&voters, me, own, &question.answers);
+                question.rounds += 1;
+                // A member that is not trusted tries every new index: others may forget this one.
+                let is_patient = question.rounds < ROUNDS_MAX && self.shared.is_trusted();
+                if verdict == Verdict::Open && is_patient {
+                    self.question = Some(question);
+                } else {
+                    self.settle(verdict, question.index, &voters).await;
+                }
+            }
+        }
+        if self.question.is_none() {
+            self.question = self.choose();
+        }
+    }
+
+    /// Requests a state for a member that has none. Any other member's state will do, and it is
+    /// compared once it is installed. The leader is known to be reachable, so it is asked first.
+    async fn replace_lost(&mut self) {
+        let (me, leader) = (self.shared.member_id, self.shared.view().leader);
+        let mut others: Vec<NodeId> =
+            self.shared.state().members.iter().map(|member| member.id).collect();
+        others.retain(|id| *id != me);
+        let from = match self.turns.is_multiple_of(2) && others.contains(&leader) {
+            true => leader,
+            false => others[self.turns / 2 % others.len()],
+        };
+        self.turns += 1;
+        self.heal(from).await;
+        if self.turns.is_multiple_of(LOST_TURNS) && self.is_beyond_help(&others).await {
+            let index = self.shared.state().applied().index;
+            tracing::error!(
+                index,
+                "no state reaches the entry with which this log begins: start the missing members, \
+                 or restore a backup (docs/runbooks/corruption.md)"
+            );
+        }
+    }
+
+    /// Whether all other members say that they have no state, or one that is too old for this
+    /// member's log to continue. Their states may still advance.
+    async fn is_beyond_help(&self, others: &[NodeId]) -> bool {
+        let index = self.shared.state().applied().index;
+        let answers = others.iter().map(|other| async {
+            let mut client = self.peers.client(*other)?;
+            let request = InfoRequest { header: Some(self.peers.header(*other)) };
+            tokio::select! {
+                biased;
+                answer = client.info(request) => Some(answer),
+                () = self.shared.env.clock.sleep(self.shared.election_timeout) => None,
+            }
+        });
+        futures::future::join_all(answers).await.into_iter().all(|answer| match answer {
+            Some(Ok(info)) => info.into_inner().applied < index,
+            Some(Err(status)) => status.message() == NO_STATE,
+            None => false,
+        })
+    }
+
+    /// The next question; `None` if nothing has changed since the last successful comparison.
+    fn choose(&self) -> Option<Question> {
+        let swaps = self.shared.swaps.get();
+        let hashes = self.shared.hashes();
+        let index = hashes.agreed_index(self.asked_at)?;
+        let own = hashes.at(index)?;
+        let is_known = index == self.sound_at && self.shared.is_trusted();
+        (!is_known).then(|| Question { index, own, answers: BTreeMap::new(), rounds: 0, swaps })
+    }
+
+    /// Asks all voters that have not answered yet, in parallel.
+    async fn ask(&mut self, voters: &[NodeId], question: &mut Question) {
+        let known: BTreeSet<NodeId> = voters.iter().copied().collect();
+        self.clients.retain(|id, _| known.contains(id));
+        let mut asked = Vec::new();
+        for id in known {
+            if id == self.shared.member_id || question.answers.contains_key(&id) {
+                continue;
+            }
+            let client = self.clients.remove(&id).or_else(|| self.peers.client(id));
+            let Some(client) = client else { continue };
+            asked.push(ask(self.shared.clone(), &self.peers, id, client, question.index));
+        }
+        for (id, answered) in futures::future::join_all(asked).await {
+            // A member that does not answer may have a new address, so its connection is dropped.
+            let Some((client, hash)) = answered else { continue };
+            self.clients.insert(id, client);
+            if let Some(hash) = hash {
+                question.answers.insert(id, hash);
+            }
+        }
+    }
+
+    async fn settle(&mut self, verdict: Verdict, index: Index, voters: &[NodeId]) {
+        match verdict {
+            Verdict::Sound => {
+                self.sound_at = index;
+                self.shared.set_standing(Standing::Trusted);
+            }
+            Verdict::Damaged(healthy) => {
+                tracing::error!(index, "the state of this member differs from that of a majority");
+                self.sound_at = 0;
+                self.shared.set_standing(Standing::Quarantined);
+                let from = healthy[self.turns % healthy.len()];
+                self.turns += 1;
+                self.heal(from).await;
+            }
+            Verdict::NoMajority => {
+                tracing::error!(index, "the states of the members differ, and no majority agrees");
+                if may_accuse(&self.handle, voters).await {
+                    raise_alarm(&self.handle).await;
+                }
+            }
+            Verdict::Open if self.shared.standing() == Standing::Quarantined => {
+                // The members that have not answered may lag and need a checkpoint from their
+                // leader, but a damaged leader sends none.
+                if self.shared.view().is_leader {
+                    self.hand_over(ANYBODY).await;
+                }
+            }
+            Verdict::Open => {}
+        }
+    }
+
+    /// Starts the repair of this member. A leader transfers leadership first. Any other member is
+    /// rebuilt from the member `from`, which has the right state.
+    async fn heal(&self, from: NodeId) {
+        if self.shared.view().is_leader {
+            self.hand_over(from).await;
+        } else {
+            // One request may wait. If there is one already, the next verdict repeats this one.
+            let _waits = self.rebuilds.try_send(Rebuild { from });
+        }
+    }
+
+    async fn hand_over(&self, target: NodeId) {
+        let (done, _unheard) = oneshot::channel();
+        // If the consensus task has ended, the server is stopping.
+        let _stopping = self.shared.inbox.send(Event::TransferLeader { target, done }).await;
+    }
+}
+
+/// Asks a member for its state hash at an index. Returns no hash if the member does not know it,
+/// and no client if the member does not answer.
+async fn ask(
+    shared: Arc<Shared>,
+    peers: &Peers,
+    id: NodeId,
+    mut client: PeerClient<Channel>,
+    index: Index,
+) -> (NodeId, Option<(PeerClient<Channel>, Option<u64>)>) {
+    let request = StateHashRequest { header: Some(peers.header(id)), index };
+    let answered = tokio::select! {
+        biased;
+        answer = client.state_hash(request) => answer.ok().map(|answer| answer.into_inner()),
+        () = shared.env.clock.sleep(shared.election_timeout) => None,
+    };
+    let Some(answer) = answered else { return (id, None) };
+    // Hashes of another version can't be compared.
+    let is_comparable = answer.index == index && answer.version == STATE_HASH_VERSION;
+    (id, Some((client, is_comparable.then_some(answer.hash))))
+}
+
+/// Whether this member may raise an alarm because `voters` disagree. They must be the present
+/// voters: a member that lags may know only some of them.
+async fn may_accuse(handle: &Handle, voters: &[NodeId]) -> bool {
+    let shared = handle.shared();
+    let is_current = tokio::select! {
+        biased;
+        read = handle.linearizable_barrier() => read.is_ok(),
+        () = shared.env.clock.sleep(shared.election_timeout) => false,
+    };
+    is_current
+        && shared.member_state().rules().raises_alarms
+        && shared.known().is_some_and(|known| known.voters() == voters)
+}
+
+/// Raises the alarm CORRUPT for the whole cluster, with member id 0, as in etcd.
+async fn raise_alarm(handle: &Handle) {
+    if handle.shared().state().alarms.is_raised(AlarmType::Corrupt) || !handle.has_leader() {
+        return;
+    }
+    let request = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: 0,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    if let Err(error) = handle.propose_own(Op::Alarm(request)).await {
+        // The next comparison tries again.
+        tracing::warn!(%error, "cannot raise the CORRUPT alarm now; trying again");
+    }
+}
+
+/// Checks every value in memory against its digest, once per interval; runs until the server stops.
+/// Values on disk are checked whenever they are read.
+pub async fn recheck(shared: Arc<Shared>, interval: Duration) {
+    if interval.is_zero() {
+        return;
+    }
+    while shared.stop_reason().is_none() {
+        shared.env.clock.sleep(interval).await;
+        recheck_once(&shared).await;
+    }
+}
+
+/// Checks all records once. Damage that is found also changes the state hash.
+pub async fn recheck_once(shared: &Shared) {
+    let swaps = shared.swaps.get();
+    let mut next = Some(Revision::default());
+    let mut damage = 0_u64;
+    while let Some(from) = next {
+        {
+            let state = shared.state();
+            if shared.swaps.get() != swaps {
+                return;
+            }
+            let step = state.store.recheck(from, STEP_RECORDS);
+            damage = damage.wrapping_add(step.damage);
+            next = step.next;
+        }
+        yield_now().await;
+    }
+    {
+        let mut state = shared.state_mut();
+        if shared.swaps.get() != swaps {
+            return;
+        }
+        state.store.set_damage(damage);
+        if damage == 0 {
+            return;
+        }
+        // The hashes noted so far are not those of the damaged data in memory.
+        let mut hashes = shared.hashes();
+        hashes.clear();
+        if !state.is_within_entry() {
+            hashes.note(state.applied().index, state.state_hash());
+        }
+    }
+    tracing::error!("a value in the memory of this member has changed by itself");
+    shared.set_standing(Standing::Quarantined);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verdict(voters: u64, own: Option<u64>, answers: &[(u64, u64)]) -> Verdict {
+        let voters: Vec<NodeId> = (1..=voters).collect();
+        judge(&voters, 1, own, &answers.iter().copied().collect())
+    }
+
+    #[test]
+    fn only_an_agreeing_majority_of_the_voters_decides() {
+        let good = Some(7);
+        assert_eq!(verdict(1, good, &[]), Verdict::Sound);
+        assert_eq!(verdict(3, good, &[]), Verdict::Open);
+        assert_eq!(verdict(3, good, &[(2, 7)]), Verdict::Sound);
+        assert_eq!(verdict(3, good, &[(2, 8)]), Verdict::Open);
+        assert_eq!(verdict(3, good, &[(2, 8), (3, 8)]), Verdict::Damaged(vec![2, 3]));
+        assert_eq!(verdict(3, good, &[(2, 8), (3, 9)]), Verdict::NoMajority);
+        assert_eq!(verdict(2, good, &[(2, 8)]), Verdict::NoMajority);
+        assert_eq!(verdict(5, good, &[(2, 8), (3, 8), (4, 7)]), Verdict::Open);
+        assert_eq!(verdict(5, good, &[(2, 8), (3, 8), (4, 9)]), Verdict::Open);
+        assert_eq!(verdict(5, good, &[(2, 8), (3, 9), (4, 6)]), Verdict::NoMajority);
+        let others = [(2, 8), (3, 8), (4, 7), (5, 8)];
+        assert_eq!(verdict(5, good, &others), Verdict::Damaged(vec![2, 3, 5]));
+    }
+
+    #[test]
+    fn who_knows_itself_to_be_damaged_does_not_vote() {
+        assert_eq!(verdict(1, None, &[]), Verdict::NoMajority);
+        assert_eq!(verdict(3, None, &[(2, 7)]), Verdict::Open);
+        assert_eq!(verdict(3, None, &[(2, 7), (3, 7)]), Verdict::Damaged(vec![2, 3]));
+        assert_eq!(verdict(3, None, &[(2, 7), (3, 8)]), Verdict::NoMajority);
+    }
+
+    #[test]
+    fn a_learner_is_judged_and_does_not_vote() {
+        let voters = [2, 3, 4];
+        let judged = |own, hash| {
+            let answers = BTreeMap::from([(2, hash), (3, hash)]);
+            judge(&voters, 1, Some(own), &answers)
+        };
+        assert_eq!(judged(7, 7), Verdict::Sound);
+        assert_eq!(judged(7, 8), Verdict::Damaged(vec![2, 3]));
+        assert_eq!(judge(&voters, 1, Some(7), &BTreeMap::from([(2, 7)])), Verdict::Open);
+    }
+}

@@ -1,0 +1,499 @@
+//! Checkpoints: writes the records since the last checkpoint to disk, releases the log that they
+//! cover, evicts values from memory, and rewrites runs that hold mostly dead records.
+//!
+//! A checkpoint is a set of runs, which are files of records in revision order, and a manifest. The
+//! records since the last checkpoint become a new run. The manifest names all runs and holds the
+//! rest of the state. So the cost depends on what changed, not on the size of the database.
+//!
+//! One task owns the directory of runs, so that checkpoints, rewrites and installs of a leader's
+//! snapshot never run at the same time.
+
+use crate::background::state_check;
+use crate::data_files::load::places;
+use crate::data_files::outline;
+use crate::data_files::table::to_revision;
+use crate::member::event::Event;
+use crate::member::shared::Shared;
+use crate::transport::streams::Peers;
+use detcd_env::clock::Mono;
+use detcd_env::disk::Disk;
+use detcd_env::pace::{BURST, Pace};
+use detcd_env::{recorder, yield_now};
+use detcd_raft::message::Index;
+use detcd_state::apply::operations::COMPRESSED_CHECKPOINTS;
+use detcd_state::apply::snapshot::Image;
+use detcd_state::mvcc::record::{Location, Record, Value};
+use detcd_state::mvcc::revision::Revision;
+use detcd_state::mvcc::store::Store;
+use detcd_storage::checkpoint::{NextNumbers, clean_up, next_rewrite};
+use detcd_storage::error::StorageError;
+use detcd_storage::manifest::Manifest;
+use detcd_storage::record::{self as stored, RecordRevision};
+use detcd_storage::restore::to_stored;
+use detcd_storage::run::{Format, Run, RunMeta};
+use detcd_storage::run_writer::{RunWriter, rewrite};
+use futures::StreamExt;
+use std::ops::{ControlFlow, Range};
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Records read from the store in one step, while the state is locked.
+const CHUNK_RECORDS: usize = 256;
+/// Records that are only looked at in one step.
+const LOOK_RECORDS: usize = 4096;
+/// The write rate is high if `CheckpointOptions::log_bytes` are written within this time. Eviction
+/// and rewriting must then keep up, and the writers wait for the disk anyway.
+const SOON: Duration = Duration::from_secs(4);
+/// After this many rewrites, a checkpoint that is due comes first. A compaction can leave hundreds
+/// of runs to rewrite, and no value leaves memory without a checkpoint.
+const REWRITES_IN_A_ROW: usize = 8;
+/// A rewrite reads only the live values if they are less than `1 / SPARSE` of the run.
+const SPARSE: u64 = 8;
+/// How long background work runs between two pauses when the write rate is high.
+const HURRIED_BURST: Duration = Duration::from_millis(2);
+
+/// The result of writing the records since the last checkpoint.
+enum Written {
+    Run(u64),
+    /// There were no records.
+    Nothing,
+    /// A record in memory has changed since it was written there.
+    Damage,
+}
+
+/// Takes checkpoints, and owns the directory of runs.
+pub struct Checkpointer {
+    pub(super) shared: Arc<Shared>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) dir: PathBuf,
+    pub(super) next: NextNumbers,
+    /// The newest checkpoint: its last entry, and the revision up to which the runs hold the
+    /// records.
+    pub(super) index: Index,
+    pub(super) revision: i64,
+    /// Runs were rewritten since the newest manifest, which does not name the new ones yet.
+    rewritten: bool,
+    /// Up to this revision, all values that runs hold are evicted from memory. It may be too low.
+    pub(super) evicted: Revision,
+    /// The time and the applied bytes when the last checkpoint was started. At first, when this
+    /// `Checkpointer` was created.
+    begun: (Mono, u64),
+    /// How long background work runs between two pauses.
+    burst: Duration,
+    /// The revision of the compaction that rewrites are waiting for.
+    awaited: Option<i64>,
+}
+
+impl Checkpointer {
+    pub fn new(shared: Arc<Shared>, peers: Arc<Peers>, next: NextNumbers) -> Checkpointer {
+        let (index, revision) = {
+            let (state, newest) = (shared.state(), shared.checkpoints.newest());
+            (newest, if newest == 0 { 0 } else { state.store.revision() })
+        };
+        let (dir, evicted) = (shared.checkpoints.run_dir.clone(), Revision::default());
+        let (begun, burst) = ((shared.env.clock.now(), 0), BURST);
+        let rewritten = false;
+        Checkpointer {
+            shared,
+            peers,
+            dir,
+            next,
+            index,
+            revision,
+            rewritten,
+            evicted,
+            begun,
+            burst,
+            awaited: None,
+        }
+    }
+
+    /// Takes a checkpoint, and a second one if runs were rewritten after it.
+    pub async fn checkpoint(&mut self) -> Result<(), StorageError> {
+        let is_frequent = self.shared.env.clock.now() - self.begun.0 < SOON;
+        self.choose_burst();
+        self.take().await?;
+        let evicted = self.evict().await;
+        self.is_whole(evicted)?;
+        if is_frequent && self.awaits_removal() {
+            return Ok(());
+        }
+        for done in 0.. {
+            let Some(range) = self.next_rewrite() else { break };
+            if done >= REWRITES_IN_A_ROW && self.shared.is_checkpoint_due() {
+                return Ok(());
+            }
+            let rewritten = self.rewrite(range).await;
+            if !self.is_whole(rewritten)? {
+                break;
+            }
+        }
+        if !self.rewritten
+            && let Some(position) = self.next_to_compress()
+        {
+            let rewritten = self.rewrite(position..position + 1).await;
+            self.is_whole(rewritten)?;
+        }
+        if std::mem::take(&mut self.rewritten) {
+            self.take().await?;
+        }
+        Ok(())
+    }
+
+    /// Adapts background work to the write rate since the last checkpoint.
+    fn choose_burst(&mut self) {
+        let (now, bytes) = (self.shared.env.clock.now(), self.shared.checkpoints.applied_bytes());
+        let (then, bytes_then) = std::mem::replace(&mut self.begun, (now, bytes));
+        let share = (bytes - bytes_then) as f64 / self.shared.checkpoints.options.log_bytes as f64;
+        self.burst =
+            if share > (now - then).div_duration_f64(SOON) { HURRIED_BURST } else { BURST };
+    }
+
+    /// Whether rewrites should wait until the compacted records are removed. Otherwise they copy
+    /// records that are about to die. They never wait beyond the next compaction.
+    fn awaits_removal(&mut self) -> bool {
+        let compacted = self.shared.state().store.compact_revision();
+        if self.shared.removal.is_done(compacted) {
+            self.awaited = None;
+            return false;
+        }
+        let is_urgent = self.burst != BURST || self.shared.space.is_disk_full();
+        *self.awaited.get_or_insert(compacted) == compacted && !is_urgent
+    }
+
+    /// The next runs to rewrite. A damaged run must be repaired first.
+    fn next_rewrite(&self) -> Option<Range<usize>> {
+        let metas = self.shared.runs.metas();
+        let is_damaged = |meta: &RunMeta| self.shared.runs.damage.is_damaged(meta.id);
+        next_rewrite(&metas).filter(|range| !metas[range.clone()].iter().any(is_damaged))
+    }
+
+    /// The oldest run that was written before this cluster could compress, or was restored from a
+    /// backup. Only one is rewritten after each checkpoint, because it may be long.
+    fn next_to_compress(&self) -> Option<usize> {
+        let (runs, format) = (&self.shared.runs, self.format());
+        let is_older = |meta: &RunMeta| runs.get(meta.id).is_some_and(|run| run.format() != format);
+        let is_next = |meta: &RunMeta| is_older(meta) && !runs.damage.is_damaged(meta.id);
+        runs.metas().iter().position(is_next).filter(|_| format == Format::Compressed)
+    }
+
+    /// How runs are written. Other members may ask for them, so all must be able to read them.
+    pub(super) fn format(&self) -> Format {
+        match self.shared.state().members.level() >= COMPRESSED_CHECKPOINTS {
+            true => Format::Compressed,
+            false => Format::Plain,
+        }
+    }
+
+    pub(super) async fn take(&mut self) -> Result<(), StorageError> {
+        let started = self.shared.env.clock.now();
+        let (image, state_hash, pin, bytes) = {
+            let state = self.shared.state_between_entries().await;
+            let bytes = self.shared.checkpoints.applied_bytes();
+            if let Some(own) = state.members.iter().position(|m| m.id == self.shared.member_id) {
+                self.shared.checkpoints.set_turn(own, state.members.iter().count());
+            }
+            (state.image(), state.state_hash(), self.shared.removal.pin(), bytes)
+        };
+        if image.revision > self.revision {
+            match self.write_run(&image).await? {
+                Written::Run(run) => self.shared.runs.append(run),
+                Written::Nothing => {}
+                Written::Damage => {
+                    drop(pin);
+                    // The unfinished file has a temporary name and does no harm. All records are
+                    // checked before anything else, because a checkpoint of a damaged state is
+                    // useless.
+                    state_check::recheck_once(&self.shared).await;
+                    return Ok(());
+                }
+            }
+        }
+        // This is set even if storing the manifest fails: the next manifest names the new run.
+        self.revision = image.revision;
+        drop(pin);
+        let manifest = Manifest { runs: self.shared.runs.metas(), ..self.manifest(&image) };
+        self.store(&manifest).await?;
+        let took = self.shared.env.clock.now() - started;
+        let (index, revision) = (manifest.applied_index, manifest.revision);
+        self.shared.metrics.snap_save_total_duration_seconds.observe(took.as_secs_f64());
+        tracing::debug!(index, revision, ?took, "took a checkpoint");
+        let runs = manifest.runs.len();
+        let event = recorder::Event::Checkpointed { index, revision, state_hash, runs, took };
+        self.shared.env.recorder.record(&event);
+        self.stored(&manifest, bytes).await
+    }
+
+    pub(super) fn disk(&self) -> Arc<dyn Disk> {
+        self.shared.env.disk.clone()
+    }
+
+    fn writer(&self, id: u64, format: Format) -> Result<RunWriter, StorageError> {
+        let mut writer = RunWriter::new(self.disk(), &self.dir, id, format)?;
+        writer.compresses_aside = true;
+        Ok(writer)
+    }
+
+    /// The pace for background work, which no client waits for.
+    fn pace(&self) -> Pace {
+        Pace::with_bursts(self.shared.env.clock.clone(), self.burst)
+    }
+
+    /// Makes a manifest durable.
+    pub(super) async fn store(&self, manifest: &Manifest) -> Result<(), StorageError> {
+        let begun = self.shared.env.clock.now();
+        manifest.store(&*self.disk(), &self.dir).await?;
+        let took = (self.shared.env.clock.now() - begun).as_secs_f64();
+        self.shared.metrics.backend_commit_duration_seconds.observe(took);
+        self.shared.metrics.snap_fsync_duration_seconds.observe(took);
+        Ok(())
+    }
+
+    pub(super) fn next_run(&mut self) -> u64 {
+        self.next.run += 1;
+        self.next.run - 1
+    }
+
+    /// The next manifest for this image. Its list of runs is still empty.
+    pub(super) fn manifest(&mut self, image: &Image) -> Manifest {
+        self.next.manifest += 1;
+        Manifest {
+            sequence: self.next.manifest - 1,
+            cluster_id: self.shared.cluster_id,
+            member_id: self.shared.member_id,
+            installed: false,
+            applied_index: image.applied.index,
+            applied_term: image.applied.term,
+            conf_state: image.conf_state.clone(),
+            revision: image.revision,
+            compact_revision: image.compact_revision,
+            next_run: self.next.run,
+            runs: Vec::new(),
+            sections: image.sections.clone(),
+        }
+    }
+
+    /// Writes the records since the last checkpoint as a run, and opens it.
+    async fn write_run(&mut self, image: &Image) -> Result<Written, StorageError> {
+        let mut next = Some(Revision::new(self.revision + 1, 0));
+        let (id, format) = (self.next_run(), self.format());
+        if format == Format::Compressed {
+            let (index, level) = (image.applied.index, COMPRESSED_CHECKPOINTS);
+            self.shared.env.recorder.record(&recorder::Event::NeedsLevel { index, level });
+        }
+        let (mut writer, mut pace) = (self.writer(id, format)?, self.pace());
+        let mut buried = self.shared.runs.buried(image.revision).into_iter().peekable();
+        while let Some(from) = next {
+            let Some(step) = self.records(from, image) else { return Ok(Written::Damage) };
+            let records;
+            (records, next) = step;
+            for record in records {
+                while let Some((revision, key)) = buried.next_if(|(r, _)| *r < record.revision) {
+                    writer.push(&tombstone(revision, key)).await?;
+                }
+                let value = value_of(&record);
+                writer.push(&to_stored(record, value)).await?;
+            }
+            if self.has_time(image) { pace.rest().await } else { yield_now().await }
+        }
+        for (revision, key) in buried {
+            writer.push(&tombstone(revision, key)).await?;
+        }
+        let begun = self.shared.env.clock.now();
+        if writer.finish().await?.is_none() {
+            return Ok(Written::Nothing);
+        }
+        let took = (self.shared.env.clock.now() - begun).as_secs_f64();
+        self.shared.metrics.snap_db_fsync_duration_seconds.observe(took);
+        let run = Run::open(&*self.disk(), &self.dir, id).await;
+        self.shared.runs.open(run.map_err(StorageError::of_new_file)?);
+        Ok(Written::Run(id))
+    }
+
+    /// Whether the checkpoint of this image may pause for clients. It should end before the next
+    /// member's turn, and before many new values have gathered in memory.
+    fn has_time(&self, image: &Image) -> bool {
+        let since = self.shared.view().applied.saturating_sub(image.applied.index);
+        self.burst == BURST && since < self.shared.checkpoints.options.entries / 4
+    }
+
+    /// Some records of the image, from a revision on, and the revision at which to continue. They
+    /// include tombstones that a compaction has removed, as long as an older run may hold the
+    /// deleted key. Returns `None` if one of the records has changed in memory since it was written
+    /// there.
+    fn records(&self, from: Revision, image: &Image) -> Option<(Vec<Record>, Option<Revision>)> {
+        let state = self.shared.state();
+        let (up_to, compacted) = (image.revision, image.compact_revision);
+        let (records, next) = if self.shared.runs.metas().is_empty() {
+            state.store.records_at(from, up_to, compacted, CHUNK_RECORDS)
+        } else {
+            state.store.records_behind(from, up_to, compacted, CHUNK_RECORDS)
+        };
+        let last = records.last().map_or(from, |record| record.revision);
+        state.store.is_intact(from, last).then_some((records, next))
+    }
+
+    /// Notes that a manifest is durable, and deletes the files that it replaces. `bytes` is the
+    /// value of `applied_bytes` when its image was taken.
+    pub(super) async fn stored(
+        &mut self,
+        manifest: &Manifest,
+        bytes: u64,
+    ) -> Result<(), StorageError> {
+        (self.index, self.revision) = (manifest.applied_index, manifest.revision);
+        self.shared.checkpoints.taken(self.index, bytes);
+        self.shared.runs.damage.manifest_written();
+        self.shared.runs.close_others();
+        let in_use = self.peers.transfers.runs();
+        let cleaned = clean_up(&*self.disk(), &self.dir, &in_use).await?;
+        let (index, releasable) = (self.index, cleaned.releasable);
+        // If there is no receiver, the server is stopping.
+        let _stopping = self.shared.inbox.send(Event::Checkpointed { index, releasable }).await;
+        Ok(())
+    }
+
+    /// Evicts the oldest values from memory until the rest fits the budget.
+    async fn evict(&mut self) -> Result<(), StorageError> {
+        let budget = self.shared.checkpoints.options.resident_bytes;
+        while self.shared.state().store.resident_bytes() > budget {
+            // Runs without a value in memory are not read. After a start, that may be all.
+            let Some(from) = self.first_resident().await else { break };
+            let metas = self.shared.runs.metas();
+            let position = metas.partition_point(|meta| to_revision(meta.last) < from);
+            let Some(meta) = metas.get(position) else { break };
+            self.evicted = to_revision(meta.last);
+            let mut last = from;
+            let evict = |store: &mut Store, revision, location| {
+                if store.resident_bytes() <= budget {
+                    return ControlFlow::Break(());
+                }
+                store.relocate(revision, location);
+                last = revision;
+                ControlFlow::Continue(())
+            };
+            if self.move_values(meta.id, from, evict).await?.is_break() {
+                self.evicted = last;
+            }
+        }
+        Ok(())
+    }
+
+    /// The revision of the oldest value in memory.
+    async fn first_resident(&self) -> Option<Revision> {
+        let (mut next, mut pace) = (Some(self.evicted), self.pace());
+        while let Some(from) = next {
+            let first;
+            (first, next) = self.shared.state().store.find_resident(from, LOOK_RECORDS);
+            if first.is_some() {
+                return first;
+            }
+            pace.rest().await;
+        }
+        None
+    }
+
+    /// Merges neighbouring runs into one, and leaves out dead records.
+    async fn rewrite(&mut self, range: Range<usize>) -> Result<(), StorageError> {
+        let metas: Vec<RunMeta> = self.shared.runs.metas()[range.clone()].to_vec();
+        let open = |meta: &RunMeta| self.shared.runs.get(meta.id).expect("it is of the state");
+        let old: Vec<Arc<Run>> = metas.iter().map(open).collect();
+        let old: Vec<&Run> = old.iter().map(|run| &**run).collect();
+        let (id, format) = (self.next_run(), self.format());
+        let is_oldest = range.start == 0;
+        let shared = self.shared.clone();
+        // Keeps the records that the store may still read. A tombstone also hides older versions of
+        // its key in older runs, so it can go only if there is no older run.
+        let keep = |record: &stored::Record| {
+            let must_hide = record.tombstone && !is_oldest;
+            let revision = Revision::new(record.main, record.sub);
+            must_hide || shared.state().store.knows(revision)
+        };
+        let outline = match metas[..] {
+            [only] if only.live_bytes < only.bytes / SPARSE => {
+                outline::open(&*self.disk(), &self.dir, old[0]).await
+            }
+            _ => None,
+        };
+        let (writer, mut pace) = (self.writer(id, format)?, self.pace());
+        let written = match outline {
+            Some(outline) => outline::rewrite(writer, (old[0], &outline), keep, &mut pace).await?,
+            None => rewrite(writer, &old, keep, &mut pace).await?,
+        };
+        if written.is_some() {
+            self.shared.runs.open(Run::open(&*self.disk(), &self.dir, id).await?);
+            self.moved(id).await?;
+        }
+        self.shared.runs.replace(range, written.map(|meta| meta.id));
+        self.rewritten = true;
+        let bytes = metas.iter().map(|meta| meta.bytes).sum();
+        let kept = written.map_or(0, |meta| meta.bytes);
+        let event = recorder::Event::Rewritten { runs: metas.len(), bytes, kept };
+        self.shared.env.recorder.record(&event);
+        Ok(())
+    }
+
+    /// Tells the store that the values which are not in memory are now in this run. If the run
+    /// can't be read to its end, only some values have moved, and the run is kept open for them.
+    pub(super) async fn moved(&self, id: u64) -> Result<(), StorageError> {
+        let moved = |store: &mut Store, revision, location| {
+            store.moved(revision, location);
+            ControlFlow::Continue(())
+        };
+        let done = self.move_values(id, Revision::default(), moved).await;
+        if done.is_err() {
+            self.shared.runs.hold(id);
+        }
+        done.map(|_to_the_end| ())
+    }
+
+    /// Reads a run in steps, from a revision on, and passes the location of each value to `take`
+    /// until that returns `Break`. Returns what it returned last.
+    async fn move_values(
+        &self,
+        id: u64,
+        from: Revision,
+        mut take: impl FnMut(&mut Store, Revision, Location) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, StorageError> {
+        let run = self.shared.runs.get(id).expect("it was just opened");
+        let mut parts = pin!(places(&run, RecordRevision { main: from.main, sub: from.sub }));
+        let mut pace = self.pace();
+        while let Some(part) = parts.next().await {
+            for records in part?.chunks(CHUNK_RECORDS) {
+                let taken = {
+                    let store = &mut self.shared.state_mut().store;
+                    records.iter().try_for_each(|(revision, location)| {
+                        location.map_or(ControlFlow::Continue(()), |at| take(store, *revision, at))
+                    })
+                };
+                if taken.is_break() {
+                    return Ok(taken);
+                }
+                pace.rest().await;
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
+fn tombstone(revision: Revision, key: bytes::Bytes) -> stored::Record {
+    stored::Record {
+        main: revision.main,
+        sub: revision.sub,
+        tombstone: true,
+        key,
+        create_revision: 0,
+        version: 0,
+        lease: 0,
+        value: bytes::Bytes::new(),
+    }
+}
+
+/// The value of a record that is not in any checkpoint yet, and so must be in memory.
+fn value_of(record: &Record) -> bytes::Bytes {
+    match &record.value {
+        Value::Resident(value) => value.clone(),
+        Value::Cold(place) => panic!("revision {:?} is cold at {place:?}", record.revision),
+    }
+}

@@ -1,0 +1,402 @@
+//! Fetches a checkpoint from another member and replaces this member's state with it.
+//!
+//! The order of the steps makes a crash at any point harmless:
+//!
+//! 1. The runs are received under temporary names and verified.
+//! 2. A durable manifest names them.
+//! 3. The state machine is replaced between two entries.
+//! 4. The log starts over.
+//!
+//! After a crash before step 2 the old state remains. After a later crash the next start completes
+//! the install (`storage/checkpoint.rs`, `finish_install`).
+//!
+//! Each run is loaded into the new state as soon as it has arrived. So the sender sees progress
+//! until nearly the end, and it keeps its log only for a receiver that makes progress.
+
+use super::checkpointer::Checkpointer;
+use crate::background::state_check::Rebuild;
+use crate::data_files::restore::Loader;
+use crate::member::event::{Event, Swap};
+use crate::member::shared::Shared;
+use crate::metrics::hex;
+use bytes::{Buf, Bytes, BytesMut};
+use detcd_env::recorder::{self, Standing, Transfer as Step};
+use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
+use detcd_raft::message::{Index, NodeId};
+use detcd_raft::ready::SnapshotOffer;
+use detcd_state::apply::machine::{Position, StateMachine};
+use detcd_state::apply::snapshot::recorded_hash;
+use detcd_state::mvcc::restore::Restored;
+use detcd_state::mvcc::revision::Revision;
+use detcd_storage::error::StorageError;
+use detcd_storage::manifest::Manifest;
+use detcd_storage::run::{Run, RunMeta};
+use detcd_storage::run_receiver::RunReceiver;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// After this many streams in a row without any progress, wait for the leader's next offer.
+const ATTEMPTS_MAX: u32 = 20;
+/// A rebuild is given up sooner, because no entries are applied while it runs.
+const REBUILD_ATTEMPTS_MAX: u32 = 3;
+/// The largest valid manifest. A manifest takes a few kilobytes plus the leases.
+const MANIFEST_BYTES_MAX: u64 = 1 << 30;
+
+/// Why a transfer ended without a checkpoint.
+enum Broken {
+    /// The connection failed, or the received data was wrong. Another attempt may succeed.
+    Transfer(String),
+    /// The sender's copy is damaged. It will offer another one.
+    Sender(String),
+    /// This member's own disk failed.
+    Storage(StorageError),
+}
+
+impl From<StorageError> for Broken {
+    fn from(error: StorageError) -> Broken {
+        match error {
+            // Only the received data is damaged. This member still has its own state.
+            StorageError::Damaged { .. } => Broken::Transfer(error.to_string()),
+            error => Broken::Storage(error),
+        }
+    }
+}
+
+/// Installs the state that the leader offers, unless the log catches up first. A failed transfer is
+/// not an error, because the leader repeats its offer.
+///
+/// # Errors
+/// When this member's disk fails.
+pub async fn install(owner: &mut Checkpointer, offer: SnapshotOffer) -> Result<(), StorageError> {
+    let applied = owner.shared.view().applied;
+    if offer.index <= applied {
+        return Ok(());
+    }
+    let shared = owner.shared.clone();
+    shared.env.recorder.record(&recorder::Event::Transfer(Step::Accepted));
+    shared.env.recorder.record(&recorder::Event::Transfer(Step::Begun));
+    let source = Source { from: offer.from, index: offer.index, index_min: 0 };
+    let done = install_from(owner, source).await;
+    shared.env.recorder.record(&recorder::Event::Transfer(Step::Ended));
+    done
+}
+
+async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), StorageError> {
+    let Some((received, metas)) = receive(owner, source, ATTEMPTS_MAX).await? else {
+        return Ok(());
+    };
+    let index = received.applied().index;
+    let (reply, allowed) = oneshot::channel();
+    let asked = owner.shared.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
+    if !asked || allowed.await != Ok(true) {
+        // The log caught up first, or the server is stopping. The next cleanup deletes the runs.
+        return Ok(());
+    }
+    swap(owner, received, metas).await
+}
+
+/// Replaces this member's damaged state with that of another member.
+///
+/// The log and the votes of this member stay. Entries that it had applied after the other member's
+/// checkpoint are applied again from its own log. Meanwhile no entries are applied, but all are
+/// acknowledged. A failed transfer is not an error: the next comparison asks for a rebuild again.
+///
+/// # Errors
+/// When this member's disk fails.
+pub async fn rebuild(owner: &mut Checkpointer, wish: Rebuild) -> Result<(), StorageError> {
+    let shared = owner.shared.clone();
+    if shared.standing() != Standing::Quarantined {
+        return Ok(());
+    }
+    let (reply, held) = oneshot::channel();
+    // If the consensus task has ended, the server is stopping.
+    let _stopping = shared.inbox.send(Event::HoldApply { reply }).await;
+    let Ok(Some(index_min)) = held.await else { return Ok(()) };
+    let from = || shared.named(wish.from);
+    tracing::info!(from = from(), index_min, "rebuilding the state from another member");
+    let source = Source { from: wish.from, index: index_min, index_min };
+    shared.env.recorder.record(&recorder::Event::Transfer(Step::Begun));
+    let done = rebuild_from(owner, source).await;
+    shared.env.recorder.record(&recorder::Event::Transfer(Step::Ended));
+    if !matches!(done, Ok(true)) {
+        let _stopping = shared.inbox.send(Event::AbortInstall).await;
+    }
+    done.map(|_| ())
+}
+
+/// Rebuilds the state. Returns whether a state was installed.
+async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, StorageError> {
+    let Some((received, metas)) = receive(owner, source, REBUILD_ATTEMPTS_MAX).await? else {
+        return Ok(false);
+    };
+    let index = received.applied().index;
+    if index < source.index_min {
+        tracing::warn!(index, "the checkpoint of the other member is too old");
+        return Ok(false);
+    }
+    swap(owner, received, metas).await.map(|()| true)
+}
+
+/// The member that sends a checkpoint, its preferred index, and the least index that is enough.
+#[derive(Clone, Copy)]
+struct Source {
+    from: NodeId,
+    index: Index,
+    index_min: Index,
+}
+
+/// Receives a whole checkpoint and opens its runs. `None` after `attempts` tries without progress,
+/// or if its state is wrong.
+async fn receive(
+    owner: &Checkpointer,
+    source: Source,
+    attempts: u32,
+) -> Result<Option<(StateMachine, Vec<RunMeta>)>, StorageError> {
+    let mut transfer = Transfer::default();
+    let (shared, from) = (owner.shared.clone(), hex(source.from));
+    let (metrics, from) = (&shared.metrics, [from.as_str()]);
+    let begun = shared.env.clock.now();
+    let (mut left, mut furthest) = (attempts, 0);
+    while left > 0 {
+        let inflight = metrics.snapshot_receive_inflights_total.with_label_values(&from);
+        inflight.inc();
+        let fetched = fetch(owner, source, &mut transfer).await;
+        inflight.dec();
+        left = if transfer.received > furthest { attempts } else { left - 1 };
+        furthest = furthest.max(transfer.received);
+        match fetched {
+            Ok(()) => {
+                let took = (shared.env.clock.now() - begun).as_secs_f64();
+                let durations = &metrics.snapshot_receive_total_duration_seconds;
+                durations.with_label_values(&from).observe(took);
+                metrics.snap_db_save_total_duration_seconds.observe(took);
+                metrics.snapshot_receive_success.with_label_values(&from).inc();
+                let metas = transfer.runs.iter().map(|run| *run.meta()).collect();
+                return Ok(into_state(transfer, &shared).map(|state| (state, metas)));
+            }
+            Err(Broken::Storage(error)) => return Err(error),
+            Err(broken @ (Broken::Transfer(_) | Broken::Sender(_))) => {
+                let reason = match broken {
+                    Broken::Sender(reason) => {
+                        transfer = Transfer::default();
+                        reason
+                    }
+                    Broken::Transfer(reason) => reason,
+                    Broken::Storage(_) => unreachable!("matched above"),
+                };
+                metrics.snapshot_receive_failures.with_label_values(&from).inc();
+                let from = || shared.named(source.from);
+                tracing::info!(reason, from = from(), "a snapshot was interrupted; trying again");
+                owner.shared.env.clock.sleep(owner.shared.election_timeout / 4).await;
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The data received so far.
+#[derive(Default)]
+struct Transfer {
+    received: u64,
+    /// Bytes of the manifest and its length, until it is complete.
+    head: BytesMut,
+    manifest: Option<Manifest>,
+    /// It exists once the manifest is complete, and has the records of `runs`.
+    loader: Option<Loader>,
+    runs: Vec<Arc<Run>>,
+    receiver: Option<RunReceiver>,
+}
+
+impl Transfer {
+    /// Processes the next piece.
+    async fn take(&mut self, owner: &Checkpointer, mut data: Bytes) -> Result<(), Broken> {
+        self.received += data.len() as u64;
+        while !data.is_empty() {
+            if self.manifest.is_none() {
+                self.take_head(&mut data, owner)?;
+                continue;
+            }
+            let receiver = match &mut self.receiver {
+                Some(receiver) => receiver,
+                None => self.begin_run(owner)?,
+            };
+            let left = receiver.missing();
+            let piece = data.split_to(usize::try_from(left).unwrap_or(usize::MAX).min(data.len()));
+            receiver.push(piece).await?;
+            if receiver.missing() == 0 {
+                let receiver = self.receiver.take().expect("it was just filled");
+                let run = Arc::new(receiver.finish().await?);
+                let loader = self.loader.as_mut().expect("runs come behind the manifest");
+                loader.add(&run, None).await?;
+                self.runs.push(run);
+            }
+        }
+        Ok(())
+    }
+
+    fn take_head(&mut self, data: &mut Bytes, owner: &Checkpointer) -> Result<(), Broken> {
+        self.head.extend_from_slice(data);
+        data.clear();
+        let Some(length) = self.head.first_chunk::<8>() else { return Ok(()) };
+        let length = u64::from_le_bytes(*length);
+        if length > MANIFEST_BYTES_MAX {
+            return Err(Broken::Transfer(format!("a manifest of {length} bytes is announced")));
+        }
+        let end = 8 + usize::try_from(length).expect("it is bounded");
+        if self.head.len() >= end {
+            let mut head = std::mem::take(&mut self.head).freeze();
+            head.advance(8);
+            let manifest = head.split_to(end - 8);
+            let manifest = Manifest::decode(&manifest, &owner.dir.join("received"))?;
+            let bytes = manifest.runs.iter().map(|run| run.bytes).fold(0, u64::saturating_add);
+            let budget = owner.shared.checkpoints.options.resident_bytes;
+            self.loader = Some(Loader::new(&owner.shared.runs, bytes, budget));
+            self.manifest = Some(manifest);
+            *data = head;
+        }
+        Ok(())
+    }
+
+    fn begin_run(&mut self, owner: &Checkpointer) -> Result<&mut RunReceiver, Broken> {
+        let manifest = self.manifest.as_ref().expect("runs come behind the manifest");
+        let Some(meta) = manifest.runs.get(self.runs.len()) else {
+            return Err(Broken::Transfer(
+                "the sender sends more runs than its manifest names".to_string(),
+            ));
+        };
+        let receiver = RunReceiver::new(owner.disk(), &owner.dir, *meta)?;
+        Ok(self.receiver.insert(receiver))
+    }
+
+    fn is_whole(&self) -> bool {
+        self.manifest.as_ref().is_some_and(|manifest| manifest.runs.len() == self.runs.len())
+    }
+}
+
+/// Receives the rest of the checkpoint, from where the last attempt stopped.
+async fn fetch(
+    owner: &Checkpointer,
+    source: Source,
+    transfer: &mut Transfer,
+) -> Result<(), Broken> {
+    let interrupted = |status: tonic::Status| match status.code() {
+        tonic::Code::DataLoss => Broken::Sender(status.to_string()),
+        _ => Broken::Transfer(status.to_string()),
+    };
+    let client = owner.peers.client(source.from);
+    let mut client = client.ok_or_else(|| Broken::Transfer("no address".to_string()))?;
+    let begun = transfer.manifest.as_ref().map(|manifest| manifest.applied_index);
+    let broke_at = begun.map_or(0, |_| transfer.received);
+    let request = FetchSnapshotRequest {
+        header: Some(owner.peers.header(source.from)),
+        index: begun.unwrap_or(source.index),
+        index_min: source.index_min,
+        offset: broke_at,
+    };
+    // The sender first takes a new checkpoint, if none reaches the required index.
+    let patience = owner.shared.request_timeout() + owner.shared.election_timeout;
+    let opened = tokio::select! {
+        biased;
+        opened = client.fetch_snapshot(request) => opened.map_err(interrupted)?,
+        () = owner.shared.env.clock.sleep(patience) => {
+            return Err(Broken::Transfer("the sender does not answer".to_string()));
+        }
+    };
+    let mut stream = opened.into_inner();
+    loop {
+        let patience = owner.shared.env.clock.sleep(4 * owner.shared.election_timeout);
+        let piece = tokio::select! {
+            biased;
+            piece = stream.message() => piece.map_err(interrupted)?,
+            () = patience => return Err(Broken::Transfer("the sender went silent".to_string())),
+        };
+        let Some(SnapshotChunk { offset, data, crc32c, .. }) = piece else {
+            return Err(Broken::Transfer("the stream ended early".to_string()));
+        };
+        if crc32c::crc32c(&data) != crc32c {
+            return Err(Broken::Transfer(format!("the piece at {offset} does not verify")));
+        }
+        if offset == 0 && transfer.received > 0 {
+            *transfer = Transfer::default();
+        } else if offset > 0 && offset == broke_at {
+            owner.shared.env.recorder.record(&recorder::Event::Transfer(Step::Resumed));
+        }
+        if offset != transfer.received {
+            let have = transfer.received;
+            *transfer = Transfer::default();
+            return Err(Broken::Transfer(format!("a piece at {offset} came behind {have}")));
+        }
+        if data.is_empty() {
+            return match transfer.is_whole() {
+                true => Ok(()),
+                false => Err(Broken::Transfer("the sender ended early".to_string())),
+            };
+        }
+        if let Err(broken) = transfer.take(owner, data).await {
+            // Data that failed verification must be sent again.
+            *transfer = Transfer::default();
+            return Err(broken);
+        }
+    }
+}
+
+/// Opens the runs of a whole transfer, and returns its state. `None` if the sender's copy is
+/// damaged.
+fn into_state(transfer: Transfer, shared: &Shared) -> Option<StateMachine> {
+    let (received, loader) = transfer.manifest.zip(transfer.loader).expect("it is whole");
+    transfer.runs.into_iter().for_each(|run| shared.runs.open(run));
+    let Manifest { revision, compact_revision, .. } = received;
+    let store = loader.finish(Restored { revision, compact_revision });
+    let applied = Position { index: received.applied_index, term: received.applied_term };
+    let min_ttl = shared.lease_ttl_secs_min;
+    let state = match StateMachine::from_image(store, applied, &received.sections, min_ttl) {
+        Ok(state) => state,
+        Err(bad) => {
+            tracing::error!(%bad, "cannot load a received snapshot");
+            return None;
+        }
+    };
+    if recorded_hash(&received.sections).is_some_and(|hash| hash != state.state_hash()) {
+        tracing::error!("a received snapshot has the wrong hash, so its sender is damaged");
+        return None;
+    }
+    Some(state)
+}
+
+/// Replaces the current state by a verified one. No entries are applied meanwhile.
+async fn swap(
+    owner: &mut Checkpointer,
+    state: StateMachine,
+    metas: Vec<RunMeta>,
+) -> Result<(), StorageError> {
+    let shared = owner.shared.clone();
+    shared.metrics.snapshot_apply_in_progress_total.inc();
+    let swapped = put_in_place(owner, state, metas).await;
+    shared.metrics.snapshot_apply_in_progress_total.dec();
+    swapped
+}
+
+async fn put_in_place(
+    owner: &mut Checkpointer,
+    state: StateMachine,
+    metas: Vec<RunMeta>,
+) -> Result<(), StorageError> {
+    let shared = owner.shared.clone();
+    let (image, index) = (state.image(), state.applied().index);
+    let mut manifest = owner.manifest(&image);
+    (manifest.installed, manifest.runs) = (true, metas.clone());
+    if let Err(error) = owner.store(&manifest).await {
+        let _stopping = shared.inbox.send(Event::AbortInstall).await;
+        return Err(error);
+    }
+    let (done, swapped) = oneshot::channel();
+    let swap = Swap { state, runs: metas, done };
+    let sent = shared.inbox.send(Event::Install(Box::new(swap))).await.is_ok();
+    if !sent || swapped.await.is_err() {
+        return Ok(());
+    }
+    tracing::info!(index, revision = image.revision, "snapshot installed");
+    let bytes = shared.checkpoints.applied_bytes();
+    owner.evicted = Revision::default();
+    owner.stored(&manifest, bytes).await
+}

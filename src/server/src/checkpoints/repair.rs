@@ -1,0 +1,318 @@
+//! Repairs damaged runs: fetches the lost values from other members, and then writes a new run.
+//!
+//! Keys, revisions and leases are in memory, so a damaged block loses only values. A damaged block
+//! is never served. A client that reads one of its values waits. Apply waits too, if an entry
+//! depends on the value.
+//!
+//! A repair has two steps:
+//!
+//! 1. A task fetches the values from other members into memory. It never waits for other tasks of
+//!    this member. Memory holds a digest of each value, and only a value that matches it is
+//!    accepted.
+//! 2. The owner of the directory writes a new run, which replaces the damaged run and all older
+//!    ones. The new run is the oldest, so it needs no tombstones that memory has already dropped
+//!    and that the damaged block may have held.
+//!
+//! If apply waits for a value that every other member has compacted, the value is lost. Then this
+//! member gives up its whole state and takes another member's, as in `lost_state`.
+
+use super::checkpointer::Checkpointer;
+use crate::data_files::table::to_place;
+use crate::member::readable::when_fetched;
+use crate::member::shared::{Shared, StopReason};
+use crate::startup::lost_state::alone;
+use crate::transport::streams::Peers;
+use bytes::Bytes;
+use detcd_env::recorder::{self, Standing};
+use detcd_env::yield_now;
+use detcd_proto::raftpb::{FetchValuesRequest, FetchedValue, RecordRevision};
+use detcd_raft::message::NodeId;
+use detcd_state::mvcc::record::{Record, Value};
+use detcd_state::mvcc::revision::Revision;
+use detcd_storage::error::StorageError;
+use detcd_storage::restore::to_stored;
+use detcd_storage::run::{self, Near, Run, RunMeta};
+use detcd_storage::run_writer::RunWriter;
+use std::sync::Arc;
+
+/// Records read in one step, while the state is locked.
+const CHUNK_RECORDS: usize = 256;
+/// The most values in one request.
+const ASKED_MAX: usize = 1024;
+/// The longest pause between two attempts to fetch lost values, in election timeouts.
+const PAUSE_MAX_ELECTIONS: u32 = 4;
+/// An answer ends once its values reach this size.
+const ANSWER_BYTES: usize = 1 << 20;
+/// A compaction revision before all records, so that every record in memory is included.
+const NOTHING_COMPACTED: i64 = -1;
+
+/// Fetches values that can't be read here; runs until the server stops.
+pub async fn run(shared: Arc<Shared>, peers: Arc<Peers>) {
+    let damage = &shared.runs.damage;
+    let mut pause = shared.election_timeout;
+    // The entry that apply waited for when a value was last found to be gone on all other members.
+    let mut gone_at = None;
+    loop {
+        let damaged = damage.wait().await;
+        for run in damage.take_unreported() {
+            tracing::error!(file = run::file_name(run), "a data file is damaged");
+            shared.env.recorder.record(&recorder::Event::Damaged { run });
+        }
+        let mut left = 0;
+        let mut gone = None;
+        for run in damaged {
+            let missing = heal(&shared, &peers, run).await;
+            left += missing.values;
+            gone = gone.or(missing.gone);
+        }
+        damage.end_round();
+        shared.watchers.wake();
+        shared.checkpoints.wake();
+        if left == 0 {
+            pause = shared.election_timeout;
+            continue;
+        }
+        tracing::error!(
+            values = left,
+            "damaged values could not be fetched from any member yet; trying again"
+        );
+        // Apply had the whole previous pause to continue with the values of the last round.
+        let waiting = damage.waiting_entry().filter(|_| gone.is_some());
+        if let Some(error) = gone.filter(|_| waiting.is_some() && waiting == gone_at) {
+            give_up(&shared, error);
+        }
+        gone_at = waiting;
+        shared.env.clock.sleep(pause).await;
+        pause = (2 * pause).min(PAUSE_MAX_ELECTIONS * shared.election_timeout);
+    }
+}
+
+/// Apply waits for a value that no member has, so this member gives up its state.
+fn give_up(shared: &Shared, damage: StorageError) {
+    let me = shared.member_id;
+    if !shared.state().members.iter().any(|member| member.id != me) {
+        shared.stop(StopReason::Disk(alone(damage).to_string()));
+        return;
+    }
+    let index = shared.view().applied;
+    let what = "no member has a damaged value any more: the whole state will come from another one";
+    tracing::error!(index, %damage, "{what}");
+    shared.state_mut().lose();
+    shared.set_standing(Standing::Quarantined);
+}
+
+/// The values that could not be fetched.
+struct Missing {
+    values: usize,
+    /// The damage behind a value that every other member has compacted.
+    gone: Option<StorageError>,
+}
+
+/// A value that should be in a run and can't be read.
+struct Wanted {
+    revision: Revision,
+    /// How many members have compacted it.
+    gone: usize,
+}
+
+/// Fetches the unreadable values of one run, and returns what is still missing.
+async fn heal(shared: &Arc<Shared>, peers: &Arc<Peers>, id: u64) -> Missing {
+    let Some(run) = shared.runs.get(id) else {
+        shared.runs.damage.forget(id);
+        return Missing { values: 0, gone: None };
+    };
+    let (mut wanted, error) = unreadable(shared, &run).await;
+    let missing = wanted.len();
+    let me = shared.member_id;
+    let mut others: Vec<NodeId> = shared.state().members.iter().map(|member| member.id).collect();
+    others.retain(|id| *id != me);
+    for other in &others {
+        if !wanted.is_empty() {
+            wanted = fetch(shared, peers, *other, wanted).await;
+        }
+    }
+    let values = missing - wanted.len();
+    shared.metrics.repaired_values_total.inc_by(values as u64);
+    if values > 0 {
+        tracing::warn!(file = run::file_name(id), values, "fetched damaged values from others");
+        shared.env.recorder.record(&recorder::Event::ValuesRepaired { run: id, values });
+    }
+    if wanted.is_empty() {
+        shared.runs.damage.healed(id);
+    }
+    let is_gone = wanted.iter().any(|value| value.gone == others.len());
+    Missing { values: wanted.len(), gone: error.filter(|_| is_gone) }
+}
+
+/// The values of a run that can't be read, and the first error.
+async fn unreadable(shared: &Arc<Shared>, run: &Run) -> (Vec<Wanted>, Option<StorageError>) {
+    let RunMeta { id, first, last, .. } = *run.meta();
+    let mut next = Some(Revision::new(first.main, first.sub));
+    let mut wanted = Vec::new();
+    let mut why = None;
+    let mut near = Near::default();
+    while let Some(from) = next {
+        let records;
+        (records, next) =
+            shared.state().store.records_at(from, last.main, NOTHING_COMPACTED, CHUNK_RECORDS);
+        for record in &records {
+            if let Value::Cold(location) = record.value
+                && location.run == id
+                && let Err(error) = run.value_near(to_place(location), &mut near).await
+            {
+                wanted.push(Wanted { revision: record.revision, gone: 0 });
+                why.get_or_insert(error);
+            }
+        }
+        yield_now().await;
+    }
+    (wanted, why)
+}
+
+/// Asks a member for values, and accepts those that match their digest. Returns the others.
+async fn fetch(
+    shared: &Arc<Shared>,
+    peers: &Arc<Peers>,
+    from: NodeId,
+    mut wanted: Vec<Wanted>,
+) -> Vec<Wanted> {
+    let Some(mut client) = peers.client(from) else { return wanted };
+    let mut missing = Vec::new();
+    while !wanted.is_empty() {
+        let asked = &wanted[..wanted.len().min(ASKED_MAX)];
+        let revision = |Wanted { revision, .. }: &Wanted| RecordRevision {
+            main: revision.main,
+            sub: revision.sub,
+        };
+        let revisions = asked.iter().map(revision).collect();
+        let request = FetchValuesRequest { header: Some(peers.header(from)), revisions };
+        let answer = tokio::select! {
+            biased;
+            answer = client.fetch_values(request) => answer,
+            () = shared.env.clock.sleep(2 * shared.election_timeout) => break,
+        };
+        let Ok(answer) = answer else { break };
+        let values = answer.into_inner().values;
+        if values.is_empty() {
+            break;
+        }
+        let answered = values.len().min(asked.len());
+        let mut state = shared.state_mut();
+        for (value, fetched) in wanted.drain(..answered).zip(&values) {
+            if !fetched.found || !state.store.heal(value.revision, &fetched.value) {
+                let gone = value.gone + usize::from(fetched.gone);
+                missing.push(Wanted { gone, ..value });
+            }
+        }
+    }
+    missing.append(&mut wanted);
+    missing
+}
+
+/// The answer to another member that asks for values, up to the size limit.
+pub async fn values(shared: &Shared, revisions: &[RecordRevision]) -> Vec<FetchedValue> {
+    let mut values = Vec::new();
+    let mut bytes = 0;
+    for revision in revisions {
+        let at = Revision::new(revision.main, revision.sub);
+        let known = when_fetched(shared, || shared.state().store.value_of(at)).await;
+        let gone = known.is_none() && revision.main <= shared.state().store.revision();
+        let value = known.and_then(Result::ok);
+        bytes += value.as_ref().map_or(0, Bytes::len);
+        let found = value.is_some();
+        values.push(FetchedValue { found, value: value.unwrap_or_default(), gone });
+        if bytes >= ANSWER_BYTES {
+            break;
+        }
+    }
+    values
+}
+
+impl Checkpointer {
+    /// Replaces damaged runs whose values are all in memory again.
+    ///
+    /// # Errors
+    /// When the disk fails for another reason than damage.
+    pub async fn repair(&mut self) -> Result<(), StorageError> {
+        let shared = self.shared.clone();
+        let damage = &shared.runs.damage;
+        while let Some(id) = damage.next_healed() {
+            let position = self.shared.runs.metas().iter().position(|meta| meta.id == id);
+            if let Some(position) = position {
+                let rebuilt = self.rebuild(position).await;
+                if !self.is_whole(rebuilt)? {
+                    // An older run must be healed first. This run goes back to the fetching task,
+                    // which pauses, so that the repair is not repeated at once.
+                    damage.report(id);
+                    return Ok(());
+                }
+                tracing::warn!(file = run::file_name(id), "a damaged data file was replaced");
+                self.shared.env.recorder.record(&recorder::Event::RunRepaired { run: id });
+            }
+            damage.forget(id);
+        }
+        self.take().await
+    }
+
+    /// Reports the damaged run if `done` is an error about damage, and then returns false.
+    pub(super) fn is_whole(&self, done: Result<(), StorageError>) -> Result<bool, StorageError> {
+        match done {
+            Ok(()) => Ok(true),
+            Err(StorageError::Damaged { path, offset, what }) => {
+                let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
+                let Some(id) = name.as_deref().and_then(run::parse_name) else {
+                    return Err(StorageError::Damaged { path, offset, what });
+                };
+                self.shared.runs.damage.report(id);
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Replaces this run and all older ones by a new run with the records that memory knows.
+    async fn rebuild(&mut self, position: usize) -> Result<(), StorageError> {
+        let up_to = self.shared.runs.metas()[position].last.main;
+        let id = self.next_run();
+        let mut writer = RunWriter::new(self.disk(), &self.dir, id, self.format())?;
+        let mut next = Some(Revision::default());
+        let mut near = Near::default();
+        // Without the pin, a compaction could remove a record from memory before the new run is
+        // written, while a reader still needs it.
+        let pin = {
+            let _state = self.shared.state();
+            self.shared.removal.pin()
+        };
+        while let Some(from) = next {
+            let records;
+            (records, next) = {
+                let state = self.shared.state();
+                state.store.records_at(from, up_to, NOTHING_COMPACTED, CHUNK_RECORDS)
+            };
+            for record in records {
+                let value = self.value(&record, &mut near).await?;
+                writer.push(&to_stored(record, value)).await?;
+            }
+            yield_now().await;
+        }
+        let written = writer.finish().await?;
+        if written.is_some() {
+            self.shared.runs.open(Run::open(&*self.disk(), &self.dir, id).await?);
+            self.moved(id).await?;
+        }
+        drop(pin);
+        self.shared.runs.replace(0..position + 1, written.map(|meta| meta.id));
+        // The fetched values are in memory, and some are older than `evicted`.
+        self.evicted = Revision::default();
+        Ok(())
+    }
+
+    async fn value(&self, record: &Record, near: &mut Near) -> Result<Bytes, StorageError> {
+        let location = match &record.value {
+            Value::Resident(value) => return Ok(value.clone()),
+            Value::Cold(location) => *location,
+        };
+        let run = self.shared.runs.get(location.run).expect("a cold value stands in an open run");
+        run.value_near(to_place(location), near).await
+    }
+}

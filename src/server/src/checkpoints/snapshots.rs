@@ -1,0 +1,209 @@
+//! Sends a checkpoint to a member whose log is too far behind.
+//!
+//! The transfer is one stream of bytes: the length of the manifest, the manifest, and its runs one
+//! after the other. It is cut into pieces with a checksum each. To resume an interrupted transfer,
+//! the receiver names the checkpoint and the number of bytes that it has. While a checkpoint is
+//! being sent, its files and the log after it are kept (`peers/transfers.rs`).
+
+use crate::member::event::Event;
+use crate::member::shared::Shared;
+use crate::member::throttle::{Pause, Throttle};
+use crate::metrics::hex;
+use crate::transport::streams::Peers;
+use bytes::{BufMut, Bytes, BytesMut};
+use detcd_env::clock::Mono;
+use detcd_env::recorder::Standing;
+use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
+use detcd_raft::message::{Index, NodeId};
+use detcd_storage::checkpoint::Checkpoint;
+use detcd_storage::error::StorageError;
+use detcd_storage::manifest::Manifest;
+use detcd_storage::run;
+use std::io;
+use std::sync::Arc;
+use tonic::Status;
+
+/// The transfer of a checkpoint to one member.
+pub struct Outgoing {
+    shared: Arc<Shared>,
+    peers: Arc<Peers>,
+    to: NodeId,
+    /// The number of this stream in `Transfers`, which holds the checkpoint. The stream itself must
+    /// not hold it: a stream that is never read is not dropped in time, and would keep the files
+    /// open.
+    stream: u64,
+    /// The length of the manifest, followed by the manifest.
+    head: Bytes,
+    offset: u64,
+    total: u64,
+    ended: bool,
+    begun: Mono,
+    throttle: Throttle,
+}
+
+impl Outgoing {
+    /// Opens the newest checkpoint, or the one that the receiver has already begun.
+    ///
+    /// # Errors
+    /// `NotFound` before the first checkpoint, `DataLoss` when all checkpoints are damaged,
+    /// `Internal` when they can't be read.
+    pub async fn open(
+        shared: &Arc<Shared>,
+        peers: &Arc<Peers>,
+        to: NodeId,
+        request: &FetchSnapshotRequest,
+    ) -> Result<Outgoing, Status> {
+        let begun = peers.transfers.begun(to, request.index).filter(|_| request.offset > 0);
+        // A different checkpoint must be sent from its start.
+        let offset = if begun.is_some() { request.offset } else { 0 };
+        let checkpoint = match begun {
+            Some(begun) => begun,
+            None => Arc::new(
+                newest(shared)
+                    .await
+                    .map_err(|error| refusal(&error))?
+                    .ok_or_else(|| Status::not_found("there is no checkpoint yet"))?,
+            ),
+        };
+        let manifest = checkpoint.manifest.encode();
+        let mut head = BytesMut::with_capacity(8 + manifest.len());
+        head.put_u64_le(manifest.len() as u64);
+        head.extend_from_slice(&manifest);
+        let runs: u64 = checkpoint.manifest.runs.iter().map(|run| run.bytes).sum();
+        let total = head.len() as u64 + runs;
+        let offset = offset.min(total);
+        let (shared, peers, head) = (shared.clone(), peers.clone(), head.freeze());
+        let begun = shared.env.clock.now();
+        let stream =
+            peers.transfers.enter(to, checkpoint, begun, shared.checkpoints.applied_bytes());
+        shared.metrics.snapshot_send_inflights_total.with_label_values(&[&hex(to)]).inc();
+        let (throttle, ended) = (Throttle::new(&shared, Pause::Full), false);
+        Ok(Outgoing { shared, peers, to, stream, head, offset, total, ended, begun, throttle })
+    }
+
+    /// The next piece; `None` at the end.
+    pub async fn next_piece(&mut self) -> Option<Result<SnapshotChunk, Status>> {
+        if self.ended {
+            return None;
+        }
+        let now = self.shared.env.clock.now();
+        let taken = self.peers.transfers.take(self.to, self.stream, self.offset, now);
+        let Some(checkpoint) = taken else {
+            self.ended = true;
+            return Some(Err(Status::aborted("this transfer was given up: begin anew")));
+        };
+        // An empty piece marks the end of the transfer.
+        self.ended = self.offset == self.total;
+        if self.ended {
+            self.peers.transfers.finish(self.to, self.stream);
+        }
+        let data = match self.read(&checkpoint).await {
+            Ok(data) => data,
+            Err(error) => {
+                self.ended = true;
+                report(&self.shared, &error);
+                return Some(Err(refusal(&error)));
+            }
+        };
+        self.throttle.pass(data.len(), &self.shared).await;
+        let (offset, crc32c) = (self.offset, crc32c::crc32c(&data));
+        self.offset += data.len() as u64;
+        Some(Ok(SnapshotChunk { offset, data, crc32c, total_bytes: self.total }))
+    }
+
+    async fn read(&self, checkpoint: &Checkpoint) -> Result<Bytes, StorageError> {
+        let (head, piece) = (self.head.len() as u64, self.shared.checkpoints.options.piece_bytes);
+        if self.offset < head {
+            let start = self.offset as usize;
+            return Ok(self.head.slice(start..self.head.len().min(start + piece)));
+        }
+        let mut start = head;
+        for run in &checkpoint.runs {
+            let end = start + run.meta().bytes;
+            if self.offset < end {
+                // Damaged data must not be sent, and it must be reported on this member for repair.
+                return run.piece(self.offset - start, piece).await;
+            }
+            start = end;
+        }
+        Ok(Bytes::new())
+    }
+}
+
+/// Waits for a checkpoint that includes the entry `index`; one is taken if necessary.
+///
+/// # Errors
+/// When this member's state is known to be damaged, or has not reached `index` within the request
+/// timeout.
+#[allow(clippy::result_large_err, reason = "a status is what the transport takes")]
+pub async fn await_checkpoint(shared: &Shared, index: Index) -> Result<(), Status> {
+    if shared.standing() == Standing::Quarantined {
+        return Err(Status::unavailable("the state of this member is damaged"));
+    }
+    tokio::select! {
+        biased;
+        () = shared.checkpoints.wait_for(index) => Ok(()),
+        () = shared.env.clock.sleep(shared.request_timeout()) => {
+            Err(Status::unavailable(format!("there is no checkpoint at {index} yet")))
+        }
+    }
+}
+
+/// The error for the receiver. After `DataLoss` it starts the transfer again from the beginning.
+fn refusal(error: &StorageError) -> Status {
+    match error {
+        StorageError::Damaged { .. } => Status::data_loss(error.to_string()),
+        _ => Status::internal(error.to_string()),
+    }
+}
+
+/// Reports damage for repair. Otherwise the next receiver of this checkpoint would get the same
+/// error.
+fn report(shared: &Shared, error: &StorageError) {
+    let StorageError::Damaged { path, .. } = error else { return };
+    let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
+    match name.as_deref().and_then(run::parse_name) {
+        Some(run) => shared.runs.damage.report(run),
+        None => {
+            shared.runs.damage.report_manifest();
+            shared.checkpoints.wake();
+        }
+    }
+}
+
+impl Drop for Outgoing {
+    fn drop(&mut self) {
+        let (peer, ok) = (self.to, self.offset == self.total);
+        let (metrics, to) = (&self.shared.metrics, hex(peer));
+        metrics.snapshot_send_inflights_total.with_label_values(&[&to]).dec();
+        if ok {
+            let took = (self.shared.env.clock.now() - self.begun).as_secs_f64();
+            metrics.snapshot_send_success.with_label_values(&[&to]).inc();
+            metrics.snapshot_send_total_duration_seconds.with_label_values(&[&to]).observe(took);
+        } else {
+            metrics.snapshot_send_failures.with_label_values(&[&to]).inc();
+        }
+        // If the inbox is full, the core tries again by itself after an election timeout.
+        let _full = self.shared.inbox.try_send(Event::SnapshotSent { peer, ok });
+    }
+}
+
+/// The newest undamaged checkpoint.
+async fn newest(shared: &Shared) -> Result<Option<Checkpoint>, StorageError> {
+    let (disk, dir) = (&*shared.env.disk, &*shared.checkpoints.run_dir);
+    let mut damaged = None;
+    for sequence in Manifest::sequences(disk, dir)? {
+        match Checkpoint::open(disk, dir, sequence).await {
+            Ok(found) => return Ok(Some(found)),
+            Err(error @ StorageError::Damaged { .. }) => {
+                report(shared, &error);
+                damaged.get_or_insert(error);
+            }
+            // This checkpoint was deleted after the file names were read, because a newer one has
+            // replaced it.
+            Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    damaged.map_or(Ok(None), Err)
+}

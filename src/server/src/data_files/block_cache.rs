@@ -1,0 +1,94 @@
+//! A cache of the blocks of runs that were read last. Neighbouring keys often have their values in
+//! the same block, and a range over values that are not in memory reads them one after the other.
+
+use bytes::Bytes;
+use detcd_env::locks::{Mutex, MutexGuard};
+use lru::LruCache;
+
+/// Identifies a block by the id of its run and its number in the run. Run ids are never reused, so
+/// the cache can't be out of date.
+pub type BlockId = (u64, usize);
+
+/// The most bytes of blocks in the cache.
+const BUDGET_BYTES: usize = if cfg!(test) { 1000 } else { 16 << 20 };
+
+/// Verified blocks, the most recently used first.
+pub struct BlockCache(Mutex<Inner>);
+
+/// Invariant: `bytes` is the sum of the lengths of all blocks.
+struct Inner {
+    blocks: LruCache<BlockId, Bytes>,
+    bytes: usize,
+}
+
+impl Default for BlockCache {
+    fn default() -> BlockCache {
+        BlockCache(Mutex::new(Inner { blocks: LruCache::unbounded(), bytes: 0 }))
+    }
+}
+
+impl BlockCache {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.0.lock().expect("no holder of the blocks panics and goes on")
+    }
+
+    /// The block, if it is in the cache.
+    pub fn get(&self, id: BlockId) -> Option<Bytes> {
+        self.lock().blocks.get(&id).cloned()
+    }
+
+    /// Adds a block. The least recently used blocks are dropped to make room.
+    pub fn keep(&self, id: BlockId, block: Bytes) {
+        let mut inner = self.lock();
+        inner.bytes += block.len();
+        if let Some(replaced) = inner.blocks.put(id, block) {
+            inner.bytes -= replaced.len();
+        }
+        while inner.bytes > BUDGET_BYTES
+            && let Some((_, oldest)) = inner.blocks.pop_lru()
+        {
+            inner.bytes -= oldest.len();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a block is in the cache. If it is not, this adds it.
+    fn is_kept(cache: &BlockCache, id: BlockId, length: usize) -> bool {
+        let block = Bytes::from(vec![7; length]);
+        match cache.get(id) {
+            Some(kept) => {
+                assert_eq!(kept, block);
+                true
+            }
+            None => {
+                cache.keep(id, block);
+                false
+            }
+        }
+    }
+
+    #[test]
+    fn the_blocks_used_last_are_kept() {
+        let cache = BlockCache::default();
+        assert!(!is_kept(&cache, (1, 0), 400));
+        assert!(!is_kept(&cache, (1, 1), 400));
+        assert!(is_kept(&cache, (1, 0), 400));
+        assert!(!is_kept(&cache, (2, 0), 400), "a run of its own");
+        assert!(is_kept(&cache, (1, 0), 400), "it was used since");
+        assert!(!is_kept(&cache, (1, 1), 400), "it made room");
+    }
+
+    #[test]
+    fn what_is_larger_than_the_budget_is_not_kept() {
+        let cache = BlockCache::default();
+        assert!(!is_kept(&cache, (1, 0), 400));
+        assert!(!is_kept(&cache, (1, 1), 2000));
+        assert!(!is_kept(&cache, (1, 1), 2000));
+        assert!(!is_kept(&cache, (1, 0), 400), "it was the first to go");
+        assert!(is_kept(&cache, (1, 0), 400));
+    }
+}

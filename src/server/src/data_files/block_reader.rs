@@ -1,0 +1,131 @@
+//! Reads blocks of runs while the caller holds the state lock, without ever waiting for the disk.
+//!
+//! The state lock blocks all other tasks. So if a block is not in the page cache, the read fails
+//! and the block is noted. The reader then releases the lock, fetches the noted blocks, and tries
+//! again (`member/readable.rs`). The fetched blocks stay available until the reader is done,
+//! however small the cache is, so each attempt gets further than the one before.
+
+use super::block_cache::{BlockCache, BlockId};
+use bytes::Bytes;
+use detcd_storage::error::StorageError;
+use detcd_storage::run::Run;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// The most blocks fetched at once. Each takes a thread of the blocking pool, which fsyncs need
+/// too.
+const FETCHES_MAX: usize = 64;
+
+/// A block that can't be read, or does not verify.
+#[derive(Clone, Copy, Debug)]
+pub struct Damaged;
+
+/// The blocks that one reader needs, over all of its attempts.
+#[derive(Default)]
+pub struct NeededBlocks {
+    /// Blocks that the last attempt could not read.
+    missing: BTreeSet<BlockId>,
+    /// Blocks that were read or fetched since the first one was missing.
+    held: BTreeMap<BlockId, Result<Bytes, Damaged>>,
+    holds: bool,
+}
+
+impl NeededBlocks {
+    /// Like the default, but also keeps the blocks that are read before one is missing. A reader
+    /// needs this if it reads a value twice and must not fail the second time.
+    pub fn holding() -> NeededBlocks {
+        NeededBlocks { holds: true, ..NeededBlocks::default() }
+    }
+
+    /// Whether the last attempt missed a block that can be fetched.
+    pub fn lacks_some(&self) -> bool {
+        !self.missing.is_empty()
+    }
+
+    /// Releases the kept blocks, but still knows which ones were missing.
+    pub fn release(&mut self) {
+        self.held.clear();
+    }
+}
+
+thread_local! {
+    /// The needs of the reader whose attempt is running on this thread.
+    static NEEDS: RefCell<Option<NeededBlocks>> = const { RefCell::new(None) };
+}
+
+/// Reads blocks from the cache and from the runs.
+pub struct BlockReader {
+    cache: BlockCache,
+    fetches: Semaphore,
+}
+
+impl Default for BlockReader {
+    fn default() -> BlockReader {
+        BlockReader { cache: BlockCache::default(), fetches: Semaphore::new(FETCHES_MAX) }
+    }
+}
+
+impl BlockReader {
+    /// Runs one attempt of a reader.
+    pub fn attempt<T>(&self, needs: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
+        needs.missing.clear();
+        NEEDS.set(Some(std::mem::take(needs)));
+        let answer = read();
+        *needs = NEEDS.take().expect("a thread makes one attempt at a time");
+        answer
+    }
+
+    /// The records of a block; `None` if that would mean waiting for the disk.
+    pub fn now(&self, run: &Run, number: usize) -> Result<Option<Bytes>, Damaged> {
+        let id = (run.meta().id, number);
+        let held = NEEDS.with_borrow(|needs| needs.as_ref()?.held.get(&id).cloned());
+        if let Some(held) = held {
+            return held.map(Some);
+        }
+        let block = match self.cache.get(id) {
+            Some(block) => Some(block),
+            None => {
+                let read = run.block_now(number).map_err(damaged)?;
+                read.inspect(|block| self.cache.keep(id, block.clone()))
+            }
+        };
+        NEEDS.with_borrow_mut(|needs| match (needs, &block) {
+            (Some(needs), Some(block)) if needs.holds => {
+                needs.held.insert(id, Ok(block.clone()));
+            }
+            (Some(needs), None) => {
+                needs.missing.insert(id);
+            }
+            _ => {}
+        });
+        Ok(block)
+    }
+
+    /// Fetches the blocks that the last attempt missed. `find` returns an open run by its id.
+    pub async fn fetch(&self, needs: &mut NeededBlocks, find: impl Fn(u64) -> Option<Arc<Run>>) {
+        needs.holds = true;
+        let missing = std::mem::take(&mut needs.missing);
+        // A closed run was rewritten, and its values are in another run now.
+        let open = missing.into_iter().filter_map(|id| Some((id, find(id.0)?)));
+        let fetched = open.map(|(id, run)| async move { (id, self.wait_for(&run, id).await) });
+        needs.held.extend(futures::future::join_all(fetched).await);
+    }
+
+    async fn wait_for(&self, run: &Run, id: BlockId) -> Result<Bytes, Damaged> {
+        let _permit = self.fetches.acquire().await.expect("nobody closes it");
+        // Another reader may have fetched the same block meanwhile.
+        if let Some(block) = self.cache.get(id) {
+            return Ok(block);
+        }
+        let block = run.block(id.1).await.map_err(damaged)?;
+        self.cache.keep(id, block.clone());
+        Ok(block)
+    }
+}
+
+fn damaged(error: StorageError) -> Damaged {
+    tracing::debug!(%error, "cannot read a block of a data file");
+    Damaged
+}

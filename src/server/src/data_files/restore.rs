@@ -1,0 +1,269 @@
+//! Fills a store from the runs of a checkpoint.
+
+use super::load::{Loaded, parts, to_lent};
+use super::outline::{self, Outlines};
+use super::table::RunTable;
+use detcd_env::yield_now;
+use detcd_state::mvcc::restore::{Restore, Restored};
+use detcd_state::mvcc::store::Store;
+use detcd_storage::error::StorageError;
+use detcd_storage::record::RecordRevision;
+use detcd_storage::run::{Run, RunMeta};
+use futures::{Stream, StreamExt};
+use std::pin::pin;
+use std::sync::Arc;
+
+/// Parts of a run that are read and prepared at the same time.
+const PARTS_AHEAD: usize = 4;
+
+/// Fills a store from open runs. If the runs together exceed `budget_bytes`, the values stay on
+/// disk; then they are not even read where an outline tells enough.
+///
+/// # Errors
+/// When a run is damaged or can't be read.
+pub async fn restore(
+    table: &Arc<RunTable>,
+    runs: &[RunMeta],
+    restored: Restored,
+    budget_bytes: u64,
+    outlines: Option<&Outlines>,
+) -> Result<Store, StorageError> {
+    let open = |meta: &RunMeta| table.get(meta.id).expect("the runs of a state are open");
+    let runs: Vec<Arc<Run>> = runs.iter().map(open).collect();
+    let bytes = runs.iter().map(|run| run.plain_bytes()).sum();
+    let mut loader = Loader::new(table, bytes, budget_bytes);
+    for run in &runs {
+        loader.add(run, outlines).await?;
+    }
+    Ok(loader.finish(restored))
+}
+
+/// Fills a store with one run after the other.
+pub struct Loader {
+    restore: Restore,
+    /// How many more bytes of runs may have their values in memory.
+    room_bytes: u64,
+}
+
+impl Loader {
+    /// `least_bytes` is what all runs together are known to hold. It may be too low.
+    pub fn new(table: &Arc<RunTable>, least_bytes: u64, budget_bytes: u64) -> Loader {
+        let room_bytes = if least_bytes > budget_bytes { 0 } else { budget_bytes };
+        Loader { restore: Restore::new(Some(table.clone())), room_bytes }
+    }
+
+    /// Enters the records of the next run.
+    ///
+    /// # Errors
+    /// When the run is damaged or can't be read. The loader is then useless.
+    pub async fn add(
+        &mut self,
+        run: &Arc<Run>,
+        outlines: Option<&Outlines>,
+    ) -> Result<(), StorageError> {
+        let is_cold = run.plain_bytes() > self.room_bytes;
+        self.room_bytes = self.room_bytes.saturating_sub(run.plain_bytes());
+        let mut last = None;
+        if is_cold
+            && let Some(outlines) = outlines
+            && let Some(outline) = outlines.open(run).await
+        {
+            let of_run = run.clone();
+            let load = move |stored| outline::load(&of_run, stored);
+            let records = parts(&outline, RecordRevision::default(), PARTS_AHEAD, load);
+            if let Err(error) = enter(&mut self.restore, records, &mut last, is_cold).await {
+                tracing::warn!(%error, "an outline can't be used; reading the values themselves");
+            }
+        }
+        if last != Some(run.meta().last) {
+            let load = |stored| Ok(Loaded::new(stored));
+            let records = parts(run, last.unwrap_or_default(), PARTS_AHEAD, load);
+            enter(&mut self.restore, records, &mut last, is_cold).await?;
+        }
+        Ok(())
+    }
+
+    /// The store. All its runs must be open in the table by now.
+    pub fn finish(self, restored: Restored) -> Store {
+        self.restore.finish(restored)
+    }
+}
+
+/// Enters the records after `last`, and keeps `last` at the one that was entered last.
+async fn enter(
+    restore: &mut Restore,
+    parts: impl Stream<Item = Result<Vec<Loaded>, StorageError>>,
+    last: &mut Option<RecordRevision>,
+    is_cold: bool,
+) -> Result<(), StorageError> {
+    let mut parts = pin!(parts);
+    while let Some(part) = parts.next().await {
+        for Loaded { record, location, digest } in part? {
+            if Some(record.revision()) > *last {
+                *last = Some(record.revision());
+                restore.take(to_lent(&record), digest, location.filter(|_| is_cold));
+            }
+        }
+        yield_now().await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_env::clock::ManualClock;
+    use detcd_env::disk::Disk;
+    use detcd_env::mem_disk::MemDisk;
+    use detcd_env::pace::Pace;
+    use detcd_storage::record::Record;
+    use detcd_storage::run::{Format, file_name};
+    use detcd_storage::run_writer::{RunWriter, write_run};
+    use std::collections::BTreeSet;
+    use std::path::{Path, PathBuf};
+
+    const LAST: i64 = 2000;
+
+    /// Some puts with values and without, and some tombstones.
+    fn records() -> impl Iterator<Item = Record> {
+        (2..=LAST).map(|main| {
+            let tombstone = main % 7 == 0;
+            let or_zero = |number| if tombstone { 0 } else { number };
+            let length = if tombstone || main % 5 == 0 { 0 } else { 500 + main as usize };
+            Record {
+                main,
+                sub: 0,
+                tombstone,
+                key: format!("key {}", if tombstone { main - 1 } else { main }).into(),
+                create_revision: or_zero(main),
+                version: or_zero(1),
+                lease: or_zero(main % 2),
+                value: vec![main as u8; length].into(),
+            }
+        })
+    }
+
+    struct Member {
+        disk: MemDisk,
+        dir: PathBuf,
+        run: Arc<Run>,
+    }
+
+    impl Member {
+        async fn new(id: u64) -> Member {
+            let (memory, dir) = (MemDisk::new(), PathBuf::from("/runs"));
+            let disk: Arc<dyn Disk> = Arc::new(memory.clone());
+            disk.create_dir_all(&dir).expect("in memory");
+            let written = write_run(&disk, &dir, (id, Format::Plain), records(), |_, _| {}).await;
+            written.expect("in memory").expect("there are records");
+            let run = Arc::new(Run::open(&*disk, &dir, id).await.expect("it was written"));
+            assert_eq!(outline::list(&*disk, &dir).expect("in memory"), BTreeSet::new());
+            let mut pace = Pace::new(Arc::new(ManualClock::new()));
+            outline::write(&disk, &dir, &run, &mut pace).await.expect("in memory");
+            assert_eq!(outline::list(&*disk, &dir).expect("in memory"), [id].into());
+            Member { disk: memory, dir, run }
+        }
+
+        /// Changes a byte in the middle of a file.
+        fn damage(&self, path: &Path) {
+            let path = self.dir.join(path).join(file_name(self.run.meta().id));
+            let mut bytes = self.disk.contents(&path).expect("it was written");
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 1;
+            self.disk.set_contents(&path, bytes);
+        }
+
+        /// Rewrites the run by its outline, and checks that the wanted records are left.
+        async fn rewrite(&self, keep: fn(&Record) -> bool) -> Result<(), StorageError> {
+            let outline = outline::open(&self.disk, &self.dir, &self.run).await.expect("it fits");
+            let writer = RunWriter::new(Arc::new(self.disk.clone()), &self.dir, 9, Format::Plain)?;
+            let mut pace = Pace::new(Arc::new(ManualClock::new()));
+            outline::rewrite(writer, (&self.run, &outline), keep, &mut pace).await?;
+            let run = Run::open(&self.disk, &self.dir, 9).await?;
+            let mut scan = run.scan();
+            for wanted in records().filter(keep).map(Some).chain([None]) {
+                assert_eq!(scan.next().await?.map(|stored| stored.record), wanted);
+            }
+            Ok(())
+        }
+
+        /// The state hash after a start that may use the outlines of these runs.
+        async fn start(&self, runs: &[u64]) -> Result<u64, StorageError> {
+            let (disk, run_dir) = (Arc::new(self.disk.clone()), self.dir.clone());
+            let outlines = Outlines { disk, run_dir, runs: runs.iter().copied().collect() };
+            let run = Run::open(&self.disk, &self.dir, self.run.meta().id).await?;
+            let table = Arc::new(RunTable::new(vec![run]));
+            let restored = Restored { revision: LAST, compact_revision: -1 };
+            let store = restore(&table, &table.metas(), restored, 0, Some(&outlines)).await?;
+            assert_eq!(store.resident_bytes(), 0);
+            for record in records().filter(|record| !record.tombstone) {
+                let found = store.value_at(&record.key, record.main).expect("it was put");
+                assert_eq!((found.value, found.lease), (record.value, record.lease));
+            }
+            Ok(store.state_hash())
+        }
+    }
+
+    #[tokio::test]
+    async fn an_outline_gives_the_same_state_as_its_run() {
+        let member = Member::new(1).await;
+        let from_run = member.start(&[]).await.expect("it is whole");
+        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_run);
+        // Of a damaged outline, the records before the damage are used. That of another run is not.
+        member.damage(Path::new("outlines"));
+        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_run);
+        let other = Member::new(2).await;
+        let path = |id| Path::new("/runs/outlines").join(file_name(id));
+        member.disk.set_contents(&path(1), other.disk.contents(&path(2)).expect("it was written"));
+        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_run);
+    }
+
+    #[tokio::test]
+    async fn a_run_that_holds_more_than_was_known_stays_within_the_budget() {
+        let (member, table) = (Member::new(1).await, Arc::new(RunTable::new(Vec::new())));
+        table.open(member.run.clone());
+        let bytes = member.run.plain_bytes();
+        for (budget, is_in_memory) in [(bytes, true), (bytes - 1, false)] {
+            let mut loader = Loader::new(&table, 0, budget);
+            loader.add(&member.run, None).await.expect("it is whole");
+            let store = loader.finish(Restored { revision: LAST, compact_revision: -1 });
+            assert_eq!(store.resident_bytes() > 0, is_in_memory);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_rewrite_reads_only_the_values_that_it_keeps() {
+        let member = Member::new(1).await;
+        member.damage(Path::new(""));
+        member
+            .rewrite(|record| record.tombstone || record.main < 20)
+            .await
+            .expect("these are whole");
+        member.rewrite(|_| true).await.expect_err("a value is damaged");
+    }
+
+    #[tokio::test]
+    async fn a_rewrite_goes_on_with_the_run_where_the_outline_is_damaged() {
+        let member = Member::new(1).await;
+        member.damage(Path::new("outlines"));
+        member.rewrite(|record| record.main % 3 != 0).await.expect("the run is whole");
+    }
+
+    #[tokio::test]
+    async fn a_run_with_an_outline_is_not_read() {
+        let member = Member::new(1).await;
+        let run = member.run.clone();
+        let (disk, run_dir) = (Arc::new(member.disk.clone()), member.dir.clone());
+        let outlines = Outlines { disk, run_dir, runs: [1].into() };
+        let table = Arc::new(RunTable::new(vec![
+            Run::open(&member.disk, &member.dir, 1).await.expect("it was written"),
+        ]));
+        member.damage(Path::new(""));
+        let restored = Restored { revision: LAST, compact_revision: -1 };
+        let metas = table.metas();
+        let start = |outlines| restore(&table, &metas, restored, 0, outlines);
+        assert!(start(None).await.is_err());
+        let store = start(Some(&outlines)).await.expect("no value is read");
+        assert_eq!(store.revision(), run.meta().last.main);
+    }
+}

@@ -1,0 +1,349 @@
+//! The table of the open runs that hold the state on disk, and how much of each run is still live.
+
+use super::block_reader::{BlockReader, Damaged, NeededBlocks};
+use super::damage::Damage;
+use bytes::Bytes;
+use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_proto::error::{Error, Result};
+use detcd_state::mvcc::record::{ColdValues, Location, Record, Swept, Value};
+use detcd_state::mvcc::revision::Revision;
+use detcd_storage::record as stored;
+use detcd_storage::record::{RecordRevision, ValuePlace};
+use detcd_storage::run::{Run, RunMeta};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The approximate size of a record in a run, without its key and its value.
+const RECORD_OVERHEAD_BYTES: u64 = 12;
+
+/// The open runs of one state. Values that are not in memory are read through this table.
+///
+/// Invariants:
+/// - `current` ascends: all revisions of a run are before those of the next run.
+/// - Every value that the store holds as cold is in a run of `open`.
+pub struct RunTable {
+    inner: Mutex<Inner>,
+    /// The damage found in the runs.
+    pub damage: Damage,
+    blocks: BlockReader,
+    /// The number of values read from runs so far.
+    reads: AtomicU64,
+}
+
+#[derive(Default)]
+struct Inner {
+    open: BTreeMap<u64, Arc<Run>>,
+    current: Vec<Counted>,
+    /// Runs that do not belong to the state, although some of its values can be read only there.
+    held: BTreeSet<u64>,
+    /// Tombstones that memory has dropped, and that are newer than the last run.
+    buried: Vec<(Revision, Bytes)>,
+}
+
+/// A run of the state, and how many of its bytes a rewrite would save.
+#[derive(Clone, Copy)]
+struct Counted {
+    meta: RunMeta,
+    /// The length of the run if nothing was compressed. The dead bytes are counted in this way.
+    plain_bytes: u64,
+    /// Bytes of dead records that a rewrite can always drop.
+    dead: u64,
+    /// Bytes of dead tombstones, which a rewrite can drop only if there is no older run.
+    dead_tombstones: u64,
+}
+
+impl Counted {
+    fn new(run: &Run) -> Counted {
+        let (meta, plain_bytes) = (*run.meta(), run.plain_bytes());
+        Counted { meta, plain_bytes, dead: 0, dead_tombstones: 0 }
+    }
+
+    fn meta(&self, is_oldest: bool) -> RunMeta {
+        let dead = self.dead + if is_oldest { self.dead_tombstones } else { 0 };
+        let live = self.plain_bytes.saturating_sub(dead);
+        // Live and dead records probably compress alike.
+        let live_bytes =
+            u128::from(live) * u128::from(self.meta.bytes) / u128::from(self.plain_bytes);
+        RunMeta { live_bytes: live_bytes as u64, ..self.meta }
+    }
+}
+
+impl RunTable {
+    /// Creates a table of these runs, which must be in the order of their revisions.
+    pub fn new(runs: Vec<Run>) -> RunTable {
+        let mut inner = Inner::default();
+        for run in runs {
+            inner.current.push(Counted::new(&run));
+            inner.open.insert(run.meta().id, Arc::new(run));
+        }
+        RunTable {
+            inner: Mutex::new(inner),
+            damage: Damage::default(),
+            blocks: BlockReader::default(),
+            reads: AtomicU64::new(0),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().expect("no holder of the runs panics and goes on")
+    }
+
+    /// The runs in order, each with the number of bytes that a rewrite would keep.
+    pub fn metas(&self) -> Vec<RunMeta> {
+        let inner = self.lock();
+        inner.current.iter().enumerate().map(|(n, run)| run.meta(n == 0)).collect()
+    }
+
+    /// The number of open runs. Each uses a file descriptor.
+    pub fn open_count(&self) -> usize {
+        self.lock().open.len()
+    }
+
+    pub fn get(&self, id: u64) -> Option<Arc<Run>> {
+        self.lock().open.get(&id).cloned()
+    }
+
+    /// Makes a run readable that does not belong to the state yet.
+    pub fn open(&self, run: impl Into<Arc<Run>>) {
+        let run = run.into();
+        self.lock().open.insert(run.meta().id, run);
+    }
+
+    /// Keeps a run open until another state is installed. The run was to join the state, but it was
+    /// found damaged after some values had been moved to it. On the disk, those values are still at
+    /// their old places too.
+    pub fn hold(&self, id: u64) {
+        self.lock().held.insert(id);
+    }
+
+    /// Adds an open run after all others.
+    pub fn append(&self, id: u64) {
+        let mut inner = self.lock();
+        let run = Counted::new(&inner.open[&id]);
+        if let Some(last) = inner.current.last() {
+            assert!(run.meta.first > last.meta.last, "run {id} overlaps run {}", last.meta.id);
+        }
+        inner.current.push(run);
+        inner.buried.retain(|(revision, _)| *revision > to_revision(run.meta.last));
+    }
+
+    /// Sets the runs of the state. They must be open already.
+    pub fn set_current(&self, runs: &[RunMeta]) {
+        let mut inner = self.lock();
+        let open = |run: &RunMeta| inner.open.get(&run.id).expect("the runs of a state are open");
+        inner.current = runs.iter().map(|run| Counted::new(open(run))).collect();
+        inner.buried.clear();
+        inner.held.clear();
+    }
+
+    /// Replaces some runs by an open run or by nothing. They stay readable until `close_others`.
+    pub fn replace(&self, range: Range<usize>, id: Option<u64>) {
+        let mut inner = self.lock();
+        let new = id.map(|id| Counted::new(&inner.open[&id]));
+        inner.current.splice(range, new);
+    }
+
+    /// Closes all runs that the state does not need.
+    pub fn close_others(&self) {
+        let mut inner = self.lock();
+        let mut needed: BTreeSet<u64> = inner.current.iter().map(|run| run.meta.id).collect();
+        needed.extend(&inner.held);
+        inner.open.retain(|id, _| needed.contains(id));
+        self.damage.retain(|id| needed.contains(&id));
+    }
+
+    /// The number of values read from runs so far.
+    pub fn reads(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
+    }
+
+    /// Runs one attempt to read values while the caller holds the state lock. Afterwards `needs`
+    /// says which blocks were missing.
+    pub fn attempt<T>(&self, needs: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
+        self.blocks.attempt(needs, read)
+    }
+
+    /// Fetches the blocks that the last attempt missed. The caller must not hold the state lock.
+    pub async fn fetch(&self, needs: &mut NeededBlocks) {
+        self.blocks.fetch(needs, |id| self.get(id)).await;
+    }
+
+    /// Counts the records that compaction has removed.
+    pub fn count_swept(&self, swept: Vec<Swept>) {
+        let mut inner = self.lock();
+        for Swept { revision, tombstone, bytes } in swept {
+            let at = inner.current.partition_point(|run| to_revision(run.meta.last) < revision);
+            let bytes = u64::from(bytes) + RECORD_OVERHEAD_BYTES;
+            let is_first = inner.current.is_empty();
+            match (inner.current.get_mut(at), tombstone) {
+                (Some(run), Some(_)) => run.dead_tombstones += bytes,
+                (Some(run), None) => run.dead += bytes,
+                (None, Some(key)) if !is_first => inner.buried.push((revision, key)),
+                // A record that is in no run yet will never be written to one.
+                (None, _) => {}
+            }
+        }
+    }
+
+    /// The tombstones up to revision `up_to`, in order, that memory has dropped and that are in no
+    /// run yet, although older runs may still hold the deleted keys.
+    pub fn buried(&self, up_to: i64) -> Vec<(Revision, Bytes)> {
+        let mut buried = self.lock().buried.clone();
+        buried.retain(|(revision, _)| revision.main <= up_to);
+        buried.sort_unstable();
+        buried
+    }
+}
+
+impl ColdValues for RunTable {
+    fn read(&self, location: Location) -> Result<Bytes> {
+        let (id, place) = (location.run, to_place(location));
+        let run = self.get(id);
+        let run = run.unwrap_or_else(|| panic!("a value stands in run {id}, which is closed"));
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        let Some(number) = run.block_of(place) else { return Ok(Bytes::new()) };
+        match self.blocks.now(&run, number) {
+            Ok(Some(records)) => Ok(run.value_in(place, number, &records)),
+            Ok(None) => Err(Error::Unreadable),
+            Err(Damaged) => {
+                self.damage.report(id);
+                Err(Error::Unreadable)
+            }
+        }
+    }
+}
+
+pub fn to_place(location: Location) -> ValuePlace {
+    ValuePlace { run: location.run, offset: location.offset, length: location.len }
+}
+
+pub fn to_revision(revision: RecordRevision) -> Revision {
+    Revision::new(revision.main, revision.sub)
+}
+
+/// Converts a record of a run to one of the store.
+pub fn to_record(record: stored::Record) -> Record {
+    Record {
+        revision: Revision::new(record.main, record.sub),
+        tombstone: record.tombstone,
+        key: record.key,
+        create_revision: record.create_revision,
+        version: record.version,
+        lease: record.lease,
+        value: Value::Resident(record.value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data_files::restore::restore;
+    use detcd_env::disk::Disk;
+    use detcd_env::mem_disk::MemDisk;
+    use detcd_state::mvcc::restore::Restored;
+    use detcd_state::mvcc::store::Store;
+    use detcd_storage::run::{Format, file_name};
+    use detcd_storage::run_writer::write_run;
+    use futures::executor::block_on;
+    use std::path::Path;
+    use std::time::Duration;
+
+    /// A table with one run of these records.
+    async fn table_of(disk: &MemDisk, records: Vec<stored::Record>) -> Arc<RunTable> {
+        let dir = Path::new("/runs");
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        disk.create_dir_all(dir).expect("in memory");
+        let written =
+            write_run(&disk, dir, (1, Format::Plain), records.into_iter(), |_, _| {}).await;
+        written.expect("in memory").expect("there are records");
+        let run = Run::open(&*disk, dir, 1).await.expect("it was written");
+        Arc::new(RunTable::new(vec![run]))
+    }
+
+    fn record(main: i64, value: impl Into<Bytes>) -> stored::Record {
+        stored::Record {
+            main,
+            sub: 0,
+            tombstone: false,
+            key: Bytes::from(format!("key {main}")),
+            create_revision: main,
+            version: 1,
+            lease: 0,
+            value: value.into(),
+        }
+    }
+
+    /// A table with `key 2`, whose value is empty, and `key 3`.
+    async fn table_of_one() -> Arc<RunTable> {
+        table_of(&MemDisk::new(), vec![record(2, ""), record(3, "some")]).await
+    }
+
+    /// Reads all values of a store in one attempt, and repeats it until it succeeds. Also returns
+    /// the number of attempts.
+    async fn read_all(table: &RunTable, store: &Store, last: i64) -> (Result<Vec<Bytes>>, usize) {
+        let (mut needs, mut attempts) = (NeededBlocks::default(), 0);
+        loop {
+            let value = |main| store.value_of(Revision::new(main, 0)).expect("it is there");
+            let values = table.attempt(&mut needs, || (2..=last).map(value).collect());
+            attempts += 1;
+            assert!(attempts < 100, "it never ends");
+            if !needs.lacks_some() {
+                return (values, attempts);
+            }
+            table.fetch(&mut needs).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn what_was_fetched_stays_until_all_is_there() {
+        // Each value fills a block, and a block is larger than the cache.
+        const LAST: i64 = 21;
+        let disk = MemDisk::new();
+        let values: Vec<Bytes> = (2..=LAST).map(|main| vec![main as u8; 5000].into()).collect();
+        let records = (2..).zip(&values).map(|(main, value)| record(main, value.clone()));
+        let table = table_of(&disk, records.collect()).await;
+        let restored = Restored { revision: LAST, compact_revision: -1 };
+        let store = restore(&table, &table.metas(), restored, 0, None).await.expect("a whole run");
+        disk.delay_reads(Duration::from_millis(1));
+        let (read, attempts) = read_all(&table, &store, LAST).await;
+        assert_eq!(read.as_ref(), Ok(&values));
+        assert!(attempts > 1, "the disk was asked under the hold");
+        // A damaged block must not be fetched again and again.
+        let path = Path::new("/runs").join(file_name(1));
+        let mut bytes = disk.contents(&path).expect("it was written");
+        bytes[50_000] ^= 1;
+        disk.set_contents(&path, bytes);
+        let (read, _) = read_all(&table, &store, LAST).await;
+        assert_eq!(read, Err(Error::Unreadable));
+        assert!(table.damage.is_damaged(1));
+    }
+
+    #[tokio::test]
+    async fn an_empty_value_needs_no_run() {
+        let table = table_of_one().await;
+        let restored = Restored { revision: 3, compact_revision: -1 };
+        let store = restore(&table, &table.metas(), restored, 0, None).await.expect("a whole run");
+        let value = |key: &str| store.value_at(key.as_bytes(), 3).expect("it is there").value;
+        assert_eq!(store.resident_bytes(), 0);
+        assert_eq!((value("key 2"), value("key 3")), (Bytes::new(), Bytes::from("some")));
+        // A rewrite replaces the run, and moves only values that are on disk, so no empty ones.
+        table.set_current(&[]);
+        table.close_others();
+        assert_eq!(value("key 2"), Bytes::new());
+    }
+
+    #[test]
+    fn a_run_that_is_held_stays_open_until_another_state_comes() {
+        let table = block_on(table_of_one());
+        let is_open = || table.get(1).is_some();
+        table.hold(1);
+        table.replace(0..1, None);
+        table.close_others();
+        assert!(is_open());
+        table.set_current(&[]);
+        table.close_others();
+        assert!(!is_open());
+    }
+}

@@ -1,0 +1,170 @@
+//! Answers the requests of one connection. In HTTP/2 each call is a task.
+
+use crate::api::kv::Frequent;
+use crate::http::handshake::shown;
+use crate::http::site::{Role, Site, is_grpc, is_grpc_type};
+use crate::http::unary::{self, Rest};
+use crate::member::budget::Share;
+use detcd_env::clock::Mono;
+use detcd_env::signal::Signal;
+use detcd_env::wakes;
+use detcd_net::http2::call::Call;
+use detcd_net::http2::driver::Calls;
+use detcd_net::http2::head::Head;
+use detcd_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
+use hyper::body::Body as _;
+use hyper::header::{CONTENT_LENGTH, DATE, HeaderValue};
+use hyper::http::Extensions;
+use hyper::{Method, Request, Response, StatusCode};
+use std::mem::take;
+use std::net::IpAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+use tonic::body::Body;
+
+/// So many calls of a connection do not count against `Limits::max_open_call_bytes`. So a client
+/// that uses up that limit does not lock out the others.
+const FREE_CALLS: usize = 32;
+/// The memory of an open call without its headers. It was measured for a watch stream.
+const CALL_BYTES: usize = 14 << 10;
+/// Short headers take this many times their length in memory.
+const HEAD_FACTOR: usize = 4;
+
+/// The other end of one connection.
+pub struct Client {
+    pub site: Arc<Site>,
+    /// The client's address. A unix socket has none.
+    pub from: Option<IpAddr>,
+    /// The client's certificate and address. Each request gets a copy.
+    pub extensions: Extensions,
+    pub is_secure: bool,
+    /// When the client last sent something in HTTP/2.
+    pub heard: Signal<Mono>,
+}
+
+impl Client {
+    /// Answers any request.
+    pub async fn answer(&self, mut request: Request<Body>) -> Response<Body> {
+        *request.extensions_mut() = self.extensions.clone();
+        self.site.answer(request, self.is_secure).await
+    }
+
+    /// Refuses a call because too many are open.
+    fn refuse(&self, call: Call) {
+        let shared = self.site.handle.shared();
+        shared.metrics.refused_calls_total.inc();
+        if let Some(others) = self.site.refusals.allows(shared.env.clock.now()) {
+            tracing::warn!(
+                remote_addr = shown(self.from),
+                calls_on_connection = call.open_calls(),
+                others,
+                "refused a call because too many are open; look for a client that does not close \
+                 its watches or other streams"
+            );
+        }
+        call.refuse();
+    }
+
+    /// Serves a frequent call the short way, as far as that is possible.
+    async fn serve_frequent<T: Frequent>(&self, head: &mut Head, call: &Call) {
+        let rest = match &self.site.role {
+            Role::Clients(services, _) if !self.site.handle.shared().answers.is_full() => {
+                unary::answer::<T>(services.kv_methods(), &self.extensions, head, call).await
+            }
+            _ => Rest::Request(Body::new(call.body())),
+        };
+        if !matches!(rest, Rest::Nothing) {
+            // The box keeps the task of a short call small.
+            Box::pin(self.serve_rest(head, call, rest)).await;
+        }
+    }
+
+    async fn serve_rest(&self, head: &mut Head, call: &Call, rest: Rest) {
+        if !call.is_open() {
+            return;
+        }
+        let response = match rest {
+            Rest::Nothing => return,
+            Rest::Response(response) => self.site.counted(*response),
+            Rest::Request(body) => match head.take_request(body) {
+                Some(request) if is_grpc(request.headers()) => self.answer(request).await,
+                Some(request) => self.answer_page(request).await,
+                None => {
+                    let mut refusal = Response::new(Body::empty());
+                    *refusal.status_mut() = StatusCode::BAD_REQUEST;
+                    refusal
+                }
+            },
+        };
+        call.respond(response).await;
+    }
+
+    /// Answers a request that is no gRPC call, and adds what the library adds in HTTP/1.
+    async fn answer_page(&self, request: Request<Body>) -> Response<Body> {
+        let wants_body = request.method() != Method::HEAD;
+        let (mut head, body) = self.answer(request).await.into_parts();
+        let now = httpdate::fmt_http_date(UNIX_EPOCH + self.site.handle.shared().env.clock.wall());
+        head.headers.insert(DATE, HeaderValue::try_from(now).expect("a date is ASCII"));
+        if let Some(bytes) = body.size_hint().exact().filter(|bytes| *bytes > 0) {
+            head.headers.insert(CONTENT_LENGTH, bytes.into());
+        }
+        Response::from_parts(head, if wants_body { body } else { Body::empty() })
+    }
+}
+
+/// Starts the calls of one connection.
+pub struct ClientCalls(pub Arc<Client>);
+
+impl Calls for ClientCalls {
+    fn heard(&mut self) {
+        self.0.heard.set(self.0.site.handle.shared().env.clock.now());
+    }
+
+    fn start(&mut self, head: &mut Head, call: Call) {
+        let (budget, mut share) = (&self.0.site.handle.shared().open_calls, None);
+        if call.open_calls() > FREE_CALLS && !matches!(self.0.site.role, Role::Peers(_)) {
+            if budget.is_full() {
+                return self.0.refuse(call);
+            }
+            share = Some(budget.take(CALL_BYTES + HEAD_FACTOR * head.bytes()));
+        }
+        let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
+        let start = match head.path() {
+            b"/etcdserverpb.KV/Range" if is_grpc => start_frequent::<RangeRequest>,
+            b"/etcdserverpb.KV/Put" if is_grpc => start_frequent::<PutRequest>,
+            b"/etcdserverpb.KV/Txn" if is_grpc => start_frequent::<TxnRequest>,
+            _ => start_other,
+        };
+        start(self.0.clone(), take(head), call, share);
+    }
+}
+
+fn start_frequent<T: Frequent + 'static>(
+    client: Arc<Client>,
+    mut head: Head,
+    call: Call,
+    share: Option<Share>,
+) {
+    tokio::spawn(wakes::batched(Box::pin(async move {
+        until_ended(&call, pin!(client.serve_frequent::<T>(&mut head, &call))).await;
+        drop(share);
+    })));
+}
+
+fn start_other(client: Arc<Client>, mut head: Head, call: Call, share: Option<Share>) {
+    tokio::spawn(wakes::batched(Box::pin(async move {
+        let rest = Rest::Request(Body::new(call.body()));
+        until_ended(&call, pin!(client.serve_rest(&mut head, &call, rest))).await;
+        drop(share);
+    })));
+}
+
+/// Gives the work up when the client cancels its call.
+async fn until_ended(call: &Call, work: Pin<&mut impl Future<Output = ()>>) {
+    tokio::select! {
+        biased;
+        () = work => {}
+        () = call.ended() => {}
+    }
+}

@@ -1,0 +1,253 @@
+//! Serves one connection from its first byte to its end.
+
+use crate::api::audit::Address;
+use crate::http::calls::{Client, ClientCalls};
+use crate::http::gateway::paths::behind_prefix;
+use crate::http::places::Place;
+use crate::http::settings;
+use crate::http::site::{Site, is_grpc};
+use crate::member::state::Calls;
+use detcd_env::clock::{Clock, Mono};
+use detcd_env::signal::Signal;
+use detcd_net::http2::driver::Driver;
+use detcd_net::http2::frame::PREFACE;
+use detcd_net::http2::session::{Session, lock};
+use detcd_net::tls::listener::Accepted;
+use detcd_net::tls::stream::Stream;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::http::Extensions;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use std::convert::Infallible;
+use std::future::pending;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::sync::watch;
+use tonic::body::Body;
+
+/// How long the last answers may take to leave after the server has stopped, and how long a client
+/// may take to notice that its connection is closing.
+pub const DRAIN: Duration = Duration::from_secs(1);
+/// The time for the first request. An idle client can connect again when it needs to.
+const FIRST_REQUEST: Duration = Duration::from_secs(60);
+/// The time for the one request on a connection beyond the limit.
+const LATE: Duration = Duration::from_secs(5);
+
+/// Serves one connection to its end. Errors concern only its client.
+pub async fn serve(
+    accepted: Accepted,
+    site: Arc<Site>,
+    mut stopped: watch::Receiver<bool>,
+    _place: Place,
+) {
+    let from = accepted.from;
+    let address = from.map(Address).filter(|_| site.options.audit.is_some());
+    let opened = tokio::select! {
+        biased;
+        opened = Box::pin(site.door.open(accepted, site.calls() == Calls::Served)) => opened,
+        () = until_told(&mut stopped) => None,
+    };
+    let Some((mut stream, name)) = opened else { return };
+    let clock = site.handle.shared().env.clock.clone();
+    let first_by = clock.now() + FIRST_REQUEST;
+    let first = tokio::select! {
+        biased;
+        first = first_bytes(&mut stream) => first,
+        () = until_told(&mut stopped) => return,
+        () = clock.sleep_until(first_by) => return,
+    };
+    let mut extensions = Extensions::new();
+    name.map(|name| extensions.insert(name));
+    address.map(|address| extensions.insert(address));
+    let is_secure = matches!(stream, Stream::Secure(_));
+    let heard = Signal::new(clock.now());
+    let client = Arc::new(Client { site, from, extensions, is_secure, heard });
+    let mut ending = Ending { clock: &*clock, stopped, first_by };
+    if first == PREFACE {
+        let admitted = tokio::select! {
+            biased;
+            admitted = client.site.admit() => admitted,
+            () = until_told(&mut ending.stopped) => None,
+        };
+        // A gRPC client uses a connection only once the server has sent its settings.
+        if admitted.is_some() {
+            serve_http2(stream, client.clone(), &mut ending).await;
+        }
+        return;
+    }
+    let (reading, writing) = tokio::io::split(stream);
+    let socket = tokio::io::join(first.as_slice().chain(reading), writing);
+    Box::pin(serve_http1(socket, &client, &mut ending)).await;
+}
+
+/// Reads as many bytes as show whether the client speaks HTTP/2.
+async fn first_bytes(stream: &mut Stream) -> Vec<u8> {
+    let (mut first, mut filled) = (*PREFACE, 0);
+    while filled < PREFACE.len()
+        && first == *PREFACE
+        && let Ok(read @ 1..) = stream.read(&mut first[filled..]).await
+    {
+        filled += read;
+    }
+    first[..filled].to_vec()
+}
+
+async fn serve_http1(
+    socket: impl AsyncRead + AsyncWrite + Unpin,
+    client: &Client,
+    ending: &mut Ending<'_>,
+) {
+    let asked = AtomicBool::new(false);
+    let service = service_fn(|request: Request<Incoming>| {
+        asked.store(true, Ordering::Relaxed);
+        Box::pin(async {
+            let is_call =
+                is_grpc(request.headers()) || behind_prefix(request.uri().path()).is_some();
+            let _busy = match is_call {
+                // After an error, the library closes the connection without an answer.
+                true => Some(client.site.admit().await.ok_or("this member serves no clients")?),
+                false => None,
+            };
+            Ok::<_, &str>(client.answer(request.map(Body::new)).await)
+        })
+    });
+    let was_asked = || asked.load(Ordering::Relaxed);
+    let mut serving = pin!(settings::http1().serve_connection(TokioIo::new(socket), service));
+    let ended = tokio::select! {
+        biased;
+        ended = &mut serving => ended,
+        () = ending.is_due(was_asked) => {
+            serving.as_mut().graceful_shutdown();
+            tokio::select! {
+                biased;
+                ended = serving => ended,
+                () = ending.stays_silent(was_asked) => return,
+            }
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "a connection ended badly");
+    }
+}
+
+/// The driver is a task of its own, so that its turns do not poll the timers of this one.
+async fn serve_http2(stream: Stream, client: Arc<Client>, ending: &mut Ending<'_>) {
+    let session = Arc::new(Mutex::new(Session::new(settings::http2(&client.site))));
+    let mut driver =
+        tokio::spawn(Driver::new(stream, session.clone(), ClientCalls(client.clone())).run());
+    let (clock, was_asked) = (ending.clock, || lock(&session).was_asked());
+    let close = async {
+        ending.is_due(was_asked).await;
+        lock(&session).begin_close();
+        ending.stays_silent(was_asked).await;
+    };
+    tokio::select! {
+        biased;
+        ended = &mut driver => {
+            if let Ok(Err(error)) = ended {
+                tracing::debug!(%error, "a connection ended badly");
+            }
+        }
+        () = close => {}
+        () = drain(&client.site, &session, clock) => {}
+        () = ignores_ping(&client, &session, clock) => tracing::debug!("a ping was not answered"),
+    }
+    driver.abort();
+}
+
+/// Tells the client to go away once the member goes out of service. Completes if the client keeps
+/// the connection all the same, when its calls have ended or have had their time.
+async fn drain(site: &Site, session: &Mutex<Session>, clock: &dyn Clock) {
+    match site.closing().await {
+        Calls::Drained => lock(session).begin_close(),
+        Calls::Delayed | Calls::Served | Calls::Refused => lock(session).close(),
+    }
+    clock.sleep(DRAIN).await;
+    lock(session).close();
+    // The last call that was accepted has got an answer by then, if only that it has timed out.
+    let until = clock.now() + site.handle.shared().request_timeout() + DRAIN / 2;
+    while clock.now() < until && lock(session).open_streams() > 0 {
+        clock.sleep(DRAIN / 10).await;
+    }
+    // The last answers leave meanwhile.
+    clock.sleep(DRAIN / 10).await;
+}
+
+/// Pings a silent client, and completes if it still sends nothing.
+async fn ignores_ping(client: &Client, session: &Mutex<Session>, clock: &dyn Clock) {
+    loop {
+        let heard = client.heard.get();
+        clock.sleep_until(heard + settings::ping_interval(&client.site)).await;
+        if client.heard.get() == heard {
+            lock(session).ping();
+            tokio::select! {
+                biased;
+                _ = client.heard.wait_for(|last| *last != heard) => {}
+                () = clock.sleep(client.site.options.keepalive_timeout) => return,
+            }
+        }
+    }
+}
+
+/// The reasons for which the server closes a connection.
+struct Ending<'a> {
+    clock: &'a dyn Clock,
+    stopped: watch::Receiver<bool>,
+    /// The deadline for the first request.
+    first_by: Mono,
+}
+
+impl Ending<'_> {
+    /// Completes when the server stops, or the first request is late.
+    async fn is_due(&mut self, was_asked: impl Fn() -> bool) {
+        tokio::select! {
+            biased;
+            () = until_told(&mut self.stopped) => {}
+            () = silence(self.clock, self.first_by, was_asked) => {}
+        }
+    }
+
+    /// Completes if no request was on its way either. Such a request is still answered.
+    async fn stays_silent(&self, was_asked: impl Fn() -> bool) {
+        silence(self.clock, self.clock.now() + DRAIN, was_asked).await;
+    }
+}
+
+/// Answers one plain HTTP request on a connection beyond the limit, such as `/metrics`, and closes
+/// it.
+pub async fn serve_late(accepted: Accepted, site: Arc<Site>, _place: Place) {
+    let Some((stream, _)) = site.door.open(accepted, false).await else { return };
+    let is_secure = matches!(stream, Stream::Secure(_));
+    let service = service_fn(|request: Request<Incoming>| {
+        let (site, request) = (site.clone(), request.map(Body::new));
+        async move { Ok::<_, Infallible>(site.answer_page(None, request, is_secure).await) }
+    });
+    let mut builder = settings::http1();
+    let answered = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service);
+    tokio::select! {
+        biased;
+        ended = answered => {
+            if let Err(error) = ended {
+                tracing::debug!(%error, "a connection beyond the limit asked for nothing plain");
+            }
+        }
+        () = site.handle.shared().env.clock.sleep(LATE) => {}
+    }
+}
+
+async fn until_told(stopped: &mut watch::Receiver<bool>) {
+    // If the sender is gone, the server is stopping too.
+    drop(stopped.wait_for(|stopped| *stopped).await);
+}
+
+/// Completes at `until` if there was no request by then. Otherwise it never completes.
+async fn silence(clock: &dyn Clock, until: Mono, was_asked: impl Fn() -> bool) {
+    clock.sleep_until(until).await;
+    if was_asked() {
+        pending().await
+    }
+}

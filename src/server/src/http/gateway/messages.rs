@@ -1,0 +1,294 @@
+//! Converts messages between JSON, as protobuf defines it, and gRPC frames.
+
+use crate::http::framing::{self, PREFIX_BYTES};
+use crate::member::budget::{Budget, Share};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use detcd_proto::error::Error;
+use detcd_proto::status::to_status;
+use http_body_util::BodyExt;
+use hyper::Response;
+use hyper::body::Body as HttpBody;
+use prost::Message;
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+/// Longer messages are converted on a separate thread. A million keys take seconds, and the current
+/// thread must send heartbeats meanwhile.
+const HERE_BYTES_MAX: usize = 64 << 10;
+
+/// Converts long messages one at a time, because a conversion takes some thirty times the length of
+/// the message in memory.
+#[derive(Clone)]
+pub struct Translator(Arc<Semaphore>);
+
+impl Default for Translator {
+    fn default() -> Translator {
+        Translator(Arc::new(Semaphore::new(1)))
+    }
+}
+
+/// The type of a call's messages, and their translator.
+pub struct Kind {
+    pub message: MessageDescriptor,
+    pub translator: Translator,
+}
+
+impl Kind {
+    /// Converts JSON to a gRPC message, as in [`frame`]. A long one does not block this thread.
+    pub async fn to_frame(&self, json: Bytes) -> Result<Bytes, Status> {
+        let (kind, is_long) = (self.message.clone(), json.len() > HERE_BYTES_MAX);
+        self.translate(is_long, move || frame(&kind, &json)).await
+    }
+
+    /// Converts a gRPC message to JSON, as in [`json`]. A long one does not block this thread.
+    pub async fn to_json(&self, message: Bytes) -> Result<Vec<u8>, Status> {
+        let (kind, is_long) = (self.message.clone(), message.len() > HERE_BYTES_MAX);
+        self.translate(is_long, move || json(&kind, &message)).await
+    }
+
+    async fn translate<T: Send + 'static>(
+        &self,
+        is_long: bool,
+        work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        if !is_long {
+            return work();
+        }
+        let turn = self.translator.0.clone().acquire_owned().await;
+        let turn = turn.expect("nobody closes it");
+        let work = move || {
+            // Held until the work is done, even if the caller has disconnected meanwhile.
+            let _turn = turn;
+            work()
+        };
+        let done = tokio::task::spawn_blocking(work).await;
+        done.unwrap_or_else(|stopped| Err(Status::internal(stopped.to_string())))
+    }
+}
+
+/// Converts JSON to a gRPC message. Fields may have their protobuf names or their JSON names, and
+/// numbers may be strings. Unknown fields are ignored.
+fn frame(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
+    let refused = |error: serde_json::Error| Status::invalid_argument(error.to_string());
+    let mut message = DynamicMessage::new(kind.clone());
+    if !json.trim_ascii().is_empty() {
+        let options = DeserializeOptions::new().deny_unknown_fields(false);
+        let mut text = serde_json::Deserializer::from_slice(json);
+        message = DynamicMessage::deserialize_with_options(kind.clone(), &mut text, &options)
+            .map_err(refused)?;
+        text.end().map_err(refused)?;
+    }
+    let length = message.encoded_len();
+    let prefix = framing::prefix(length).ok_or_else(|| Status::resource_exhausted("too long"))?;
+    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
+    frame.put_slice(&prefix);
+    message.encode(&mut frame).expect("there is room");
+    Ok(frame.freeze())
+}
+
+/// Converts a message to JSON: protobuf field names, no zero values, 64-bit numbers as strings,
+/// bytes as base64.
+fn json(kind: &MessageDescriptor, message: &[u8]) -> Result<Vec<u8>, Status> {
+    let broken = |error: String| Status::internal(error);
+    let message = DynamicMessage::decode(kind.clone(), message);
+    let message = message.map_err(|error| broken(error.to_string()))?;
+    let options = SerializeOptions::new().use_proto_field_name(true);
+    let mut text = Vec::new();
+    let mut writer = serde_json::Serializer::new(&mut text);
+    let written = message.serialize_with_options(&mut writer, &options);
+    written.map_err(|error| broken(error.to_string()))?;
+    Ok(text)
+}
+
+/// Finds the ends of JSON objects in a text that arrives in pieces. It reads each byte only once.
+/// Errors inside an object are left to the JSON parser.
+#[derive(Default)]
+struct Objects {
+    text: BytesMut,
+    /// The number of bytes that were already read.
+    seen: usize,
+    /// The number of open brackets.
+    depth: usize,
+    in_string: bool,
+    escaped: bool,
+}
+
+impl Objects {
+    fn push(&mut self, piece: &[u8]) {
+        self.text.extend_from_slice(piece);
+    }
+
+    /// Takes the first complete object; `None` if there is none yet.
+    fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        while let Some(byte) = self.text.get(self.seen) {
+            self.seen += 1;
+            match byte {
+                _ if self.escaped => self.escaped = false,
+                b'\\' if self.in_string => self.escaped = true,
+                b'"' if self.depth > 0 => self.in_string = !self.in_string,
+                _ if self.in_string => {}
+                b'{' => self.depth += 1,
+                b'[' if self.depth > 0 => self.depth += 1,
+                b'}' | b']' if self.depth > 1 => self.depth -= 1,
+                b'}' | b']' if self.depth == 1 => {
+                    self.depth = 0;
+                    let end = std::mem::take(&mut self.seen);
+                    return Ok(Some(self.text.split_to(end).freeze()));
+                }
+                byte if self.depth == 0 && !byte.is_ascii_whitespace() => {
+                    let text = format!("an object begins with {{, not with byte {byte:#04x}");
+                    return Err(Status::invalid_argument(text));
+                }
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The JSON objects that a client sends one after the other.
+pub struct Values<B> {
+    body: B,
+    objects: Objects,
+    /// The most bytes of one object.
+    bytes_max: usize,
+    budget: Arc<Budget>,
+    share: Share,
+}
+
+impl<B> Values<B>
+where
+    B: HttpBody<Data = Bytes> + Unpin,
+    B::Error: std::fmt::Display,
+{
+    /// Objects of up to `bytes_max` bytes each. They count towards the budget until this is
+    /// dropped.
+    pub fn new(body: B, bytes_max: usize, budget: Arc<Budget>) -> Values<B> {
+        let share = budget.take(0);
+        Values { body, objects: Objects::default(), bytes_max, budget, share }
+    }
+
+    /// The next object; `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            if let Some(value) = self.objects.next()? {
+                // In a long stream, only the last object counts towards the budget.
+                self.share = self.budget.take(value.len() + self.objects.text.len());
+                return Ok(Some(value));
+            }
+            if self.read().await? {
+                continue;
+            }
+            return match self.objects.text.trim_ascii().is_empty() {
+                true => Ok(None),
+                false => Err(Status::invalid_argument("unexpected EOF")),
+            };
+        }
+    }
+
+    /// Everything that is left, as one text.
+    pub async fn rest(&mut self) -> Result<Bytes, Status> {
+        while self.read().await? {}
+        Ok(std::mem::take(&mut self.objects.text).freeze())
+    }
+
+    /// Reads the next piece; false at the end.
+    async fn read(&mut self) -> Result<bool, Status> {
+        let Some(piece) = self.body.frame().await else { return Ok(false) };
+        let piece = piece.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Ok(data) = piece.into_data() {
+            if self.budget.is_full() {
+                return Err(to_status(Error::TooManyRequests));
+            }
+            self.share.grow(data.len());
+            self.objects.push(&data);
+        }
+        let (found, most) = (self.objects.text.len(), self.bytes_max);
+        if found > most {
+            let text = format!("grpc: received message larger than max ({found} vs. {most})");
+            return Err(Status::resource_exhausted(text));
+        }
+        Ok(true)
+    }
+}
+
+/// The messages with which a call answers, and its status.
+pub struct Answers {
+    body: Body,
+    bytes: BytesMut,
+    /// The status from the headers, if the answer has no messages, or from the trailers.
+    status: Option<Status>,
+}
+
+impl Answers {
+    pub fn new(response: Response<Body>) -> Answers {
+        let status = Status::from_header_map(response.headers());
+        Answers { body: response.into_body(), bytes: BytesMut::new(), status }
+    }
+
+    /// The next message; `None` after the last one of a successful call.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            if let Some(message) = self.split_message() {
+                return Ok(Some(message));
+            }
+            if let Some(status) = &self.status {
+                return if status.code() == Code::Ok { Ok(None) } else { Err(status.clone()) };
+            }
+            match self.body.frame().await {
+                None => self.status = Some(Status::internal("the call ended without a status")),
+                Some(Err(status)) => self.status = Some(status),
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => self.bytes.extend_from_slice(&data),
+                    Err(frame) => {
+                        let trailers = frame.into_trailers().unwrap_or_default();
+                        self.status = Status::from_header_map(&trailers);
+                    }
+                },
+            }
+        }
+    }
+
+    fn split_message(&mut self) -> Option<Bytes> {
+        let length = framing::length(&self.bytes)?;
+        if self.bytes.len() < PREFIX_BYTES + length {
+            return None;
+        }
+        self.bytes.advance(PREFIX_BYTES);
+        Some(self.bytes.split_to(length).freeze())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Splits a text that arrives byte by byte. Also returns whether an error was found.
+    fn split(text: &str) -> (Vec<String>, bool) {
+        let mut objects = Objects::default();
+        let mut found = Vec::new();
+        for byte in text.as_bytes() {
+            objects.push(&[*byte]);
+            match objects.next() {
+                Ok(object) => found.extend(object.map(|o| String::from_utf8_lossy(&o).into())),
+                Err(_) => return (found, true),
+            }
+        }
+        (found, false)
+    }
+
+    #[test]
+    fn objects_are_split_where_they_end() {
+        let text = " {\"a\":[1,{}]}{\"b\":\"}\\\"{\\\\\"}\n {\"c\"";
+        let (found, is_wrong) = split(text);
+        assert_eq!(found, [" {\"a\":[1,{}]}", "{\"b\":\"}\\\"{\\\\\"}"]);
+        assert!(!is_wrong);
+        for wrong in ["[1]", "null", "{}1", "}", "\"a\"", "{},{}"] {
+            assert!(split(wrong).1, "{wrong}");
+        }
+        assert_eq!(split("{]{}").0, ["{]", "{}"], "whoever reads it refuses it");
+    }
+}

@@ -1,0 +1,304 @@
+//! The JSON gateway: turns a POST request with JSON into the gRPC call that its path names, and the
+//! answer back into JSON (`etcd/server/embed/serve.go`, grpc-gateway).
+//!
+//! It passes gRPC frames to the same service objects within this process. So limits, metrics and
+//! errors are the same as for gRPC. The message types of each call come from the descriptors that
+//! `build.rs` generates from `proto/`.
+//!
+//! A call with a single answer returns one JSON object. A streaming call returns one line
+//! `{"result":...}` per message. If the client streams too, it sends one object after the other,
+//! and the call continues after the last one.
+
+mod messages;
+pub mod paths;
+
+use crate::api::audit::Origin;
+use crate::api::max_message_bytes;
+use crate::http::grpc::{self, Services};
+use crate::member::budget::Budget;
+use crate::service::handle::Handle;
+use bytes::Bytes;
+use detcd_env::clock::Clock;
+use detcd_proto as pb;
+use futures::{StreamExt, stream};
+use http_body_util::{Full, StreamBody};
+use hyper::body::Frame;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, Response, StatusCode};
+use messages::{Answers, Kind, Translator, Values};
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+/// The prefix of headers that become gRPC metadata: `Grpc-Metadata-Hasleader: true` becomes
+/// `hasleader`.
+const METADATA_PREFIX: &str = "grpc-metadata-";
+/// The time for a client to send its request, or the first request of a stream.
+const REQUEST_TIME: Duration = Duration::from_secs(60);
+/// The longest JSON request, as a multiple of the longest message. Base64 and field names make JSON
+/// longer.
+const JSON_PER_BYTE: usize = 2;
+
+/// The calls that can be made in JSON.
+pub struct Gateway {
+    methods: BTreeMap<&'static str, MethodDescriptor>,
+    /// The most bytes of one request.
+    bytes_max: usize,
+    /// The memory budget for all JSON requests together.
+    budget: Arc<Budget>,
+    clock: Arc<dyn Clock>,
+    translator: Translator,
+}
+
+impl Gateway {
+    pub fn new(handle: &Handle) -> Gateway {
+        let pool =
+            DescriptorPool::decode(pb::DESCRIPTORS).expect("made together with this program");
+        let methods = paths::PATHS.iter().map(|(path, service, method)| {
+            let service = pool.get_service_by_name(service).expect("every service is there");
+            let found = service.methods().find(|found| found.name() == *method);
+            (*path, found.expect("every method is there"))
+        });
+        let shared = handle.shared();
+        Gateway {
+            methods: methods.collect(),
+            bytes_max: JSON_PER_BYTE * max_message_bytes(handle),
+            budget: shared.json_requests.clone(),
+            clock: shared.env.clock.clone(),
+            translator: Translator::default(),
+        }
+    }
+
+    /// The name in gRPC of the call that has this path, such as `etcdserverpb.KV/Put`.
+    pub fn call_at(&self, path: &str) -> Option<String> {
+        let method = self.methods.get(paths::behind_prefix(path)?)?;
+        Some(format!("{}/{}", method.parent_service().full_name(), method.name()))
+    }
+
+    /// Answers a request if its path belongs to the gateway. Otherwise returns the request.
+    pub async fn answer(
+        &self,
+        services: &Services,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Request<Body>> {
+        let Some(path) = paths::behind_prefix(request.uri().path()) else { return Err(request) };
+        let Some(method) = self.methods.get(path) else {
+            return Ok(refusal(StatusCode::NOT_FOUND, &Status::not_found("Not Found")));
+        };
+        if request.method() == Method::OPTIONS {
+            return Err(request);
+        }
+        if request.method() != Method::POST {
+            let status = Status::unimplemented("Method Not Allowed");
+            return Ok(refusal(StatusCode::NOT_IMPLEMENTED, &status));
+        }
+        let (head, body) = request.into_parts();
+        let values = Values::new(body, self.bytes_max, self.budget.clone());
+        let answered = self.call(services, method, &head, values).await;
+        Ok(answered.unwrap_or_else(|status| refusal(status_code(status.code()), &status)))
+    }
+
+    async fn call(
+        &self,
+        services: &Services,
+        method: &MethodDescriptor,
+        head: &Parts,
+        mut values: Values<Body>,
+    ) -> Result<Response<Body>, Status> {
+        let (input, output) = (method.input(), method.output());
+        let into = Kind { message: input, translator: self.translator.clone() };
+        let from = Kind { message: output, translator: self.translator.clone() };
+        // The bytes of the request count towards the budget until the call is answered.
+        let mut read = None;
+        let body = if method.is_client_streaming() {
+            let first =
+                into.to_frame(self.in_time(values.next()).await?.unwrap_or_default()).await?;
+            Body::new(StreamBody::new(stream::unfold(Requests::First(first, values, into), next)))
+        } else {
+            let message = into.to_frame(self.in_time(values.rest()).await?).await?;
+            read = Some(values);
+            Body::new(Full::new(message))
+        };
+        let mut request = Request::new(body);
+        let address = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        *request.uri_mut() = address.parse().expect("names make an address");
+        *request.method_mut() = Method::POST;
+        *request.headers_mut() = metadata(&head.headers);
+        request.extensions_mut().insert(Origin::new(&head.extensions));
+        let mut answers = Answers::new(grpc::answer(services, request).await);
+        if method.is_server_streaming() {
+            return Ok(lines(answers, from).await);
+        }
+        let message = answers.next().await?.unwrap_or_default();
+        // The status follows the message.
+        while answers.next().await?.is_some() {}
+        let text = from.to_json(message).await?;
+        drop(read);
+        Ok(answer(StatusCode::OK, Body::new(Full::new(text.into()))))
+    }
+
+    /// Reads a request, or fails if the client takes too long to send it.
+    async fn in_time<T>(&self, read: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            read = read => read,
+            () = self.clock.sleep(REQUEST_TIME) => {
+                Err(Status::deadline_exceeded("the request did not come in time"))
+            }
+        }
+    }
+}
+
+/// The messages of a client that streams: the first one, and those after it.
+enum Requests {
+    First(Bytes, Values<Body>, Kind),
+    Further(Values<Body>, Kind),
+}
+
+/// The next message of a client that streams. A malformed message ends the stream.
+async fn next(requests: Requests) -> Option<(Result<Frame<Bytes>, Infallible>, Requests)> {
+    let (message, values, kind) = match requests {
+        Requests::First(first, values, kind) => (first, values, kind),
+        Requests::Further(mut values, kind) => {
+            let value = values.next().await.ok().flatten()?;
+            (kind.to_frame(value).await.ok()?, values, kind)
+        }
+    };
+    Some((Ok(Frame::data(message)), Requests::Further(values, kind)))
+}
+
+/// Returns one line per message. An error is the last line. If the call is refused at once, the
+/// HTTP status shows the error too.
+async fn lines(mut answers: Answers, kind: Kind) -> Response<Body> {
+    let first = answers.next().await;
+    let code = match &first {
+        Ok(_) => StatusCode::OK,
+        Err(status) => status_code(status.code()),
+    };
+    let lines = Some((Some(first), answers, kind));
+    let lines = stream::unfold(lines, |lines| async {
+        let (ready, mut answers, kind) = lines?;
+        let message = match ready {
+            Some(first) => first,
+            None => answers.next().await,
+        };
+        let text = match message {
+            Ok(Some(message)) => kind.to_json(message).await,
+            Ok(None) => return None,
+            Err(status) => Err(status),
+        };
+        Some(match text {
+            Ok(text) => {
+                let line = [b"{\"result\":", &text[..], b"}\n"].concat();
+                (line, Some((None, answers, kind)))
+            }
+            Err(status) => (error_line(&status), None),
+        })
+    });
+    let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(Bytes::from(line))));
+    answer(code, Body::new(StreamBody::new(frames)))
+}
+
+/// The request headers that are passed on to the call.
+fn metadata(headers: &HeaderMap) -> HeaderMap {
+    let mut metadata = HeaderMap::new();
+    for (name, value) in headers {
+        let added = name.as_str().strip_prefix(METADATA_PREFIX);
+        let added = added.and_then(|name| HeaderName::from_bytes(name.as_bytes()).ok());
+        let passed = (*name == AUTHORIZATION).then(|| name.clone());
+        if let Some(name) = added.or(passed) {
+            metadata.append(name, value.clone());
+        }
+    }
+    metadata.insert(CONTENT_TYPE, GRPC);
+    metadata.insert(TE, HeaderValue::from_static("trailers"));
+    metadata
+}
+
+fn answer(code: StatusCode, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = code;
+    response.headers_mut().insert(CONTENT_TYPE, JSON);
+    response
+}
+
+/// An error response. Older releases of etcd call the text `error`, later ones `message`.
+fn refusal(code: StatusCode, status: &Status) -> Response<Body> {
+    let (error, number) = (status.message(), status.code() as i32);
+    let body = serde_json::json!({ "error": error, "code": number, "message": error });
+    answer(code, Body::new(Full::new(Bytes::from(body.to_string()))))
+}
+
+/// The last line of a failed stream, with the field names of both versions of the gateway.
+fn error_line(status: &Status) -> Vec<u8> {
+    let (http, number) = (status_code(status.code()), status.code() as i32);
+    let error = serde_json::json!({
+        "grpc_code": number,
+        "http_code": http.as_u16(),
+        "code": number,
+        "message": status.message(),
+        "http_status": http.canonical_reason().unwrap_or_default(),
+    });
+    format!("{{\"error\":{error}}}\n").into_bytes()
+}
+
+/// The HTTP status for a gRPC code (grpc-gateway, `runtime/errors.go`).
+fn status_code(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::Cancelled => StatusCode::from_u16(499).expect("a client that is gone"),
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_line_of_a_stream_has_the_names_of_either_version() {
+        let line = error_line(&Status::out_of_range("etcdserver: mvcc: \"x\""));
+        let error: serde_json::Value = serde_json::from_slice(&line).expect("JSON");
+        let error = &error["error"];
+        assert_eq!((&error["grpc_code"], &error["code"]), (&11.into(), &11.into()));
+        assert_eq!(error["http_code"], 400);
+        assert_eq!(error["message"], "etcdserver: mvcc: \"x\"");
+    }
+
+    #[test]
+    fn metadata_is_what_was_meant_for_the_call() {
+        let mut headers = HeaderMap::new();
+        for (name, value) in [
+            ("host", "x"),
+            ("content-type", "application/json"),
+            ("authorization", "abc.7"),
+            ("grpc-metadata-hasleader", "true"),
+            ("grpc-metadata-content-type", "text/plain"),
+        ] {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        let metadata = metadata(&headers);
+        assert_eq!(metadata["authorization"], "abc.7");
+        assert_eq!(metadata["hasleader"], "true");
+        assert_eq!(metadata["content-type"], "application/grpc");
+        assert!(!metadata.contains_key("host"));
+    }
+}

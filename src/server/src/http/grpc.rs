@@ -1,0 +1,207 @@
+//! Passes gRPC requests to their service, and replaces some errors of the library by etcd's texts.
+
+use crate::api::audit::Audit;
+use crate::api::auth::AuthService;
+use crate::api::cluster::ClusterService;
+use crate::api::election::ElectionService;
+use crate::api::front::Front;
+use crate::api::health::HealthService;
+use crate::api::kv::KvService;
+use crate::api::lease::LeaseService;
+use crate::api::lock::LockService;
+use crate::api::maintenance::MaintenanceService;
+use crate::api::max_message_bytes;
+use crate::api::watch::WatchService;
+use crate::http::aside;
+use crate::service::handle::Handle;
+use detcd_proto::error::Error;
+use detcd_proto::etcdserverpb::auth_server::AuthServer;
+use detcd_proto::etcdserverpb::cluster_server::ClusterServer;
+use detcd_proto::etcdserverpb::kv_server::KvServer;
+use detcd_proto::etcdserverpb::lease_server::LeaseServer;
+use detcd_proto::etcdserverpb::maintenance_server::MaintenanceServer;
+use detcd_proto::etcdserverpb::watch_server::WatchServer;
+use detcd_proto::health::health_server::HealthServer;
+use detcd_proto::status::to_status;
+use detcd_proto::v3electionpb::election_server::ElectionServer;
+use detcd_proto::v3lockpb::lock_server::LockServer;
+use hyper::{Request, Response};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::{Code, Status};
+
+/// The end of the library's error for a message that is nested too deeply.
+const TOO_DEEP: &str = "recursion limit reached";
+
+/// The services of the client port.
+pub struct Services {
+    kv: KvServer<KvService>,
+    kv_methods: Arc<KvService>,
+    cluster: ClusterServer<ClusterService>,
+    maintenance: MaintenanceServer<MaintenanceService>,
+    auth: AuthServer<AuthService>,
+    watch: WatchServer<WatchService>,
+    lease: LeaseServer<LeaseService>,
+    lock: LockServer<LockService>,
+    election: ElectionServer<ElectionService>,
+    health: HealthServer<HealthService>,
+    handle: Handle,
+}
+
+/// How long a call waits while unread answers use up the memory for answers.
+const ROOM_TIME: Duration = Duration::from_secs(5);
+
+impl Services {
+    pub fn new(handle: Handle, audit: Option<Arc<Audit>>) -> Services {
+        let bytes = max_message_bytes(&handle);
+        let front = Front::new(handle.clone()).with_audit(audit);
+        let kv_methods = Arc::new(KvService::new(front.clone()));
+        let kv = KvServer::from_arc(kv_methods.clone());
+        let cluster = ClusterServer::new(ClusterService::new(front.clone()));
+        let maintenance = MaintenanceServer::new(MaintenanceService::new(front.clone()));
+        let auth = AuthServer::new(AuthService::new(front.clone()));
+        let watch = WatchServer::new(WatchService::new(front.clone()));
+        let lock = LockServer::new(LockService::new(front.clone()));
+        let election = ElectionServer::new(ElectionService::new(front.clone()));
+        Services {
+            kv: kv.max_decoding_message_size(bytes),
+            kv_methods,
+            cluster: cluster.max_decoding_message_size(bytes),
+            maintenance: maintenance.max_decoding_message_size(bytes),
+            auth: auth.max_decoding_message_size(bytes),
+            watch: watch.max_decoding_message_size(bytes),
+            lease: LeaseServer::new(LeaseService::new(front.clone())),
+            lock: lock.max_decoding_message_size(bytes),
+            election: election.max_decoding_message_size(bytes),
+            health: HealthServer::new(HealthService::new(front)),
+            handle,
+        }
+    }
+
+    /// The KV service without the gRPC library around it (`unary`).
+    pub fn kv_methods(&self) -> &KvService {
+        &self.kv_methods
+    }
+}
+
+/// Answers one gRPC request, from the network or from the JSON gateway.
+pub async fn answer(services: &Services, request: Request<Body>) -> Response<Body> {
+    if services.handle.shared().answers.is_full()
+        && let Err(refusal) = room_for_answer(&services.handle, request.uri().path()).await
+    {
+        return refusal.into_http();
+    }
+    // Cloning is cheap, because the parts of a URI share one buffer.
+    let uri = request.uri().clone();
+    let response = match service_of(uri.path()) {
+        "etcdserverpb.KV" => services.kv.clone().call(request).await,
+        "etcdserverpb.Cluster" => services.cluster.clone().call(request).await,
+        "etcdserverpb.Maintenance" => services.maintenance.clone().call(request).await,
+        "etcdserverpb.Auth" => services.auth.clone().call(request).await,
+        "etcdserverpb.Watch" => services.watch.clone().call(request).await,
+        "etcdserverpb.Lease" => services.lease.clone().call(request).await,
+        "v3lockpb.Lock" => services.lock.clone().call(request).await,
+        "v3electionpb.Election" => services.election.clone().call(request).await,
+        "grpc.health.v1.Health" => services.health.clone().call(request).await,
+        unknown => {
+            let text = format!("unknown service {unknown}");
+            return Status::new(Code::Unimplemented, text).into_http();
+        }
+    };
+    let Ok(response) = response;
+    aside::encode(reword(uri.path(), response)).await
+}
+
+/// Waits while unread answers use up the memory for answers, if the answer to this call may be
+/// long.
+async fn room_for_answer(handle: &Handle, path: &str) -> Result<(), Status> {
+    let shared = handle.shared();
+    let method = path.rsplit('/').next().unwrap_or("");
+    let may_be_long = ["Range", "RangeStream", "Txn", "DeleteRange"].contains(&method);
+    if !may_be_long {
+        return Ok(());
+    }
+    tokio::select! {
+        biased;
+        () = shared.answers.has_room() => Ok(()),
+        () = shared.env.clock.sleep(ROOM_TIME) => Err(to_status(Error::TooManyRequests)),
+    }
+}
+
+/// The service in `/package.Service/Method`.
+fn service_of(path: &str) -> &str {
+    path.strip_prefix('/').and_then(|path| path.split('/').next()).unwrap_or("")
+}
+
+/// Replaces errors that the library returns before a handler is called by etcd's texts. Such a
+/// response has its status in the headers. Other responses have it after their messages.
+fn reword(path: &str, response: Response<Body>) -> Response<Body> {
+    if !response.headers().contains_key("grpc-status") {
+        return response;
+    }
+    let status = Status::from_header_map(response.headers());
+    match status.and_then(|status| reworded(path, &status)) {
+        Some(status) => status.into_http(),
+        None => response,
+    }
+}
+
+fn reworded(path: &str, status: &Status) -> Option<Status> {
+    match status.code() {
+        Code::Unimplemented if status.message().is_empty() => {
+            let method = path.rsplit('/').next().unwrap_or("");
+            let text = format!("unknown method {method} for service {}", service_of(path));
+            Some(Status::new(Code::Unimplemented, text))
+        }
+        // Only transactions can be nested without limit. The library's text names all of a hundred
+        // levels.
+        Code::Internal if path.ends_with("/Txn") && status.message().ends_with(TOO_DEEP) => {
+            Some(to_status(Error::TooManyOps))
+        }
+        Code::OutOfRange => {
+            let (found, limit) = too_long(status.message())?;
+            let text = format!("grpc: received message larger than max ({found} vs. {limit})");
+            Some(Status::new(Code::ResourceExhausted, text))
+        }
+        _ => None,
+    }
+}
+
+/// The two numbers in tonic's error for a message that is too long.
+fn too_long(message: &str) -> Option<(u64, u64)> {
+    let numbers = message.strip_prefix("Error, decoded message length too large: found ")?;
+    let (found, limit) = numbers.split_once(" bytes, the limit is: ")?;
+    Some((found.parse().ok()?, limit.strip_suffix(" bytes")?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_before_a_handler_are_worded_as_etcd_words_them() {
+        let path = "/etcdserverpb.KV/Nonsense";
+        let unknown = reworded(path, &Status::new(Code::Unimplemented, "")).expect("reworded");
+        assert_eq!(unknown.message(), "unknown method Nonsense for service etcdserverpb.KV");
+        let absent = Status::new(Code::Unimplemented, "MemberAdd is not there yet");
+        assert!(reworded(path, &absent).is_none());
+        let long = "Error, decoded message length too large: found 2621452 bytes, \
+                    the limit is: 2097152 bytes";
+        let long = reworded(path, &Status::new(Code::OutOfRange, long)).expect("reworded");
+        assert_eq!(long.code(), Code::ResourceExhausted);
+        let text = "grpc: received message larger than max (2621452 vs. 2097152)";
+        assert_eq!(long.message(), text);
+        let compacted = Status::new(Code::OutOfRange, "etcdserver: mvcc: required revision");
+        assert!(reworded(path, &compacted).is_none());
+    }
+
+    #[test]
+    fn odd_paths_name_no_service() {
+        assert_eq!(service_of("/etcdserverpb.KV/Range"), "etcdserverpb.KV");
+        for path in ["", "/", "//", "x"] {
+            assert_eq!(service_of(path), "", "{path:?}");
+        }
+    }
+}

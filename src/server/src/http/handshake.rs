@@ -1,0 +1,126 @@
+//! Opens new connections: makes their TLS handshakes, within bounds.
+//!
+//! Each handshake runs in the task of its connection, so a slow one delays no others. It counts as
+//! a connection from the beginning, and its time is limited. Failures are counted, and some are
+//! logged.
+
+use crate::http::places;
+use crate::service::handle::Handle;
+use detcd_env::rarely::Rarely;
+use detcd_net::tls::certificate::SubjectNames;
+use detcd_net::tls::listener::Accepted;
+use detcd_net::tls::server::Refusal;
+use detcd_net::tls::stream::{Socket, Stream};
+use detcd_state::auth::certificate::CertificateName;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+
+/// The time for a handshake, as in etcd.
+const TIME: Duration = Duration::from_secs(10);
+/// The time while many are under way. Honest clients need a fraction of it.
+const TIME_IF_BUSY: Duration = Duration::from_secs(2);
+/// How long a refused client may take to close its connection.
+const HOLD: Duration = Duration::from_secs(2);
+
+/// Opens the connections of one port.
+pub struct Door {
+    handle: Handle,
+    port: &'static str,
+    /// The log message about a failure. It is etcd's.
+    refusal: &'static str,
+    /// Handshakes that may be under way at once. On the ports of members and probes, half of the
+    /// connections are left for those that have proved who they are.
+    most: i64,
+    logged: Rarely,
+}
+
+impl Door {
+    pub fn new(handle: &Handle, port: &'static str, most: i64) -> Door {
+        let refusal = match port {
+            "members" => "rejected connection on peer endpoint",
+            _ => "rejected connection on client endpoint",
+        };
+        Door { handle: handle.clone(), port, refusal, most, logged: Rarely::default() }
+    }
+
+    /// Makes a connection ready for requests. Also returns the names in the client's certificate,
+    /// if they tell who it is. `None` if the connection must be closed. Without
+    /// `prefers_http2`, a client that offers both versions of HTTP gets the first.
+    pub async fn open(
+        &self,
+        accepted: Accepted,
+        prefers_http2: bool,
+    ) -> Option<(Stream, Option<CertificateName>)> {
+        if let Socket::Tcp(stream) = &accepted.socket
+            && let Err(error) = stream.set_nodelay(true)
+        {
+            tracing::debug!(%error, "the peer is gone before its first request");
+            return None;
+        }
+        if !accepted.may_have_tls() {
+            return Some((Stream::Plain(accepted.socket), None));
+        }
+        let metrics = self.handle.metrics();
+        let Some((_place, is_busy)) = places::handshake(metrics, self.port, self.most) else {
+            metrics.refused_connections_total.with_label_values(&[self.port]).inc();
+            return None;
+        };
+        let time = if is_busy { TIME_IF_BUSY } else { TIME };
+        let from = accepted.from;
+        let opened = tokio::select! {
+            biased;
+            opened = shake_hands(accepted, prefers_http2) => opened,
+            () = self.handle.shared().env.clock.sleep(time) => {
+                Err(format!("it took longer than {time:?}").into())
+            }
+        };
+        match opened {
+            Ok(opened) => Some(opened),
+            Err(Refusal { reason, held }) => {
+                self.count_failure(from, &reason);
+                if let Some(socket) = held {
+                    tokio::select! {
+                        biased;
+                        () = until_closed(socket) => {}
+                        () = self.handle.shared().env.clock.sleep(HOLD) => {}
+                    }
+                }
+                None
+            }
+        }
+    }
+
+    fn count_failure(&self, from: Option<IpAddr>, reason: &str) {
+        self.handle.metrics().failed_handshakes_total.with_label_values(&[self.port]).inc();
+        let now = self.handle.shared().env.clock.now();
+        let Some(others) = self.logged.allows(now) else { return };
+        tracing::warn!(remote_addr = shown(from), error = reason, others, "{}", self.refusal);
+    }
+}
+
+/// The address of a client, for the log.
+pub fn shown(from: Option<IpAddr>) -> String {
+    from.map_or("a unix socket".to_string(), |from| from.to_string())
+}
+
+/// Reads on until the other side closes the connection.
+async fn until_closed(mut socket: Socket) {
+    let mut bytes = [0; 1024];
+    while socket.read(&mut bytes).await.is_ok_and(|read| read > 0) {}
+}
+
+/// Makes the TLS handshake, if the connection has one. It has no time limit.
+pub async fn shake_hands(
+    accepted: Accepted,
+    prefers_http2: bool,
+) -> Result<(Stream, Option<CertificateName>), Refusal> {
+    match accepted.tls().await.map_err(|error| error.to_string())? {
+        Some(tls) => {
+            let (stream, names) = tls.accept(accepted.socket, accepted.from, prefers_http2).await?;
+            let name = |SubjectNames { common_name, uris }| CertificateName { common_name, uris };
+            Ok((stream, names.map(name)))
+        }
+        None => Ok((Stream::Plain(accepted.socket), None)),
+    }
+}

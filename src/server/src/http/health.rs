@@ -1,0 +1,128 @@
+//! The health checks. Their names are those of etcd's probes.
+
+use crate::member::state::{Calls, MemberState};
+use crate::metrics::Metrics;
+use crate::service::handle::{Caller, Handle};
+use detcd_proto::etcdserverpb::{AlarmType, RangeRequest};
+use detcd_proto::status::to_status;
+
+/// One health check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    DataCorruption,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+}
+
+const LIVEZ: &[Check] = &[Check::SerializableRead];
+const READYZ: &[Check] =
+    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+
+/// The probe that a path names, with all of its checks or a single one.
+pub fn checks_at(path: &str) -> Option<(&'static str, &'static [Check])> {
+    let (probe, single) = match path.split_once('/') {
+        Some((probe, single)) => (probe, Some(single)),
+        None => (path, None),
+    };
+    let (kind, checks) = match probe {
+        "livez" => ("livez", LIVEZ),
+        "readyz" => ("readyz", READYZ),
+        _ => return None,
+    };
+    let Some(single) = single else { return Some((kind, checks)) };
+    let at = checks.iter().position(|check| check.name() == single)?;
+    Some((kind, &checks[at..=at]))
+}
+
+impl Check {
+    pub fn name(self) -> &'static str {
+        match self {
+            Check::DataCorruption => "data_corruption",
+            Check::SerializableRead => "serializable_read",
+            Check::LinearizableRead => "linearizable_read",
+            Check::NonLearner => "non_learner",
+        }
+    }
+
+    /// Runs the check for the probe `kind`. Returns the reason if it fails.
+    pub async fn run(self, kind: &str, handle: &Handle) -> Option<String> {
+        let state = handle.shared().member_state();
+        match self {
+            Check::DataCorruption if state == MemberState::Quarantined => not_serving(state),
+            Check::DataCorruption => {
+                let corrupt = handle.shared().state().alarms.is_raised(AlarmType::Corrupt);
+                corrupt.then(|| "alarm activated: CORRUPT".to_string())
+            }
+            Check::SerializableRead | Check::LinearizableRead => match not_serving(state) {
+                Some(_) if kind == "livez" && state.rules().is_live => None,
+                Some(reason) => Some(reason),
+                None => read(handle, self == Check::SerializableRead).await,
+            },
+            Check::NonLearner => {
+                let learner = handle.view().is_learner;
+                learner.then(|| "not supported for learner".to_string())
+            }
+        }
+    }
+}
+
+/// Why a member in this state takes no new clients; `None` if it does.
+pub fn not_serving(state: MemberState) -> Option<String> {
+    match state.rules().calls {
+        Calls::Served => None,
+        Calls::Delayed | Calls::Drained | Calls::Refused => {
+            Some(format!("{}: this member {}", state.name(), state.reason()))
+        }
+    }
+}
+
+/// Makes a small read. Returns the reason if it fails.
+async fn read(handle: &Handle, serializable: bool) -> Option<String> {
+    let key = bytes::Bytes::from_static(b"health");
+    let request =
+        RangeRequest { key, limit: 1, keys_only: true, serializable, ..Default::default() };
+    let answer = handle.range(&Caller::server(), request).await;
+    answer.err().map(|error| to_status(error).message().to_string())
+}
+
+/// The result of `/health`: the first problem, if there is one.
+pub async fn sick(handle: &Handle, excluded: &[String], serializable: bool) -> Option<String> {
+    if let Some(reason) = not_serving(handle.shared().member_state()) {
+        return Some(reason);
+    }
+    let alarms = handle.shared().state().alarms.list(AlarmType::None);
+    for alarm in alarms {
+        let name = alarm.alarm().as_str_name();
+        if !excluded.iter().any(|excluded| excluded == name) {
+            return Some(format!("ALARM {name}"));
+        }
+    }
+    if !serializable && !handle.has_leader() {
+        return Some("RAFT NO LEADER".to_string());
+    }
+    read(handle, serializable).await.map(|error| format!("RANGE ERROR:{error}"))
+}
+
+/// Counts the result of one check.
+pub fn record(metrics: &Metrics, kind: &str, name: &str, healthy: bool) {
+    metrics.healthcheck.with_label_values(&[kind, name]).set(i64::from(healthy));
+    let status = if healthy { "success" } else { "error" };
+    metrics.healthchecks_total.with_label_values(&[kind, name, status]).inc();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_name_all_checks_of_a_probe_or_one() {
+        assert_eq!(checks_at("livez"), Some(("livez", LIVEZ)));
+        assert_eq!(checks_at("readyz"), Some(("readyz", READYZ)));
+        let single = checks_at("readyz/non_learner").expect("it is there");
+        assert_eq!(single, ("readyz", &[Check::NonLearner][..]));
+        for path in ["livez/non_learner", "livez/", "health", "", "readyz/x"] {
+            assert_eq!(checks_at(path), None, "{path:?}");
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The ports of the server: gRPC and plain HTTP, in versions 1 and 2, on the same socket.
+//!
+//! After a TLS handshake, if the port has TLS, the first bytes show the HTTP version. HTTP/1 is
+//! served by a library, HTTP/2 by `http2`. A request of type `application/grpc` goes to the gRPC
+//! services (`grpc`), which the simulator uses too. A request below `/v3/` is a JSON call
+//! (`gateway`). Any other request is plain HTTP (`plain`): health, metrics or version.
+//! There is no router and no middleware, because every request would pay for them.
+
+pub mod access;
+pub mod arriving;
+pub mod aside;
+pub mod calls;
+pub mod connection;
+pub mod framing;
+pub mod gateway;
+pub mod grpc;
+pub mod handshake;
+pub mod health;
+pub mod opening;
+pub mod places;
+pub mod plain;
+pub mod process;
+pub mod resumed;
+pub mod settings;
+pub mod site;
+pub mod starting;
+pub mod threads;
+pub mod unary;
+pub mod unsent;
+
+use crate::http::connection::DRAIN;
+use crate::http::places::Place;
+use crate::http::site::Site;
+use detcd_net::tls::listener::{Accepted, Listener};
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The pause after accepting a connection failed, usually because no file descriptor was free.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Serves connections until `shutdown` completes, then gives open requests a moment to finish.
+pub async fn serve(
+    listener: impl Into<Listener>,
+    site: Arc<Site>,
+    shutdown: impl Future<Output = ()>,
+) {
+    let listener = listener.into();
+    let (stop, stopped) = watch::channel(false);
+    let mut shutdown = pin!(shutdown);
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = &mut shutdown => break,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok(accepted) => {
+                if let Some(place) = site.place() {
+                    begin(accepted, site.clone(), stopped.clone(), place);
+                } else if let Some(place) = site.late_place() {
+                    tokio::spawn(connection::serve_late(accepted, site.clone(), place));
+                }
+                // Any other connection is closed at once, so that its client can try another
+                // member.
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                site.handle.shared().env.clock.sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+    drop(listener);
+    drop(stopped);
+    stop.send_replace(true);
+    // Every connection holds a receiver, so the channel closes when all of them are done.
+    tokio::select! {
+        biased;
+        () = stop.closed() => {}
+        () = site.handle.shared().env.clock.sleep(DRAIN) => {}
+    }
+}
+
+/// Serves a new connection: on a thread for connections, if there are any.
+fn begin(accepted: Accepted, site: Arc<Site>, stopped: watch::Receiver<bool>, place: Place) {
+    let Some(threads) = site.options.threads.clone() else {
+        tokio::spawn(connection::serve(accepted, site, stopped, place));
+        return;
+    };
+    match accepted.detach() {
+        Ok(detached) => threads.run(move || match detached.attach() {
+            Ok(accepted) => {
+                tokio::spawn(connection::serve(accepted, site, stopped, place));
+            }
+            Err(error) => tracing::warn!(%error, "cannot serve a connection"),
+        }),
+        Err(error) => tracing::warn!(%error, "cannot hand over a connection"),
+    }
+}

@@ -1,0 +1,349 @@
+//! Plain HTTP requests: health, status, metrics and version.
+
+use crate::http::health::{self, Check};
+use crate::http::process;
+use crate::member::state::MemberState;
+use crate::service::handle::Handle;
+use crate::service::maintenance::db_size;
+use detcd_proto::ETCD_VERSION;
+use detcd_proto::etcdserverpb::AlarmType;
+use http_body_util::Full;
+use hyper::body::Bytes;
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::{Method, Request, Response, StatusCode};
+use std::fmt::Write;
+use tonic::body::Body;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+/// The content type that etcd sends for `/health`, although the body is JSON.
+const PLAIN: &str = "text/plain; charset=UTF-8";
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+const JSON: &str = "application/json";
+
+/// Answers one request. Its body is ignored.
+pub async fn answer<B>(handle: &Handle, request: &Request<B>) -> Response<Body> {
+    if request.method() == Method::OPTIONS {
+        return reply(StatusCode::OK, JSON, String::new());
+    }
+    let (path, query) = (request.uri().path(), Query(request.uri().query().unwrap_or("")));
+    let checks = match path.strip_prefix('/').unwrap_or(path) {
+        "version" => return get(request, || reply(StatusCode::OK, JSON, version(handle))),
+        "metrics" => return get(request, || reply(StatusCode::OK, METRICS, metrics(handle))),
+        "status" => return get(request, || reply(StatusCode::OK, JSON, status(handle))),
+        "debug/vars" => return get(request, || reply(StatusCode::OK, JSON, variables(handle))),
+        "health" if request.method() == Method::GET => return health(handle, &query).await,
+        "health" => return not_allowed(),
+        path => health::checks_at(path),
+    };
+    match checks {
+        None => not_found(),
+        Some(_) if request.method() != Method::GET => not_allowed(),
+        Some((kind, checks)) => probe(handle, kind, checks, &query).await,
+    }
+}
+
+/// Answers for the member `name` while it loads its data.
+pub fn answer_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
+    let state = MemberState::Starting;
+    let reason = health::not_serving(state).unwrap_or_default();
+    let path = request.uri().path().trim_start_matches('/');
+    let probe = health::checks_at(path).map(|(kind, _)| kind);
+    get(request, || match path {
+        "status" => reply(StatusCode::OK, JSON, format!("{}\n", state_json(state, name))),
+        "metrics" => {
+            let text = format!("detcd_member_state{{state=\"{}\"}} 1\n", state.name());
+            reply(StatusCode::OK, METRICS, text)
+        }
+        "health" => unhealthy(&reason),
+        _ if probe == Some("livez") => reply(StatusCode::OK, TEXT, "ok\n".to_string()),
+        _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason + "\n"),
+    })
+}
+
+/// Answers on the peer port.
+pub fn answer_peer<B>(handle: &Handle, request: &Request<B>) -> Response<Body> {
+    match request.uri().path() {
+        "/version" => get(request, || reply(StatusCode::OK, JSON, version(handle))),
+        "/members" => get(request, || reply(StatusCode::OK, JSON, members(handle))),
+        "/downgrade/enabled" => get(request, || {
+            let is_enabled = handle.shared().state().members.downgrade_target().is_some();
+            reply(StatusCode::OK, TEXT, is_enabled.to_string())
+        }),
+        _ => not_found(),
+    }
+}
+
+/// Refuses a request whose host name is not allowed.
+pub fn misdirected(text: String) -> Response<Body> {
+    reply(StatusCode::MISDIRECTED_REQUEST, TEXT, text)
+}
+
+/// Refuses a JSON call that has only a certificate to say who it comes from. The text is etcd's.
+pub fn name_ignored() -> Response<Body> {
+    reply(StatusCode::BAD_REQUEST, TEXT, format!("{NAME_IGNORED}\n"))
+}
+
+/// The text of `name_ignored`, which is etcd's.
+pub const NAME_IGNORED: &str = "CommonName of client sending a request against gateway will be \
+                                ignored and not used as expected";
+
+fn not_found() -> Response<Body> {
+    reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_string())
+}
+
+fn get<B>(request: &Request<B>, answer: impl FnOnce() -> Response<Body>) -> Response<Body> {
+    let allowed = [Method::GET, Method::HEAD].contains(request.method());
+    if allowed { answer() } else { not_allowed() }
+}
+
+fn not_allowed() -> Response<Body> {
+    let text = "Method Not Allowed\n".to_string();
+    let mut response = reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, text);
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
+    response
+}
+
+fn reply(status: StatusCode, kind: &'static str, text: String) -> Response<Body> {
+    let mut response = Response::new(Body::new(Full::new(Bytes::from(text))));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    if kind == TEXT {
+        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    }
+    response
+}
+
+/// Clients parse the first three versions as numbers, so detcd's own version has a separate field.
+fn version(handle: &Handle) -> String {
+    let cluster = handle.cluster_version();
+    let cluster = if cluster.is_empty() { "not_decided" } else { &cluster };
+    let storage = handle.storage_version();
+    let own = env!("CARGO_PKG_VERSION");
+    format!(
+        "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{cluster}\",\
+         \"storage\":\"{storage}\",\"detcd\":\"{own}\"}}"
+    )
+}
+
+fn state_json(state: MemberState, name: &str) -> serde_json::Value {
+    serde_json::json!({ "state": state.name(), "reason": state.reason(), "name": name })
+}
+
+/// The state of this member and its view of consensus. It needs no login, so it has nothing that
+/// the metrics and `/debug/vars` do not show too, except the name.
+fn status(handle: &Handle) -> String {
+    let (shared, view) = (handle.shared(), handle.view());
+    let voters = shared.known().map(|known| known.voters()).unwrap_or_default();
+    let is_connected = |id: &&u64| **id == shared.member_id || handle.peers().is_in_contact(**id);
+    let mut status = state_json(shared.member_state(), &shared.name);
+    for (name, id) in [
+        ("member_id", shared.member_id),
+        ("cluster_id", shared.cluster_id),
+        ("leader", view.leader),
+    ] {
+        status[name] = format!("{id:x}").into();
+    }
+    status["term"] = view.term.into();
+    status["commit"] = view.commit.into();
+    status["applied"] = view.applied.into();
+    status["voters"] = voters.len().into();
+    status["connected_voters"] = voters.iter().filter(is_connected).count().into();
+    format!("{status}\n")
+}
+
+/// The members, as those of an etcd cluster ask each other for them.
+fn members(handle: &Handle) -> String {
+    let state = handle.shared().state();
+    let members = state.members.iter().map(|member| {
+        let mut shown = serde_json::json!({ "id": member.id, "peerURLs": member.peer_urls });
+        if member.is_learner {
+            shown["isLearner"] = true.into();
+        }
+        if !member.name.is_empty() {
+            shown["name"] = member.name.clone().into();
+            shown["clientURLs"] = member.client_urls.clone().into();
+        }
+        shown
+    });
+    format!("{}\n", members.collect::<serde_json::Value>())
+}
+
+/// What etcd shows of consensus under `/debug/vars`. Go adds its own memory and the command line.
+fn variables(handle: &Handle) -> String {
+    let view = handle.view();
+    let status = serde_json::json!({
+        "id": format!("{:x}", handle.shared().member_id),
+        "term": view.term,
+        "commit": view.commit,
+        "applied": view.applied,
+        "lead": format!("{:x}", view.leader),
+        "raftState": if view.is_leader { "StateLeader" } else { "StateFollower" },
+    });
+    serde_json::json!({ "raft.status": status }).to_string()
+}
+
+/// All metrics. Some are updated only here, when they are requested.
+fn metrics(handle: &Handle) -> String {
+    let metrics = handle.metrics();
+    let shared = handle.shared();
+    // Another thread may answer the same request. Half of its values would be missing here.
+    let _alone = metrics.page.lock().expect("no holder of the page panics and goes on");
+    {
+        let state = shared.state();
+        let size = db_size(state.store.live_bytes());
+        metrics.mvcc_db_total_size_in_bytes.set(size);
+        metrics.mvcc_db_total_size_in_use_in_bytes.set(size);
+        metrics.mvcc_current_revision.set(state.store.revision());
+        let reads = i64::try_from(shared.runs.reads()).unwrap_or(i64::MAX);
+        metrics.value_reads_total.set(reads);
+        let damaged = shared.runs.damage.runs();
+        metrics.damaged_runs.set(i64::try_from(damaged).unwrap_or(i64::MAX));
+        metrics.mvcc_compact_revision.set(state.store.compact_revision());
+        metrics.mvcc_keys_total.set(i64::try_from(state.store.key_count()).unwrap_or(i64::MAX));
+        metrics.known_peers.reset();
+        let me = format!("{:x}", shared.member_id);
+        for member in state.members.iter() {
+            metrics.known_peers.with_label_values(&[&me, &format!("{:x}", member.id)]).set(1);
+        }
+        metrics.alarms.reset();
+        for alarm in state.alarms.list(AlarmType::None) {
+            let member = format!("{:x}", alarm.member_id);
+            metrics.alarms.with_label_values(&[&member, alarm.alarm().as_str_name()]).set(1);
+        }
+    }
+    let cluster = handle.cluster_version();
+    if !cluster.is_empty() {
+        metrics.cluster_version.reset();
+        let minor = cluster.rsplit_once('.').map_or(&*cluster, |(minor, _)| minor);
+        metrics.cluster_version.with_label_values(&[minor]).set(1);
+    }
+    metrics.id.with_label_values(&[&format!("{:x}", shared.member_id)]).set(1);
+    metrics.version.with_label_values(&[ETCD_VERSION]).set(1);
+    let pins = i64::try_from(shared.removal.pins()).unwrap_or(i64::MAX);
+    metrics.mvcc_db_open_read_transactions.set(pins);
+    for (gauge, budget) in [
+        (&metrics.unsent_answer_bytes, &shared.answers),
+        (&metrics.gateway_request_bytes, &shared.json_requests),
+        (&metrics.arriving_request_bytes, &shared.arriving_requests),
+        (&metrics.open_call_bytes, &shared.open_calls),
+    ] {
+        gauge.set(i64::try_from(budget.held()).unwrap_or(i64::MAX));
+    }
+    metrics.is_learner.set(i64::from(handle.view().is_learner));
+    process::observe(metrics);
+    metrics.render()
+}
+
+/// Answers `/health`, the oldest probe.
+async fn health(handle: &Handle, query: &Query<'_>) -> Response<Body> {
+    let excluded: Vec<String> = query.all("exclude").collect();
+    let serializable = query.all("serializable").next().as_deref() == Some("true");
+    let reason = health::sick(handle, &excluded, serializable).await;
+    let metrics = handle.metrics();
+    match reason {
+        None => {
+            metrics.health_success.inc();
+            let text = "{\"health\":\"true\",\"reason\":\"\"}".to_string();
+            reply(StatusCode::OK, PLAIN, text)
+        }
+        Some(reason) => {
+            metrics.health_failures.inc();
+            unhealthy(&reason)
+        }
+    }
+}
+
+fn unhealthy(reason: &str) -> Response<Body> {
+    let reason = reason.replace('\\', "\\\\").replace('"', "\\\"");
+    let text = format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n");
+    reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
+}
+
+/// Answers `/livez`, `/readyz` and their single checks.
+async fn probe(
+    handle: &Handle,
+    kind: &'static str,
+    checks: &'static [Check],
+    query: &Query<'_>,
+) -> Response<Body> {
+    let excluded: Vec<String> = query.all("exclude").collect();
+    let (mut text, mut sick) = (String::new(), false);
+    for check in checks {
+        let name = check.name();
+        if excluded.iter().any(|excluded| excluded == name) {
+            continue;
+        }
+        let failure = check.run(kind, handle).await;
+        health::record(handle.metrics(), kind, name, failure.is_none());
+        let line = match failure {
+            None => writeln!(text, "[+]{name} ok"),
+            Some(error) => {
+                sick = true;
+                writeln!(text, "[-]{name} failed: {error}")
+            }
+        };
+        line.expect("a string takes every line");
+    }
+    if sick {
+        return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text + "\n");
+    }
+    let told = if query.has("verbose") { text } else { String::new() };
+    reply(StatusCode::OK, TEXT, told + "ok\n")
+}
+
+/// The query string of a request.
+struct Query<'a>(&'a str);
+
+impl Query<'_> {
+    fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        let parts = self.0.split('&').filter(|part| !part.is_empty());
+        parts.map(|part| part.split_once('=').unwrap_or((part, "")))
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.pairs().any(|(found, _)| found == name)
+    }
+
+    fn all(&self, name: &str) -> impl Iterator<Item = String> {
+        let values = self.pairs().filter(move |(found, _)| *found == name);
+        values.map(|(_, value)| unescape(value)).filter(|value| !value.is_empty())
+    }
+}
+
+/// Decodes `%XX` and `+`. Malformed escapes stay as they are, and then match no name.
+fn unescape(value: &str) -> String {
+    let mut bytes = Vec::with_capacity(value.len());
+    let mut rest = value.as_bytes();
+    while let [first, tail @ ..] = rest {
+        let escaped = tail.get(..2).filter(|_| *first == b'%');
+        let hex = escaped.and_then(|hex| std::str::from_utf8(hex).ok());
+        match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
+            Some(byte) => {
+                bytes.push(byte);
+                rest = &tail[2..];
+            }
+            None => {
+                bytes.push(if *first == b'+' { b' ' } else { *first });
+                rest = tail;
+            }
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queries_repeat_and_escape() {
+        let query = Query("exclude=NOSPACE&verbose&exclude=a%20b+c&exclude=&x=%zz%4");
+        let excluded: Vec<String> = query.all("exclude").collect();
+        assert_eq!(excluded, ["NOSPACE", "a b c"]);
+        assert!(query.has("verbose"));
+        assert!(!query.has("verb"));
+        assert_eq!(query.all("x").next().as_deref(), Some("%zz%4"));
+        assert_eq!(Query("").pairs().count(), 0);
+    }
+}

@@ -1,0 +1,58 @@
+//! The settings of HTTP/1 and HTTP/2, with their reasons.
+
+use crate::http::site::{Role, Site};
+use detcd_net::http2::session::Settings;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioTimer;
+use std::time::Duration;
+
+/// Bytes that a client may send on one stream before the call reads any. etcd's server starts with
+/// the same value.
+const STREAM_WINDOW: u32 = 64 << 10;
+/// Bytes that a client may send on all streams of a connection before the calls read any.
+const CONNECTION_WINDOW: u32 = 64 * STREAM_WINDOW;
+/// A member sends longer messages, which may travel further. It has one long stream and makes few
+/// other calls.
+const MEMBERS: Settings =
+    Settings { streams_max: 1000, stream_window: 1 << 20, connection_window: 8 << 20 };
+/// The time between pings to a member. They detect a lost process and free its connections.
+const MEMBER_PING: Duration = Duration::from_secs(30);
+/// The buffer of an HTTP/1 connection for request headers, or for a body in either direction.
+const BUFFER_BYTES: usize = 64 << 10;
+/// The time for the headers of an HTTP/1 request, counted from the end of the previous request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The settings of the HTTP/1 library. They are all named, because defaults may change.
+pub fn http1() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(BUFFER_BYTES)
+        // `curl` and browsers reuse a connection.
+        .keep_alive(true)
+        // A client that has closed its sending side does not wait for an answer.
+        .half_close(false)
+        .pipeline_flush(false)
+        .auto_date_header(true);
+    builder
+}
+
+pub fn http2(site: &Site) -> Settings {
+    match site.role {
+        Role::Clients(..) | Role::Probes => Settings {
+            streams_max: site.options.max_concurrent_streams,
+            stream_window: STREAM_WINDOW,
+            connection_window: CONNECTION_WINDOW,
+        },
+        Role::Peers(_) => MEMBERS,
+    }
+}
+
+/// How long an HTTP/2 connection may be silent before it gets a ping.
+pub fn ping_interval(site: &Site) -> Duration {
+    match site.role {
+        Role::Clients(..) | Role::Probes => site.options.keepalive_interval,
+        Role::Peers(_) => MEMBER_PING,
+    }
+}

@@ -1,0 +1,73 @@
+//! Answers probes while a member loads its data, before there is a server to ask.
+
+use crate::http::access::Access;
+use crate::http::gateway::paths::behind_prefix;
+use crate::http::handshake::shake_hands;
+use crate::http::places::PROBES_MAX;
+use crate::http::{plain, settings};
+use detcd_env::clock::Clock;
+use detcd_net::tls::listener::{Accepted, Listener};
+use detcd_net::tls::stream::Stream;
+use futures::StreamExt;
+use futures::future::join_all;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use std::future::{pending, ready};
+use std::iter::repeat;
+use std::time::Duration;
+
+/// Most starts are over by then. Their early clients wait in the listen queue, and are served.
+const DELAY: Duration = Duration::from_secs(1);
+/// The time for the handshake and the one request of a connection.
+const TIME: Duration = Duration::from_secs(2);
+
+/// Answers plain HTTP/1 requests for the member `name`, and closes the connections of all calls.
+/// It never completes; the caller drops it when the server has started.
+pub async fn serve<'a>(
+    clients: &'a [Listener],
+    probes: &'a [Listener],
+    name: &str,
+    access: &Access,
+    clock: &dyn Clock,
+) {
+    clock.sleep(DELAY).await;
+    let serve_one = |accepted: std::io::Result<Accepted>, is_probe| async move {
+        // Accepting fails while no file descriptor is free.
+        let Ok(accepted) = accepted else { return clock.sleep(TIME).await };
+        tokio::select! {
+            biased;
+            () = answer(accepted, name, access, is_probe) => {}
+            () = clock.sleep(TIME) => {}
+        }
+    };
+    let serve_all = |(listener, is_probe)| {
+        let accept =
+            |listener: &'a Listener| async move { Some((listener.accept().await, listener)) };
+        let most = usize::try_from(PROBES_MAX).ok();
+        futures::stream::unfold(listener, accept)
+            .for_each_concurrent(most, move |accepted| serve_one(accepted, is_probe))
+    };
+    let listeners = clients.iter().zip(repeat(false)).chain(probes.iter().zip(repeat(true)));
+    join_all(listeners.map(serve_all)).await;
+    pending().await
+}
+
+async fn answer(accepted: Accepted, name: &str, access: &Access, is_probe: bool) {
+    let Ok((stream, _)) = shake_hands(accepted, false).await else { return };
+    let is_secure = matches!(stream, Stream::Secure(_));
+    let service = service_fn(|request: Request<Incoming>| {
+        let refusal = if is_probe { Access::refusal_of_name } else { Access::refusal };
+        ready(match refusal(access, &request).filter(|_| !is_secure) {
+            Some(refusal) => Ok(plain::misdirected(refusal)),
+            None if behind_prefix(request.uri().path()).is_some() => Err("no calls are served yet"),
+            None => Ok(plain::answer_starting(name, &request)),
+        })
+    });
+    let mut builder = settings::http1();
+    let served = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
+    if let Err(error) = served {
+        tracing::debug!(%error, "closed a connection to a member that is starting");
+    }
+}

@@ -1,0 +1,93 @@
+//! The threads that serve the connections of clients: their sockets, TLS, HTTP and calls.
+//!
+//! Each thread has a runtime of its own, and a call runs where its connection is. It reads the
+//! state under a lock, and reaches the tasks of the ring through their queues. So reads,
+//! permissions, and the encoding of answers and events do not delay consensus.
+//!
+//! The section "Threads" in `server/mod.rs` says what calls and tasks may rely on.
+
+use detcd_env::wakes;
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use tokio::runtime::Builder;
+use tokio::sync::mpsc;
+
+/// The most threads by default, however many cores there are.
+const USUAL_MAX: usize = 16;
+
+/// As much as the first thread of a process usually has: transactions may be nested.
+const STACK_BYTES: usize = 8 << 20;
+
+/// Starts to serve a connection.
+type Begin = Box<dyn FnOnce() + Send>;
+
+/// The threads that serve connections.
+pub struct Threads {
+    connections: Vec<mpsc::UnboundedSender<Begin>>,
+    next: AtomicUsize,
+}
+
+impl Threads {
+    /// Starts so many threads. They end when this is dropped.
+    ///
+    /// # Errors
+    /// When the system allows no more threads.
+    pub fn start(count: usize) -> io::Result<Threads> {
+        let start = |number| {
+            let (connections, mut given) = mpsc::unbounded_channel::<Begin>();
+            let runtime = Builder::new_current_thread().enable_all().build()?;
+            let work = move || {
+                runtime.block_on(async {
+                    tokio::spawn(wakes::relay());
+                    while let Some(begin) = given.recv().await {
+                        begin();
+                    }
+                });
+                // A connection that is still open must not keep the process from ending.
+                runtime.shutdown_background();
+            };
+            let thread = thread::Builder::new().name(format!("connections-{number}"));
+            thread.stack_size(STACK_BYTES).spawn(work)?;
+            Ok(connections)
+        };
+        let connections = (0..count).map(start).collect::<io::Result<Vec<_>>>()?;
+        Ok(Threads { connections, next: AtomicUsize::new(0) })
+    }
+
+    /// The number of threads for this machine. With two cores, one thread does everything faster
+    /// than two that wake each other.
+    pub fn usual() -> usize {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        if cores > 2 { (cores - 1).min(USUAL_MAX) } else { 0 }
+    }
+
+    /// Runs `begin` on the next thread, within its runtime.
+    pub fn run(&self, begin: impl FnOnce() + Send + 'static) {
+        let next = self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len();
+        // A thread that has ended belongs to a server that stops.
+        drop(self.connections[next].send(Box::new(begin)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc::channel;
+
+    #[test]
+    fn the_threads_take_turns() {
+        let threads = Threads::start(2).expect("two threads start");
+        let (tell, told) = channel();
+        for _ in 0..4 {
+            let tell = tell.clone();
+            threads.run(move || {
+                let name = thread::current().name().expect("it has one").to_string();
+                tell.send(name).expect("somebody listens");
+            });
+        }
+        let mut names: Vec<String> = told.iter().take(4).collect();
+        names.sort();
+        assert_eq!(names, ["connections-0", "connections-0", "connections-1", "connections-1"]);
+    }
+}

@@ -1,0 +1,162 @@
+//! A short way for the most frequent calls: a valid message that arrives in one piece.
+//!
+//! The gRPC library treats every call as two streams, with a buffer of 8 KiB for each. That costs
+//! more than the read or write itself. Every request that is unusual in any way still goes to the
+//! library, so the library alone decides what is an error.
+
+use crate::api::front::LONG_ANSWER_BYTES;
+use crate::api::kv::{Frequent, KvService};
+use crate::api::metadata::Metadata;
+use crate::http::framing::{self, PREFIX_BYTES};
+use crate::http::resumed::{Next, resumed};
+use crate::http::unsent::COUNTED_BYTES_MIN;
+use bytes::Bytes;
+use detcd_env::aside;
+use detcd_net::http2::call::Call;
+use detcd_net::http2::head::Head;
+use detcd_proto::status::to_status;
+use http_body_util::BodyExt;
+use hyper::Response;
+use hyper::body::{Body as HttpBody, Frame};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::http::Extensions;
+use prost::Message;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::GRPC_CONTENT_TYPE;
+
+/// No limit on the size of requests is as low as this.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// `:status: 200` and `content-type: application/grpc`, in HPACK.
+const HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
+/// `grpc-status: 0`, in HPACK.
+const TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
+
+/// The work that the short way leaves to its caller.
+pub enum Rest {
+    Nothing,
+    /// The request is unusual. This is its whole body, and its head is unchanged.
+    Request(Body),
+    /// An error or a long answer must still be sent.
+    Response(Box<Response<Body>>),
+}
+
+/// Answers a call whose request is a `T`. `from` says who the client is.
+pub async fn answer<T: Frequent>(
+    kv: &KvService,
+    from: &Extensions,
+    head: &mut Head,
+    call: &Call,
+) -> Rest {
+    if head.header("grpc-encoding").is_some_and(|name| name != b"identity") {
+        return Rest::Request(Body::new(call.body()));
+    }
+    let message: T = match only_message(call.body()).await {
+        Ok(message) => message,
+        Err(body) => return Rest::Request(body),
+    };
+    let (front, counters) = (&kv.front, T::counters(kv));
+    let mut begun = front.begin(counters, &Metadata::new(head.headers()), from, &message);
+    // A call that waits holds as little memory as possible.
+    *head = Head::default();
+    let answer = match front.caller(&mut begun).await {
+        Ok(caller) => message.serve(&front.handle, &caller).await.map_err(to_status),
+        Err(refusal) => Err(refusal),
+    };
+    let bytes = front.end(counters, begun, answer.as_ref());
+    let encoded = match answer {
+        Ok(long) if bytes > LONG_ANSWER_BYTES => {
+            Box::pin(aside(move || encode(&long, bytes))).await
+        }
+        Ok(short) => encode(&short, bytes),
+        Err(status) => Err(status),
+    };
+    let data = match encoded {
+        Ok(data) if data.len() < COUNTED_BYTES_MIN => data,
+        Ok(data) => return Rest::Response(Box::new(response(data))),
+        Err(status) => return Rest::Response(Box::new(status.into_http())),
+    };
+    call.answer(HEADERS, data, TRAILERS).await;
+    Rest::Nothing
+}
+
+/// Takes the message out of a body that has nothing else. Returns any other body whole.
+async fn only_message<T: Message + Default>(
+    mut body: impl HttpBody<Data = Bytes, Error = Status> + Unpin + Send + 'static,
+) -> Result<T, Body> {
+    // An error is never followed by more data, and the body repeats it.
+    let first = body.frame().await.and_then(|frame| frame.ok()?.into_data().ok());
+    let mut second: Next = None;
+    if let Some(message) = first.as_ref().and_then(decode) {
+        second = body.frame().await;
+        if second.is_none() {
+            return Ok(message);
+        }
+    }
+    Err(resumed([first.map(|data| Ok(Frame::data(data))), second], Body::new(body)))
+}
+
+fn decode<T: Message + Default>(data: &Bytes) -> Option<T> {
+    let length = data.len().checked_sub(PREFIX_BYTES)?;
+    if length > REQUEST_BYTES_MAX || !data.starts_with(&framing::prefix(length)?) {
+        return None;
+    }
+    T::decode(data.slice(PREFIX_BYTES..)).ok()
+}
+
+/// Encodes a message of this length, with its prefix.
+fn encode(message: &impl Message, bytes: usize) -> Result<Vec<u8>, Status> {
+    let prefix = framing::prefix(bytes)
+        .ok_or_else(|| Status::resource_exhausted("the answer is longer than 4 GiB"))?;
+    let mut data = Vec::with_capacity(PREFIX_BYTES + bytes);
+    data.extend(prefix);
+    message.encode_raw(&mut data);
+    Ok(data)
+}
+
+fn response(data: Vec<u8>) -> Response<Body> {
+    let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
+    let frames = [Some(Ok(Frame::data(data.into()))), Some(Ok(Frame::trailers(trailers)))];
+    let mut response = Response::new(resumed(frames, Body::empty()));
+    *response.headers_mut() = HeaderMap::from_iter([(CONTENT_TYPE, GRPC_CONTENT_TYPE)]);
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_proto::etcdserverpb::PutRequest;
+    use futures::stream;
+    use http_body_util::StreamBody;
+
+    /// A put of the key `k`.
+    const PUT: &[u8] = b"\0\0\0\0\x03\x0a\x01k";
+
+    async fn put(frames: &'static [&'static [u8]]) -> Result<PutRequest, Body> {
+        let frames = frames.iter().map(|data| Ok(Frame::data(Bytes::from(*data))));
+        only_message(StreamBody::new(stream::iter(frames))).await
+    }
+
+    #[tokio::test]
+    async fn one_whole_message_takes_the_short_way() {
+        let put = put(&[PUT]).await.expect("the short way");
+        assert_eq!(encode(&put, 3).expect("it is short"), PUT);
+    }
+
+    #[tokio::test]
+    async fn any_other_request_keeps_all_its_bytes_for_the_library() {
+        const UNUSUAL: [&[&[u8]]; 7] = [
+            &[],
+            &[b"\0\0"],
+            &[PUT, PUT, PUT],
+            &[b"\0\0\0\0\x03", b"\x0a\x01k"],
+            &[b"\x01\0\0\0\x03\x0a\x01k"],
+            &[b"\0\0\0\0\0\x0a\x01k"],
+            &[b"\0\0\0\0\x01\xff"],
+        ];
+        for frames in UNUSUAL {
+            let body = put(frames).await.expect_err("it is unusual");
+            assert_eq!(body.collect().await.expect("a sound body").to_bytes(), frames.concat());
+        }
+    }
+}

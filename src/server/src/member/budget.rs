@@ -1,0 +1,90 @@
+//! A memory limit that all callers share for one purpose, such as answers that are not sent yet.
+
+use detcd_env::signal::Signal;
+use std::sync::Arc;
+
+/// The bytes in use, and their limit.
+///
+/// A caller learns the size of its data only when it already has it. So the last caller may exceed
+/// the limit, and the next one waits or is refused.
+pub struct Budget {
+    held: Signal<usize>,
+    bytes_max: usize,
+}
+
+impl Budget {
+    pub fn new(bytes_max: usize) -> Arc<Budget> {
+        Arc::new(Budget { held: Signal::new(0), bytes_max })
+    }
+
+    /// The bytes currently in use.
+    pub fn held(&self) -> usize {
+        self.held.get()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.held() >= self.bytes_max
+    }
+
+    /// Whether the other callers alone use the whole budget.
+    pub fn is_full_beside(&self, share: &Share) -> bool {
+        self.held() - share.bytes >= self.bytes_max
+    }
+
+    /// Whether at least half of the budget is in use.
+    pub fn is_scarce(&self) -> bool {
+        self.held() >= self.bytes_max / 2
+    }
+
+    /// Completes once there is room.
+    pub async fn has_room(&self) {
+        self.held.wait_for(|held| *held < self.bytes_max).await;
+    }
+
+    /// Takes this many bytes, even if that exceeds the limit.
+    pub fn take(self: &Arc<Budget>, bytes: usize) -> Share {
+        self.held.update(|held| *held += bytes);
+        Share { budget: self.clone(), bytes }
+    }
+}
+
+/// The bytes of one caller. They are returned to the budget when this is dropped.
+pub struct Share {
+    budget: Arc<Budget>,
+    bytes: usize,
+}
+
+impl Share {
+    pub fn grow(&mut self, bytes: usize) {
+        self.budget.held.update(|held| *held += bytes);
+        self.bytes += bytes;
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.budget.held.update(|held| *held -= self.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[test]
+    fn who_comes_when_nothing_is_left_waits_until_a_share_is_given_back() {
+        let budget = Budget::new(100);
+        let small = budget.take(40);
+        assert!(!budget.is_scarce());
+        let mut large = budget.take(20);
+        large.grow(70);
+        assert_eq!(budget.held(), 130);
+        let mut room = Box::pin(budget.has_room());
+        assert!((&mut room).now_or_never().is_none());
+        drop(small);
+        assert!((&mut room).now_or_never().is_some());
+        drop(large);
+        assert_eq!(budget.held(), 0);
+    }
+}

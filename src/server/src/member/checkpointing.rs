@@ -1,0 +1,180 @@
+//! When the next checkpoint is due. The applier notes its progress here, tasks that need a
+//! checkpoint ask for it here, and `checkpoints/run_dir` takes it.
+
+use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_env::signal::Signal;
+use detcd_raft::message::Index;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// When checkpoints are taken, how much of the log and the values stays in memory after them, and
+/// how fast the scrub reads.
+#[derive(Clone, Copy, Debug)]
+pub struct CheckpointOptions {
+    /// Take a checkpoint after this many applied entries (etcd's `--snapshot-count`).
+    pub entries: u64,
+    /// Take a checkpoint after this many bytes of applied entries.
+    pub log_bytes: u64,
+    /// Entries that stay in memory for slow followers (etcd's `--snapshot-catchup-entries`), and
+    /// the most bytes that they may take.
+    pub keep_entries: u64,
+    pub keep_bytes: u64,
+    /// Bytes of values that may stay in memory although runs on the disk hold them.
+    pub resident_bytes: u64,
+    /// Write an outline of a run if its records have this many bytes on average. Shorter ones are
+    /// read as fast as a start can enter them into memory.
+    pub outlined_bytes: u64,
+    /// Bytes of one piece of a checkpoint that is sent to another member.
+    pub piece_bytes: usize,
+    /// How fast the scrub reads the runs; 0 turns it off.
+    pub scrub_bytes_per_second: u64,
+    /// The least time between the starts of two scrubs.
+    pub scrub_interval: Duration,
+}
+
+impl Default for CheckpointOptions {
+    fn default() -> CheckpointOptions {
+        CheckpointOptions {
+            entries: 10_000,
+            log_bytes: 64 << 20,
+            keep_entries: 5_000,
+            keep_bytes: 32 << 20,
+            resident_bytes: 16 << 20,
+            outlined_bytes: 512,
+            piece_bytes: 128 << 10,
+            scrub_bytes_per_second: 1 << 20,
+            scrub_interval: Duration::from_secs(60),
+        }
+    }
+}
+
+pub struct Checkpointing {
+    pub options: CheckpointOptions,
+    /// The directory of the runs and manifests.
+    pub run_dir: PathBuf,
+    due: Notify,
+    /// The last entry in the newest checkpoint.
+    newest: Signal<Index>,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    applied: Index,
+    /// Bytes of all entries applied since the start, now and when the newest checkpoint was taken.
+    applied_bytes: u64,
+    newest_bytes: u64,
+    /// Another member waits for a checkpoint that includes this entry.
+    wanted: Index,
+    /// Checkpoints are due this many entries after each multiple of `CheckpointOptions::entries`.
+    offset: u64,
+}
+
+impl Checkpointing {
+    /// `applied` is the last entry of the checkpoint that the member starts from.
+    pub fn new(options: CheckpointOptions, run_dir: PathBuf, applied: Index) -> Checkpointing {
+        let progress = Mutex::new(Progress { applied, ..Progress::default() });
+        Checkpointing {
+            options,
+            run_dir,
+            due: Notify::new(),
+            newest: Signal::new(applied),
+            progress,
+        }
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().expect("no holder of this lock panics and goes on")
+    }
+
+    /// Wakes the task that takes checkpoints.
+    pub fn wake(&self) {
+        self.due.notify_one();
+    }
+
+    /// Completes when a checkpoint may be due.
+    pub async fn woken(&self) {
+        self.due.notified().await;
+    }
+
+    /// Notes that the entries up to `index` are applied. `bytes` is the size of those added by this
+    /// call.
+    pub fn applied(&self, index: Index, bytes: u64) {
+        let mut progress = self.progress();
+        progress.applied = index;
+        progress.applied_bytes += bytes;
+    }
+
+    /// Bytes of all entries applied since the start.
+    pub fn applied_bytes(&self) -> u64 {
+        self.progress().applied_bytes
+    }
+
+    /// Notes this member's position among `members`. They take their checkpoints in turn, so that a
+    /// quorum is seldom busy with them at the same time.
+    pub fn set_turn(&self, position: usize, members: usize) {
+        self.progress().offset = self.options.entries / members as u64 * position as u64;
+    }
+
+    pub fn is_due(&self) -> bool {
+        let (newest, options, progress) = (self.newest(), &self.options, self.progress());
+        let Progress { applied, applied_bytes, newest_bytes, wanted, offset } = *progress;
+        let turns_until = |index: Index| Some(index.checked_sub(offset)? / options.entries);
+        turns_until(applied) > turns_until(newest)
+            || (newest < wanted && applied >= wanted)
+            || applied_bytes - newest_bytes >= options.log_bytes
+    }
+
+    /// Notes that the checkpoint at `index` is durable. `bytes` is the value of `applied_bytes`
+    /// when it was taken.
+    pub fn taken(&self, index: Index, bytes: u64) {
+        self.progress().newest_bytes = bytes;
+        self.newest.set(index);
+    }
+
+    /// The last entry in the newest checkpoint.
+    pub fn newest(&self) -> Index {
+        self.newest.get()
+    }
+
+    /// Completes once there is another checkpoint than the one at `index`.
+    pub async fn after(&self, index: Index) {
+        self.newest.wait_for(|newest| *newest != index).await;
+    }
+
+    /// Completes once a checkpoint includes the entry `index`.
+    pub async fn wait_for(&self, index: Index) {
+        if self.newest() >= index {
+            return;
+        }
+        {
+            let mut progress = self.progress();
+            progress.wanted = progress.wanted.max(index);
+        }
+        self.wake();
+        self.newest.wait_for(|newest| *newest >= index).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_take_their_checkpoints_in_turn() {
+        let indexes = |position| {
+            let options = CheckpointOptions { entries: 90, ..CheckpointOptions::default() };
+            let checkpoints = Checkpointing::new(options, PathBuf::new(), 0);
+            checkpoints.set_turn(position, 3);
+            let is_due = |index: &Index| {
+                checkpoints.applied(*index, 0);
+                checkpoints.is_due()
+            };
+            // Each checkpoint begins a little late, which must not move the next one.
+            let due = (0..280).step_by(7).filter(is_due);
+            due.inspect(|index| checkpoints.taken(*index, 0)).collect::<Vec<_>>()
+        };
+        assert_eq!([0, 1, 2].map(indexes), [[91, 182, 273], [35, 126, 210], [63, 154, 245]]);
+    }
+}

@@ -1,0 +1,104 @@
+//! The events in the inbox of the consensus task. A recording of them is enough to repeat an
+//! incident.
+
+use bytes::Bytes;
+use detcd_proto::error::Result;
+use detcd_proto::raftpb;
+use detcd_raft::message::{ConfState, Index, Message, NodeId};
+use detcd_state::apply::machine::{Position, StateMachine};
+use detcd_state::auth::identity::Identity;
+use detcd_storage::run::RunMeta;
+use tokio::sync::oneshot;
+
+/// An event for the consensus task.
+pub enum Event {
+    /// An encoded request from a caller of this member. Its outcome comes from apply.
+    Propose {
+        id: u64,
+        data: Bytes,
+        /// The request is sent to the next leader if the first one has lost it.
+        again: bool,
+    },
+    /// A membership change. Its outcome comes from apply, or at once if it is refused.
+    ProposeConfChange(Box<MemberChange>),
+    /// A linearizable read. The caller gets its answer once this member has applied everything that
+    /// was committed when it asked.
+    Read(oneshot::Sender<Result<Index>>),
+    /// Messages from one peer, in order.
+    Peer(Vec<Message>),
+    /// A message to this peer could not be sent.
+    Unreachable(NodeId),
+    /// The addresses of this peer refuse connections.
+    Gone(NodeId),
+    /// Another member says that this one was removed.
+    Removed,
+    /// One tick of the clock.
+    Tick,
+    /// The log write with this number, and all before it, are durable.
+    Persisted {
+        seq: u64,
+    },
+    /// Entries up to this index are applied. `conf_changes` are the membership changes among them.
+    Applied {
+        index: Index,
+        conf_changes: Vec<raftpb::ConfChange>,
+    },
+    /// The newest durable checkpoint includes the log up to `index`, and all checkpoints that are
+    /// kept include it up to `releasable`.
+    Checkpointed {
+        index: Index,
+        releasable: Index,
+    },
+    /// Stop applying entries, because another member's state will replace this one's. The answer is
+    /// the least index that the other state must include. A leader refuses with `None` and
+    /// continues. `Install` or `AbortInstall` follows.
+    HoldApply {
+        reply: oneshot::Sender<Option<Index>>,
+    },
+    /// A complete snapshot up to this index was received. The answer says whether to install it; if
+    /// so, `Install` or `AbortInstall` follows.
+    PrepareInstall {
+        index: Index,
+        reply: oneshot::Sender<bool>,
+    },
+    AbortInstall,
+    /// Replace the state machine, once all entries that were passed to apply are done.
+    Install(Box<Swap>),
+    /// The state machine was replaced.
+    Installed(Installed),
+    /// The transfer of a snapshot to this peer has ended.
+    SnapshotSent {
+        peer: NodeId,
+        ok: bool,
+    },
+    /// Transfer leadership to this member. With 0 the core chooses the member.
+    TransferLeader {
+        target: NodeId,
+        done: oneshot::Sender<Result<()>>,
+    },
+    /// The server stops.
+    Stop,
+}
+
+/// A membership change, and the caller who asks for it.
+pub struct MemberChange {
+    /// Its id is that of the caller's entry in `Pending`.
+    pub change: raftpb::ConfChange,
+    pub who: Identity,
+}
+
+/// A state machine that is to replace the current one.
+pub struct Swap {
+    pub state: StateMachine,
+    /// The runs that hold its records. They are already open in the run table.
+    pub runs: Vec<RunMeta>,
+    pub done: oneshot::Sender<()>,
+}
+
+/// The facts about a new state machine that the consensus core needs.
+pub struct Installed {
+    pub applied: Position,
+    pub conf_state: ConfState,
+    pub members: Vec<raftpb::Member>,
+    pub done: oneshot::Sender<()>,
+}

@@ -1,0 +1,51 @@
+//! The file that keeps a member from starting once its log was proved inconsistent.
+//!
+//! Only a leader that has seen this member's acknowledgements can prove that they are lost. After
+//! the next election nobody can, and the member would vote with a log that lacks committed entries.
+
+use bytes::Bytes;
+use detcd_env::disk::Disk;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The most bytes of the file that are shown.
+const TEXT_BYTES_MAX: u64 = 4096;
+
+/// The file `halted` beside the log of a member. It holds the cause and the cure as text.
+#[derive(Clone, Debug)]
+pub struct HaltFile {
+    dir: PathBuf,
+}
+
+impl HaltFile {
+    pub fn new(dir: &Path) -> HaltFile {
+        HaltFile { dir: dir.to_path_buf() }
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.dir.join("halted")
+    }
+
+    /// Makes the file durable. Its name comes first, because a full disk may refuse the text.
+    pub async fn write(&self, disk: &dyn Disk, text: &str) -> io::Result<()> {
+        let file = disk.create(&self.path())?;
+        disk.sync_dir(&self.dir).await?;
+        file.write(0, Bytes::copy_from_slice(text.as_bytes())).await?;
+        file.sync().await
+    }
+
+    /// The text of the file, which may be empty; `None` if there is no file.
+    pub async fn read(&self, disk: &dyn Disk) -> io::Result<Option<String>> {
+        if !disk.exists(&self.path())? {
+            return Ok(None);
+        }
+        let file = disk.open_to_read(&self.path())?;
+        let bytes = file.read(0, file.len()?.min(TEXT_BYTES_MAX) as usize).await?;
+        Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
+    }
+
+    pub async fn remove(&self, disk: &dyn Disk) -> io::Result<()> {
+        disk.remove(&self.path())?;
+        disk.sync_dir(&self.dir).await
+    }
+}

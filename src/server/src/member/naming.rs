@@ -1,0 +1,60 @@
+//! The names of members in log lines: the name and the peer URL, which an operator knows, and the
+//! id, which metrics and `etcdctl` use.
+
+use super::shared::Shared;
+use crate::metrics::hex;
+use detcd_proto::raftpb::Member;
+use detcd_raft::message::NodeId;
+use detcd_state::membership::Members;
+
+impl Shared {
+    /// A member as a text, for example `m2 http://10.0.0.2:2380 (8e9e05c52164694d)`. This locks the
+    /// state for reading.
+    pub fn named(&self, id: NodeId) -> String {
+        describe(id, self.state().members.get(id), &self.configured)
+    }
+}
+
+/// `current` is the member in the replicated state. It has no name before its first start; then the
+/// settings of this process (`configured`) may know one.
+fn describe(id: NodeId, current: Option<&Member>, configured: &Members) -> String {
+    if id == 0 {
+        return "nobody".to_string();
+    }
+    let has_same_urls = |known: &&Member| current.is_some_and(|m| m.peer_urls == known.peer_urls);
+    let known = configured.get(id).or_else(|| configured.iter().find(has_same_urls));
+    let candidates = || current.into_iter().chain(known);
+    let name = candidates().map(|member| member.name.as_str()).find(|name| !name.is_empty());
+    let urls = candidates().map(|member| member.peer_urls.join(",")).find(|urls| !urls.is_empty());
+    match (name, urls) {
+        (Some(name), Some(urls)) => format!("{name} {urls} ({})", hex(id)),
+        (None, Some(urls)) => format!("{urls} ({})", hex(id)),
+        (Some(name), None) => format!("{name} ({})", hex(id)),
+        (None, None) => hex(id),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_has_its_published_name_or_else_the_configured_one() {
+        let url = |n: u64| vec![format!("http://10.0.0.{n}:2380")];
+        let configured = Members::bootstrap(&[("m1".into(), url(1)), ("m2".into(), url(2))], "t");
+        let id = configured.by_name("m2").expect("it is configured").id;
+        let unnamed = Member { id, peer_urls: url(2), ..Member::default() };
+        let expected = format!("m2 http://10.0.0.2:2380 ({id:x})");
+        assert_eq!(describe(id, Some(&unnamed), &configured), expected);
+        assert_eq!(describe(id, None, &configured), expected);
+        let renamed = Member { name: "db2".into(), peer_urls: url(9), ..unnamed.clone() };
+        let expected = format!("db2 http://10.0.0.9:2380 ({id:x})");
+        assert_eq!(describe(id, Some(&renamed), &configured), expected);
+        // After a restore under another token, only the URLs are as configured.
+        let restored = Member { id: 0xabc, ..unnamed };
+        let expected = "m2 http://10.0.0.2:2380 (abc)";
+        assert_eq!(describe(0xabc, Some(&restored), &configured), expected);
+        assert_eq!(describe(0xdef, None, &configured), "def");
+        assert_eq!(describe(0, None, &configured), "nobody");
+    }
+}

@@ -1,0 +1,211 @@
+//! The callers that wait until their request is applied on this member.
+
+use bytes::Bytes;
+use detcd_env::clock::Mono;
+use detcd_proto::error::{Error, Result};
+use detcd_raft::message::Term;
+use detcd_state::apply::outcome::Response;
+use std::collections::BTreeMap;
+use tokio::sync::oneshot;
+
+/// A caller that waits.
+struct Waiting {
+    deadline: Mono,
+    /// A request that was not sent can safely be refused. The outcome of one that was sent is
+    /// unknown until it is applied, or known to be lost.
+    sent: Option<Sent>,
+    bytes: usize,
+    reply: oneshot::Sender<Result<Response>>,
+}
+
+/// A request that was sent to a leader.
+struct Sent {
+    /// Only the leader of this term may put it into the log.
+    term: Term,
+    /// The request itself, if it may be sent again.
+    request: Option<Bytes>,
+}
+
+/// The waiting callers, by the id of their request.
+///
+/// Invariants:
+/// - Ids ascend, and so do deadlines: the first entry is the next to time out.
+/// - `bytes` is the sum of the sizes of all waiting requests, and limits their memory.
+pub struct Pending {
+    waiting: BTreeMap<u64, Waiting>,
+    bytes: usize,
+    next_id: u64,
+    count_max: usize,
+    bytes_max: usize,
+}
+
+impl Pending {
+    /// `first_id` is random for each start of the process, so that an entry proposed before a
+    /// restart can't answer a caller after it.
+    pub fn new(first_id: u64, count_max: usize, bytes_max: usize) -> Pending {
+        Pending { waiting: BTreeMap::new(), bytes: 0, next_id: first_id, count_max, bytes_max }
+    }
+
+    /// Adds a caller; refuses it if too many wait already.
+    pub fn enter(
+        &mut self,
+        bytes: usize,
+        deadline: Mono,
+    ) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
+        let first = self.waiting.is_empty();
+        if self.waiting.len() >= self.count_max || (!first && self.bytes + bytes > self.bytes_max) {
+            return Err(Error::TooManyRequests);
+        }
+        let id = self.next_id;
+        self.next_id += 1;
+        let (reply, answer) = oneshot::channel();
+        self.bytes += bytes;
+        self.waiting.insert(id, Waiting { deadline, sent: None, bytes, reply });
+        Ok((id, answer))
+    }
+
+    /// Notes that the request was sent to the leader of this term. With `request` it may be sent
+    /// again, if that leader has lost it.
+    pub fn sent(&mut self, id: u64, term: Term, request: Option<Bytes>) {
+        if let Some(waiting) = self.waiting.get_mut(&id) {
+            waiting.sent = Some(Sent { term, request });
+        }
+    }
+
+    /// Takes back the requests that earlier leaders have lost. Call it when an entry of `term` is
+    /// applied, and all before it: what was sent in an earlier term and is not answered by now will
+    /// never be in the log.
+    pub fn take_lost(&mut self, term: Term) -> Vec<(u64, Bytes)> {
+        let mut lost = Vec::new();
+        for (&id, waiting) in &mut self.waiting {
+            let sent = waiting.sent.take_if(|sent| sent.term < term && sent.request.is_some());
+            // Nobody needs a request any more whose caller is gone.
+            if let Some(request) = sent.and_then(|sent| sent.request)
+                && !waiting.reply.is_closed()
+            {
+                lost.push((id, request));
+            }
+        }
+        lost
+    }
+
+    /// A state was installed that may include requests whose callers still wait. Nobody can tell
+    /// any more whether those were lost.
+    pub fn lose_track(&mut self) {
+        for waiting in self.waiting.values_mut() {
+            if let Some(sent) = &mut waiting.sent {
+                sent.request = None;
+            }
+        }
+    }
+
+    /// Whether a caller still waits for this request.
+    pub fn contains(&self, id: u64) -> bool {
+        self.waiting.contains_key(&id)
+    }
+
+    /// Answers the caller of this request, if the request came from this member.
+    pub fn answer(&mut self, id: u64, result: Result<Response>) {
+        if let Some(waiting) = self.waiting.remove(&id) {
+            self.bytes -= waiting.bytes;
+            // The caller may be gone; then the answer is dropped.
+            let _gone = waiting.reply.send(result);
+        }
+    }
+
+    pub fn answer_all(&mut self, answers: Vec<(u64, Result<Response>)>) {
+        answers.into_iter().for_each(|(id, result)| self.answer(id, result));
+    }
+
+    /// Answers all callers that have timed out: with `NoLeader` if the request was never sent, with
+    /// `Timeout` if its outcome is unknown. Returns their number.
+    pub fn expire(&mut self, now: Mono) -> usize {
+        let mut expired = 0;
+        while let Some((&id, waiting)) = self.waiting.first_key_value() {
+            if waiting.deadline > now {
+                break;
+            }
+            let error = if waiting.sent.is_some() { Error::Timeout } else { Error::NoLeader };
+            self.answer(id, Err(error));
+            expired += 1;
+        }
+        expired
+    }
+
+    /// Answers all callers, because the server stops.
+    pub fn stop(&mut self) {
+        while let Some((&id, _)) = self.waiting.first_key_value() {
+            self.answer(id, Err(Error::Stopped));
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// The bytes of all waiting requests.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn at(secs: u64) -> Mono {
+        Mono::default() + Duration::from_secs(secs)
+    }
+
+    #[test]
+    fn a_request_that_was_never_sent_is_refused_and_one_that_was_is_unknown() {
+        let mut pending = Pending::new(7, 10, 1000);
+        let (first, mut first_answer) = pending.enter(1, at(5)).expect("room");
+        let (_, mut second_answer) = pending.enter(1, at(6)).expect("room");
+        pending.sent(first, 1, None);
+        assert_eq!(pending.expire(at(4)), 0);
+        assert_eq!(pending.expire(at(6)), 2);
+        assert_eq!(first_answer.try_recv().expect("answered").unwrap_err(), Error::Timeout);
+        let second = second_answer.try_recv().expect("answered");
+        assert_eq!(second.unwrap_err(), Error::NoLeader);
+        assert!(pending.is_empty());
+    }
+
+    #[test]
+    fn a_request_is_lost_once_a_later_term_has_an_entry() {
+        let mut pending = Pending::new(1, 10, 1000);
+        let request = || Some(Bytes::from_static(b"request"));
+        let enter = |pending: &mut Pending| pending.enter(1, at(5)).expect("room");
+        let [(first, _a), (second, mut b), (third, _c), (gone, d)] =
+            [(); 4].map(|()| enter(&mut pending));
+        drop(d);
+        pending.sent(first, 1, request());
+        pending.sent(second, 2, request());
+        pending.sent(third, 1, None);
+        pending.sent(gone, 1, request());
+        assert_eq!(pending.take_lost(1), []);
+        assert_eq!(pending.take_lost(2), [(first, request().expect("it"))]);
+        assert_eq!(pending.take_lost(2), []);
+        pending.lose_track();
+        assert_eq!(pending.take_lost(3), []);
+        pending.expire(at(5));
+        assert_eq!(b.try_recv().expect("answered").unwrap_err(), Error::Timeout);
+    }
+
+    #[test]
+    fn too_many_callers_and_too_many_bytes_are_refused() {
+        let mut pending = Pending::new(1, 2, 100);
+        let (id, _first) = pending.enter(90, at(1)).expect("room");
+        assert_eq!(pending.enter(20, at(1)).err(), Some(Error::TooManyRequests));
+        let _second = pending.enter(10, at(1)).expect("room");
+        assert_eq!(pending.enter(0, at(1)).err(), Some(Error::TooManyRequests));
+        pending.answer(id, Ok(Response::Done));
+        assert_eq!(pending.len(), 1);
+        assert!(pending.enter(20, at(1)).is_ok());
+    }
+}

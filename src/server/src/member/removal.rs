@@ -1,0 +1,72 @@
+//! The removal of compacted records from memory, and the readers that hold it back.
+//!
+//! The task `compactor` (`ring/applier`) owns the removal. Other tasks wake it, wait for it, or
+//! hold it back while they read the state as it was at one moment.
+
+use detcd_env::signal::Signal;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+pub struct Removal {
+    due: Notify,
+    /// The compaction revision up to which the records are removed.
+    done: Signal<i64>,
+    /// How many tasks hold the removal back.
+    pins: Signal<usize>,
+}
+
+impl Removal {
+    pub fn new(done: i64) -> Arc<Removal> {
+        Arc::new(Removal { due: Notify::new(), done: Signal::new(done), pins: Signal::new(0) })
+    }
+
+    /// Wakes the task that removes records.
+    pub fn wake(&self) {
+        self.due.notify_one();
+    }
+
+    /// Completes when there may be records to remove.
+    pub async fn woken(&self) {
+        self.due.notified().await;
+    }
+
+    /// Notes that everything is removed that was compacted at `revision`.
+    pub fn done(&self, revision: i64) {
+        self.done.set(revision);
+    }
+
+    /// Whether everything is removed that was compacted at `revision`.
+    pub fn is_done(&self, revision: i64) -> bool {
+        self.done.get() >= revision
+    }
+
+    /// Completes when everything is removed that was compacted at `revision`.
+    pub async fn wait_done(&self, revision: i64) {
+        self.done.wait_for(|done| *done >= revision).await;
+    }
+
+    /// Stops the removal until the pin is dropped. The caller must hold the state lock, so that
+    /// the pin is set at the moment that it reads.
+    pub fn pin(self: &Arc<Self>) -> RemovalPin {
+        self.pins.update(|pins| *pins += 1);
+        RemovalPin(self.clone())
+    }
+
+    pub fn pins(&self) -> usize {
+        self.pins.get()
+    }
+
+    /// Completes when nobody holds the removal back.
+    pub async fn unpinned(&self) {
+        self.pins.wait_for(|pins| *pins == 0).await;
+    }
+}
+
+/// Holds the removal of compacted records back.
+pub struct RemovalPin(Arc<Removal>);
+
+impl Drop for RemovalPin {
+    fn drop(&mut self) {
+        self.0.pins.update(|pins| *pins -= 1);
+    }
+}

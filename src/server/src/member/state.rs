@@ -1,0 +1,236 @@
+//! The states of a member, and what it does in each (`docs/member-states.md`).
+//!
+//! `Lifecycle` owns the state. Tasks report what they find out as a `Change`, and everybody else
+//! asks `MemberState::rules`.
+
+use crate::metrics::Metrics;
+use detcd_env::recorder::Standing;
+
+/// The state of a member, in the order of its life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberState {
+    Starting,
+    Joining,
+    Verifying,
+    CatchingUp,
+    Serving,
+    Quarantined,
+    Removed,
+    Stopping,
+    Stopped,
+}
+
+/// What a member does with the calls of clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Calls {
+    /// It serves none yet. Early connections wait a moment, and later ones are closed.
+    Delayed,
+    Served,
+    /// It finishes those of open connections, tells their clients to go away, and takes no more.
+    Drained,
+    /// It serves none, and closes their connections.
+    Refused,
+}
+
+/// One row of the table of states.
+#[derive(Clone, Copy, Debug)]
+pub struct Rules {
+    /// The name in `/status`, the metric `detcd_member_state` and the log.
+    pub name: &'static str,
+    /// What the member is doing, for the operator. It continues "this member ...".
+    pub reason: &'static str,
+    /// `/readyz` and `/health` fail unless calls are `Served`.
+    pub calls: Calls,
+    /// Whether it votes and acknowledges entries.
+    pub votes: bool,
+    /// Whether it may raise an alarm, which stops writes on all members.
+    pub raises_alarms: bool,
+    /// Whether `/livez` passes. A restart would only make a member that waits begin again.
+    pub is_live: bool,
+}
+
+impl MemberState {
+    pub const ALL: [MemberState; 9] = [
+        MemberState::Starting,
+        MemberState::Joining,
+        MemberState::Verifying,
+        MemberState::CatchingUp,
+        MemberState::Serving,
+        MemberState::Quarantined,
+        MemberState::Removed,
+        MemberState::Stopping,
+        MemberState::Stopped,
+    ];
+
+    /// The table of states.
+    pub fn rules(self) -> Rules {
+        use Calls::{Delayed, Drained, Refused, Served};
+        let (name, calls, votes, raises_alarms, is_live) = match self {
+            MemberState::Starting => ("starting", Delayed, false, false, true),
+            MemberState::Joining => ("joining", Delayed, true, false, true),
+            MemberState::Verifying => ("verifying", Delayed, true, true, true),
+            MemberState::CatchingUp => ("catching-up", Delayed, true, false, true),
+            MemberState::Serving => ("serving", Served, true, true, true),
+            MemberState::Quarantined => ("quarantined", Refused, true, true, true),
+            MemberState::Removed => ("removed", Refused, true, false, true),
+            MemberState::Stopping => ("stopping", Drained, true, false, true),
+            MemberState::Stopped => ("stopped", Refused, false, false, false),
+        };
+        let reason = match self {
+            MemberState::Starting => "loads its data",
+            MemberState::Joining => "waits for the data of the cluster that it joins",
+            MemberState::Verifying => "waits for the others to compare its data",
+            MemberState::CatchingUp => "waits to catch up with a leader",
+            MemberState::Serving => "serves clients",
+            MemberState::Quarantined => "has damaged data, and waits for a copy of another's",
+            MemberState::Removed => "was removed from the cluster",
+            MemberState::Stopping => "finishes its open calls, and then stops",
+            MemberState::Stopped => "has stopped",
+        };
+        Rules { name, reason, calls, votes, raises_alarms, is_live }
+    }
+
+    pub fn name(self) -> &'static str {
+        self.rules().name
+    }
+
+    pub fn reason(self) -> &'static str {
+        self.rules().reason
+    }
+
+    /// Shows in the log and in the metrics that the member has entered this state.
+    pub fn report(self, metrics: &Metrics) {
+        tracing::info!(state = self.name(), "this member {}", self.reason());
+        for other in MemberState::ALL {
+            metrics.member_state.with_label_values(&[other.name()]).set(i64::from(other == self));
+        }
+        metrics.quarantined.set(i64::from(self == MemberState::Quarantined));
+    }
+}
+
+/// Something that a member has found out about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Its data lists it as a member.
+    Joined,
+    /// It has applied everything that a leader had committed a moment ago.
+    CaughtUp,
+    /// Its data was compared with that of the others, replaced, or found damaged.
+    Data(Standing),
+    Removed,
+    /// It was told to stop.
+    Stopping,
+    /// It has stopped, or takes no part in consensus any more.
+    Stopped,
+}
+
+/// All that a running member has found out about itself. Its state follows from that.
+#[derive(Clone, Copy, Debug)]
+pub struct Lifecycle {
+    has_joined: bool,
+    is_caught_up: bool,
+    data: Standing,
+    /// `Removed`, `Stopping` or `Stopped`. A member never serves again after these.
+    end: Option<MemberState>,
+}
+
+impl Lifecycle {
+    /// A member that has just loaded its data.
+    pub fn new(has_joined: bool, data: Standing) -> Lifecycle {
+        Lifecycle { has_joined, is_caught_up: false, data, end: None }
+    }
+
+    pub fn state(&self) -> MemberState {
+        self.end.unwrap_or(match self.data {
+            Standing::Quarantined => MemberState::Quarantined,
+            _ if !self.has_joined => MemberState::Joining,
+            Standing::Unverified => MemberState::Verifying,
+            Standing::Trusted if self.is_caught_up => MemberState::Serving,
+            Standing::Trusted => MemberState::CatchingUp,
+        })
+    }
+
+    /// Whether the data is trusted. This matters to checkpoints in every state.
+    pub fn data(&self) -> Standing {
+        self.data
+    }
+
+    /// Whether the member still has to catch up with a leader before it can serve.
+    pub fn must_catch_up(&self) -> bool {
+        !self.is_caught_up && self.data != Standing::Quarantined && self.end.is_none()
+    }
+
+    pub fn change(&mut self, change: Change) {
+        match change {
+            Change::Joined => self.has_joined = true,
+            Change::CaughtUp => self.is_caught_up = true,
+            Change::Data(data) => self.data = data,
+            Change::Removed => self.end = self.end.or(Some(MemberState::Removed)),
+            // A member that does not serve has no calls to finish, and must not begin any.
+            Change::Stopping => match self.state().rules().calls {
+                Calls::Served | Calls::Drained => self.end = Some(MemberState::Stopping),
+                Calls::Delayed | Calls::Refused => self.end = Some(MemberState::Stopped),
+            },
+            Change::Stopped => self.end = Some(MemberState::Stopped),
+        }
+        // No entries are applied during a rebuild.
+        self.is_caught_up &= self.data != Standing::Quarantined;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn states(mut lifecycle: Lifecycle, changes: &[Change]) -> Vec<&'static str> {
+        let after = |change: &Change| {
+            lifecycle.change(*change);
+            lifecycle.state().name()
+        };
+        changes.iter().map(after).collect()
+    }
+
+    #[test]
+    fn a_member_serves_once_it_has_joined_is_verified_and_has_caught_up() {
+        let new = Lifecycle::new(false, Standing::Unverified);
+        let [trusted, damaged, rebuilt] =
+            [Standing::Trusted, Standing::Quarantined, Standing::Unverified].map(Change::Data);
+        assert_eq!(
+            states(new, &[Change::CaughtUp, Change::Joined, trusted, damaged, Change::CaughtUp]),
+            ["joining", "verifying", "serving", "quarantined", "quarantined"]
+        );
+        assert_eq!(
+            states(new, &[Change::Joined, Change::CaughtUp, damaged, rebuilt, trusted]),
+            ["verifying", "verifying", "quarantined", "verifying", "catching-up"]
+        );
+    }
+
+    #[test]
+    fn only_a_member_that_serves_drains_and_none_comes_back() {
+        let started = Lifecycle::new(true, Standing::Trusted);
+        assert_eq!(states(started, &[Change::Stopping, Change::CaughtUp]), ["stopped"; 2]);
+        assert_eq!(states(started, &[Change::Removed, Change::CaughtUp]), ["removed"; 2]);
+        assert_eq!(
+            states(started, &[Change::CaughtUp, Change::Stopping, Change::Removed]),
+            ["serving", "stopping", "stopping"]
+        );
+    }
+
+    #[test]
+    fn the_table_in_the_docs_is_this_one() {
+        let page = include_str!("../../../../docs/member-states.md");
+        let word = |is: bool, yes, no| if is { yes } else { no };
+        for state in MemberState::ALL {
+            let Rules { name, reason, calls, votes, raises_alarms, is_live } = state.rules();
+            let row = format!(
+                "| `{name}` | {reason} | {} | {} | {} | {} | {} |",
+                format!("{calls:?}").to_lowercase(),
+                word(votes, "yes", "no"),
+                word(raises_alarms, "yes", "no"),
+                word(is_live, "200", "503"),
+                word(calls == Calls::Served, "checked", "503"),
+            );
+            assert!(page.contains(&row), "docs/member-states.md lacks\n{row}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Makes a backup or a checkpoint in transfer pause for the writes of clients.
+//!
+//! A write needs the thread several times, and would wait for a step of the transfer each time. So
+//! the transfer pauses while a write is under way. Without writes it runs at full speed.
+
+use super::shared::Shared;
+use detcd_env::yield_now;
+use std::time::Duration;
+
+/// The least bytes between two pauses.
+const STEP_BYTES: u64 = 128 << 10;
+const PAUSE_MAX: Duration = Duration::from_millis(1);
+/// A transfer pauses only while it is this many times as fast as the writes. A new member has to
+/// catch up with them, and compacted records stay until a backup has ended.
+const LEAD: u64 = 4;
+
+/// How long a transfer pauses for a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pause {
+    /// Until the next entry is applied, but not longer than `PAUSE_MAX`.
+    UntilApplied,
+    /// Always `PAUSE_MAX`. Shorter pauses were measured to bring a new member its data no sooner.
+    Full,
+}
+
+/// The pauses of one transfer.
+pub struct Throttle {
+    pause: Pause,
+    /// `Checkpointing::applied_bytes` when the transfer began.
+    applied_bytes: u64,
+    sent_bytes: u64,
+    /// The value of `sent_bytes` at the end of the last step.
+    step_end: u64,
+}
+
+impl Throttle {
+    pub fn new(shared: &Shared, pause: Pause) -> Throttle {
+        let applied_bytes = shared.checkpoints.applied_bytes();
+        Throttle { pause, applied_bytes, sent_bytes: 0, step_end: 0 }
+    }
+
+    /// Must be awaited for each piece of the transfer.
+    pub async fn pass(&mut self, bytes: usize, shared: &Shared) {
+        if !self.may_pause(bytes as u64, shared.checkpoints.applied_bytes()) {
+            return;
+        }
+        // The first turn reads the requests that have arrived, and the second proposes them.
+        yield_now().await;
+        yield_now().await;
+        let (applied, view) = (shared.next_apply.notified(), shared.view());
+        if view.applied >= view.last_index {
+            return;
+        }
+        tokio::select! {
+            biased;
+            () = applied, if self.pause == Pause::UntilApplied => {}
+            () = shared.env.clock.sleep(PAUSE_MAX) => {}
+        }
+        // The first turn encodes the answers, and the second sends them.
+        yield_now().await;
+        yield_now().await;
+    }
+
+    fn may_pause(&mut self, bytes: u64, applied_bytes: u64) -> bool {
+        self.sent_bytes += bytes;
+        if self.sent_bytes - self.step_end < STEP_BYTES {
+            return false;
+        }
+        self.step_end = self.sent_bytes;
+        self.sent_bytes >= LEAD * (applied_bytes - self.applied_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_pauses_once_a_step_and_only_while_it_is_ahead_of_the_writes() {
+        let mut throttle =
+            Throttle { pause: Pause::Full, applied_bytes: 1 << 30, sent_bytes: 0, step_end: 0 };
+        let mut half_step = |written| throttle.may_pause(STEP_BYTES / 2, (1 << 30) + written);
+        assert_eq!([0; 4].map(&mut half_step), [false, true, false, true]);
+        assert_eq!([STEP_BYTES; 4].map(&mut half_step), [false, false, false, true]);
+    }
+}

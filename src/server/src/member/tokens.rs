@@ -1,0 +1,94 @@
+//! The tokens of users who have shown their password. Each member holds them in its memory alone,
+//! so they end with its process, and clients then show their password again.
+
+use detcd_env::clock::Mono;
+use detcd_env::locks::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The most tokens that a member holds. Then the one that would end first makes room.
+const TOKENS_MAX: usize = 100_000;
+
+/// The valid tokens, as far as this member knows.
+pub struct Tokens {
+    /// How long a token is valid after its last use.
+    ttl: Duration,
+    held: Mutex<BTreeMap<String, Token>>,
+}
+
+struct Token {
+    user: Arc<str>,
+    until: Mono,
+}
+
+impl Tokens {
+    pub fn new(ttl: Duration) -> Tokens {
+        Tokens { ttl, held: Mutex::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Token>> {
+        self.held.lock().expect("no holder of the tokens panics and goes on")
+    }
+
+    /// Adds a token that was issued `age` ago: its entry may be applied long after that.
+    pub fn add(&self, user: &str, token: String, age: Duration, now: Mono) {
+        let Some(left) = self.ttl.checked_sub(age) else { return };
+        let mut held = self.lock();
+        if held.len() >= TOKENS_MAX {
+            held.retain(|_, token| token.until > now);
+        }
+        if held.len() >= TOKENS_MAX {
+            let first = held.iter().min_by_key(|(_, token)| token.until);
+            let first = first.map(|(token, _)| token.clone()).expect("there are many");
+            held.remove(&first);
+        }
+        held.insert(token, Token { user: user.into(), until: now + left });
+    }
+
+    /// The user of a token, which is valid for its full time again.
+    pub fn user(&self, token: &str, now: Mono) -> Option<Arc<str>> {
+        let mut held = self.lock();
+        let found = held.get_mut(token)?;
+        if found.until <= now {
+            held.remove(token);
+            return None;
+        }
+        found.until = now + self.ttl;
+        Some(found.user.clone())
+    }
+
+    /// Ends the tokens of one user.
+    pub fn end(&self, user: &str) {
+        self.lock().retain(|_, token| *token.user != *user);
+    }
+
+    pub fn end_all(&self) {
+        self.lock().clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(secs: u64) -> Mono {
+        Mono::new(Duration::from_secs(secs))
+    }
+
+    #[test]
+    fn a_token_lives_as_long_as_it_is_used_and_its_user_signed_in() {
+        let tokens = Tokens::new(Duration::from_secs(10));
+        tokens.add("ann", "a.1".into(), Duration::ZERO, at(0));
+        tokens.add("ann", "b.2".into(), Duration::ZERO, at(0));
+        tokens.add("bob", "c.3".into(), Duration::ZERO, at(0));
+        assert_eq!(tokens.user("a.1", at(9)).as_deref(), Some("ann"));
+        assert_eq!(tokens.user("a.1", at(18)).as_deref(), Some("ann"));
+        assert_eq!(tokens.user("b.2", at(10)), None, "it was not used");
+        tokens.end("ann");
+        assert_eq!(tokens.user("a.1", at(18)), None);
+        assert_eq!(tokens.user("c.3", at(9)).as_deref(), Some("bob"));
+        tokens.end_all();
+        assert_eq!(tokens.user("c.3", at(9)), None);
+    }
+}

@@ -1,0 +1,92 @@
+//! Updates the metrics for an applied entry.
+
+use crate::metrics::Metrics;
+use detcd_state::apply::outcome::{Outcome, Response};
+use detcd_state::mvcc::answer::Operations;
+use std::time::Duration;
+
+/// Updates the metrics for one applied entry. One that took longer than `slow` is logged too.
+pub fn count(metrics: &Metrics, outcome: &Outcome, took: Duration, slow: Duration) {
+    if outcome.op.is_empty() {
+        return;
+    }
+    let success = if outcome.result.is_ok() { "true" } else { "false" };
+    let labels = ["v3", outcome.op, success];
+    metrics.apply_duration_seconds.with_label_values(&labels).observe(took.as_secs_f64());
+    if took > slow {
+        metrics.slow_apply_total.inc();
+        // The text is etcd's.
+        tracing::warn!(op = outcome.op, took = %format!("{took:?}"), "apply request took too long");
+    }
+    let Ok(response) = &outcome.result else { return };
+    match response {
+        Response::LeaseGrant(granted) => {
+            metrics.lease_granted_total.inc();
+            metrics.lease_ttl_total.observe(granted.ttl as f64);
+        }
+        Response::LeaseRevoke(_) => metrics.lease_revoked_total.inc(),
+        Response::Written(answer) => {
+            let Operations { ranges, puts, deletes } = answer.operations();
+            metrics.mvcc_range_total.inc_by(ranges);
+            metrics.mvcc_put_total.inc_by(puts);
+            metrics.mvcc_delete_total.inc_by(deletes);
+            metrics.mvcc_txn_total.inc_by(u64::from(ranges + puts + deletes > 1));
+            if puts > 0 {
+                count_put_bytes(metrics, outcome);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn count_put_bytes(metrics: &Metrics, outcome: &Outcome) {
+    let changes = outcome.revisions.iter().flat_map(|revision| revision.changes.iter());
+    let puts = changes.filter(|change| !change.deleted);
+    let bytes: usize = puts.map(|change| change.kv.key.len() + change.kv.value.len()).sum();
+    metrics.mvcc_total_put_size_in_bytes.add(i64::try_from(bytes).unwrap_or(i64::MAX));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_proto::etcdserverpb::request_op::Request;
+    use detcd_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+    use detcd_state::mvcc::store::Store;
+    use detcd_state::mvcc::txn::Transaction;
+
+    /// The outcome of a transaction with these operations.
+    fn outcome(success: Vec<RequestOp>) -> Outcome {
+        let txn = TxnRequest { success, ..TxnRequest::default() };
+        let mut store = Store::new();
+        let written = store.write_on(&mut Transaction::new(txn), &|_| false, &mut 100);
+        let answer = written.expect("a sound request").expect("it is short").answer;
+        Outcome { op: "Txn", result: Ok(Response::Written(Box::new(answer))), ..Outcome::of(1) }
+    }
+
+    fn op(request: Request) -> RequestOp {
+        RequestOp { request: Some(request) }
+    }
+
+    #[test]
+    fn nested_operations_are_counted_and_more_than_one_is_a_transaction() {
+        let metrics = Metrics::new();
+        let put = || op(Request::RequestPut(Default::default()));
+        let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
+        let success = vec![put(), op(Request::RequestRange(range))];
+        let nested = TxnRequest { success, ..TxnRequest::default() };
+        let delete = op(Request::RequestDeleteRange(Default::default()));
+        let txn = outcome(vec![op(Request::RequestTxn(nested)), delete]);
+        let slow = Duration::from_millis(100);
+        count(&metrics, &txn, Duration::from_millis(101), slow);
+        let figures = [
+            &metrics.mvcc_range_total,
+            &metrics.mvcc_put_total,
+            &metrics.mvcc_delete_total,
+            &metrics.mvcc_txn_total,
+            &metrics.slow_apply_total,
+        ];
+        assert_eq!(figures.map(|figure| figure.get()), [1; 5]);
+        count(&metrics, &outcome(vec![put()]), Duration::ZERO, slow);
+        assert_eq!((metrics.mvcc_put_total.get(), metrics.mvcc_txn_total.get()), (2, 1));
+    }
+}

@@ -1,0 +1,88 @@
+//! Proposes changes of the members, one at a time. Only the leader knows which members are
+//! connected and how much of the log a learner has, so only the leader judges a change.
+
+use super::reconfig_check::{Health, MembershipOptions, check};
+use crate::member::event::MemberChange;
+use crate::member::shared::Shared;
+use crate::node::raft_node::Node;
+use crate::transport::streams::Peers;
+use detcd_env::recorder::{self, Standing};
+use detcd_proto::error::{Error, Result};
+use detcd_proto::raftpb::ConfChange;
+use detcd_raft::core::{ProposeRefused, RaftCore};
+use detcd_state::apply::operations::Needs;
+use detcd_state::apply::request;
+use detcd_state::auth::identity::Identity;
+
+impl Node {
+    /// Queues a change that a caller of this member or another member requests.
+    pub fn enter_conf_change(&mut self, asked: MemberChange) {
+        // It may have timed out in the inbox, like any proposal.
+        if self.shared.pending().contains(asked.change.id) {
+            self.conf_changes.push_back((self.core.commit_index(), asked));
+        }
+    }
+
+    /// Proposes the waiting changes one at a time. Each waits until the previous one is applied,
+    /// and all wait until an entry of this leader's own term is committed. The permissions that
+    /// were committed when a change arrived are applied before its caller is authorized.
+    pub fn propose_conf_changes(&mut self) {
+        while let Some((commit, MemberChange { change, who })) = self.conf_changes.front() {
+            let id = change.id;
+            if self.core.is_leader() && !self.core.may_change_conf() {
+                return;
+            }
+            if self.core.is_leader() && self.core.applied_index() < *commit {
+                return;
+            }
+            let (core, peers) = (&mut self.core, &self.outlets.peers);
+            match propose(core, &self.shared, peers, self.membership, change, who) {
+                Ok(()) => {
+                    self.shared.pending().sent(id, self.core.term(), None);
+                    self.shared.env.recorder.record(&recorder::Event::ChangeProposed {
+                        index: self.core.last_index(),
+                        term: self.core.term(),
+                        commit: self.core.commit_index(),
+                        applied: self.core.applied_index(),
+                    });
+                }
+                // A leadership transfer is running. It ends within an election timeout.
+                Err(Error::LeaderChanged) => return,
+                Err(refusal) => self.shared.pending().answer(id, Err(refusal)),
+            }
+            self.conf_changes.pop_front();
+        }
+    }
+}
+
+fn propose(
+    core: &mut RaftCore,
+    shared: &Shared,
+    peers: &Peers,
+    options: MembershipOptions,
+    change: &ConfChange,
+    who: &Identity,
+) -> Result<()> {
+    if !core.is_leader() {
+        return Err(Error::NotLeader);
+    }
+    // A leader with damaged data can't tell who is permitted, and is about to hand over.
+    let known = shared.known().filter(|_| shared.standing() != Standing::Quarantined);
+    known.ok_or(Error::NotLeader)?.judge(who).check(&Needs::Admin)?;
+    let progress = core.progress();
+    let health = |id| Health {
+        connected: peers.connected_for(id),
+        matched: progress.get(&id).map(|progress| progress.matched),
+    };
+    let me = (core.id(), core.last_index());
+    let Some(core_change) = request::core_change(change) else {
+        return Err(Error::MemberNotFound);
+    };
+    check(change, &shared.state().members, me, options, health)?;
+    let data = request::encode_conf_change(change);
+    core.propose_conf_change(data, core_change).map_err(|refused| match refused {
+        ProposeRefused::NoLeader => Error::NotLeader,
+        ProposeRefused::Transferring | ProposeRefused::ConfChangePending => Error::LeaderChanged,
+        ProposeRefused::Overloaded => Error::TooManyRequests,
+    })
+}

@@ -1,0 +1,190 @@
+//! Makes entries, terms and votes durable, one batch at a time.
+//!
+//! Writes that arrive during an fsync wait and form the next batch: group commit without a timer. A
+//! slow disk makes the batches larger. It never delays ticks or heartbeats, which belong to another
+//! task.
+
+use super::log_remover::LogRemover;
+use crate::member::event::Event;
+use crate::member::shared::{Shared, StopReason};
+use crate::transport::streams::Peers;
+use detcd_env::recorder;
+use detcd_raft::message::{HardState, Index};
+use detcd_raft::ready::Write;
+use detcd_storage::error::StorageError;
+use detcd_storage::wal::{Wal, WalBatch};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+/// The most writes in one fsync, so that a long stall is not followed by one giant write.
+const BATCH_WRITES_MAX: usize = 1024;
+
+/// A job for the log.
+pub enum LogJob {
+    Write(Write),
+    /// Delete the log up to this index, because checkpoints include it.
+    Release {
+        up_to: Index,
+    },
+}
+
+/// Owns the log; runs until the consensus task has ended or the disk has failed.
+pub async fn run(
+    wal: Wal,
+    jobs: mpsc::UnboundedReceiver<LogJob>,
+    peers: Arc<Peers>,
+    shared: Arc<Shared>,
+) {
+    let remover = LogRemover::start(shared.clone());
+    let mut writer = LogWriter { wal, jobs, put_off: VecDeque::new(), remover, peers, shared };
+    while let Some(job) = writer.next().await {
+        let done = match job {
+            LogJob::Release { up_to } => {
+                writer.remover.remove(writer.wal.detach(up_to));
+                Ok(())
+            }
+            LogJob::Write(first) => writer.write_batch(first).await,
+        };
+        if let Err(error) = done {
+            // A failed fsync is never repeated: the page cache may already have dropped the data.
+            writer.shared.stop(StopReason::Disk(error.to_string()));
+            return;
+        }
+    }
+}
+
+struct LogWriter {
+    wal: Wal,
+    jobs: mpsc::UnboundedReceiver<LogJob>,
+    /// Jobs that arrived while the log waited for space, in order. They come before those in
+    /// `jobs`.
+    put_off: VecDeque<LogJob>,
+    remover: LogRemover,
+    peers: Arc<Peers>,
+    shared: Arc<Shared>,
+}
+
+impl LogWriter {
+    async fn next(&mut self) -> Option<LogJob> {
+        match self.put_off.pop_front() {
+            Some(job) => Some(job),
+            None => self.jobs.recv().await,
+        }
+    }
+
+    /// The writes that wait behind `first` and can share its fsync.
+    fn gather(&mut self, first: Write) -> Vec<Write> {
+        let mut batch = vec![first];
+        while batch.len() < BATCH_WRITES_MAX {
+            let job = self.put_off.pop_front().or_else(|| self.jobs.try_recv().ok());
+            match job {
+                Some(LogJob::Write(write)) => batch.push(write),
+                Some(other) => {
+                    self.put_off.push_front(other);
+                    break;
+                }
+                None => break,
+            }
+        }
+        batch
+    }
+
+    async fn write_batch(&mut self, first: Write) -> Result<(), StorageError> {
+        let started = self.shared.env.clock.now();
+        let mut batch = self.gather(first);
+        let seq = batch.last().expect("a batch holds at least one write").seq;
+        let mut after = Vec::new();
+        let mut records = Vec::with_capacity(batch.len());
+        for write in &mut batch {
+            after.append(&mut write.messages);
+            records.push(WalBatch {
+                restart: write.restart,
+                hard_state: write.hard_state,
+                entries: std::mem::take(&mut write.entries),
+            });
+        }
+        // All records go into one batch. Otherwise a crash could leave a log that was restarted but
+        // lacks the entries that its HardState calls committed.
+        self.append(&records).await?;
+        let shared = &self.shared;
+        shared.space.log_grew(self.wal.next_segment_bytes());
+        let took = shared.env.clock.now() - started;
+        shared.metrics.wal_fsync_duration_seconds.observe(took.as_secs_f64());
+        shared.metrics.wal_write_duration_seconds.observe(took.as_secs_f64());
+        let written = i64::try_from(self.wal.written_bytes()).unwrap_or(i64::MAX);
+        shared.metrics.wal_write_bytes_total.set(written);
+        record(shared, &records, took);
+        // Votes and acknowledgements promise that data is on the disk, so they are sent only now.
+        for message in after {
+            self.peers.send(message);
+        }
+        // If the consensus task has ended, the server is stopping.
+        let _stopping = shared.inbox.send(Event::Persisted { seq }).await;
+        Ok(())
+    }
+
+    /// Makes the records durable. While the disk is full or too many files are open, it waits.
+    async fn append(&mut self, records: &[WalBatch]) -> Result<(), StorageError> {
+        while let Some(obstacle) = passing(self.wal.append(records).await)? {
+            self.wait_for_room(obstacle).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until another attempt makes sense after `obstacle`. Until then this member
+    /// acknowledges no writes. On a full disk, a checkpoint makes room when it releases part of the
+    /// log.
+    async fn wait_for_room(&mut self, obstacle: StorageError) -> Result<(), StorageError> {
+        if !matches!(obstacle, StorageError::NoSpace { .. }) {
+            tracing::warn!(%obstacle, "cannot write to the log now; trying again");
+        } else if self.shared.space.free_reserve_for_log() {
+            // There is room for another try.
+            return Ok(());
+        }
+        let pause = self.shared.env.clock.sleep(self.shared.election_timeout / 4);
+        let mut pause = std::pin::pin!(pause);
+        loop {
+            tokio::select! {
+                biased;
+                job = self.jobs.recv() => match job {
+                    Some(LogJob::Release { up_to }) => {
+                        if self.wal.release(up_to).await? > 0 {
+                            return Ok(());
+                        }
+                    }
+                    Some(write) => self.put_off.push_back(write),
+                    // The consensus task has ended, because the server is stopping.
+                    None => return Err(obstacle),
+                },
+                () = &mut pause => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Separates a temporary obstacle, which leaves the log unchanged, from success and failure.
+fn passing(done: Result<(), StorageError>) -> Result<Option<StorageError>, StorageError> {
+    match done {
+        Ok(()) => Ok(None),
+        Err(error) if error.may_pass() => Ok(Some(error)),
+        Err(error) => Err(error),
+    }
+}
+
+fn record(shared: &Shared, records: &[WalBatch], took: std::time::Duration) {
+    let mut states = records.iter().filter_map(|r| r.hard_state).peekable();
+    while let Some(HardState { term, vote, commit }) = states.next() {
+        // Every vote is recorded, even one that a later term in the same batch has replaced.
+        if states.peek().is_none_or(|next| (next.term, next.vote) != (term, vote)) {
+            shared.env.recorder.record(&recorder::Event::HardState { term, vote, commit });
+        }
+    }
+    let entries: usize = records.iter().map(|r| r.entries.len()).sum();
+    let end =
+        |r: &WalBatch| r.entries.last().map(|e| e.index).or(r.restart.map(|(index, _)| index));
+    if let Some(last_index) = records.iter().rev().find_map(end) {
+        let event = recorder::Event::Persisted { last_index, entries, took };
+        shared.env.recorder.record(&event);
+    }
+}

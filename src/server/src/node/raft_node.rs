@@ -1,0 +1,568 @@
+//! The consensus task: owns the Raft core, reads one inbox, and passes on what the core decides.
+//!
+//! It never waits for a disk, a peer or a caller. Events that arrive while it works are taken from
+//! the inbox together: the proposals become one batch, and the reads share one read index.
+
+use super::applier::ApplyJob;
+use super::leave::leave;
+use super::log_writer::LogJob;
+use super::reads::Reads;
+use super::reconfig_check::MembershipOptions;
+use super::rounds::Rounds;
+use super::ticker::TICKS_PER_HEARTBEAT;
+use super::violations::Violations;
+use crate::member::event::{Event, Installed, MemberChange};
+use crate::member::shared::Shared;
+use crate::member::state::Change;
+use crate::transport::streams::Peers;
+use crate::transport::transfers::{Moment, PATIENCE_ELECTIONS};
+use bytes::Bytes;
+use detcd_env::clock::Mono;
+use detcd_env::recorder::{self, RoleName, Transfer};
+use detcd_proto::error::{Error, Result};
+use detcd_proto::raftpb;
+use detcd_raft::core::{ProposeRefused, RaftCore};
+use detcd_raft::message::{Index, Message, NodeId, Payload, Term};
+use detcd_raft::ready::{ReadState, Ready, RoleKind, SnapshotOffer, SoftState};
+use detcd_state::apply::{operations, request};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
+
+/// The most events taken from the inbox before the core's decisions are passed on.
+const DRAIN_EVENTS: usize = 1024;
+/// The most bytes of proposals in one batch for the core, or for the leader.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// The queues that receive the core's decisions. They have no bound of their own, but the core's
+/// limit on uncommitted data and the table of pending requests limit what they can hold.
+pub struct Outlets {
+    pub peers: Arc<Peers>,
+    pub log: mpsc::UnboundedSender<LogJob>,
+    pub apply: mpsc::UnboundedSender<ApplyJob>,
+    /// Holds one offer. If it is full, the offer is dropped and the leader repeats it.
+    pub offers: mpsc::Sender<SnapshotOffer>,
+    pub violations: Violations,
+}
+
+/// A request that waits for a leader.
+struct Unsent {
+    id: u64,
+    data: Bytes,
+    /// The request is sent to the next leader if the first one has lost it.
+    again: bool,
+}
+
+/// The consensus task.
+pub struct Node {
+    pub(super) core: RaftCore,
+    pub(super) shared: Arc<Shared>,
+    pub(super) outlets: Outlets,
+    reads: Reads,
+    /// Requests that have not been sent to a leader yet, in order.
+    unsent: VecDeque<Unsent>,
+    /// Proposals of other members that wait for the next round, in order.
+    forwarded: Vec<Message>,
+    rounds: Rounds,
+    /// The term of the last entry that is applied.
+    applied_term: Term,
+    /// Membership changes that wait until the previous one is done, in order. Each has the commit
+    /// index at which it arrived.
+    pub(super) conf_changes: VecDeque<(Index, MemberChange)>,
+    /// The log writes that are not durable yet, oldest first, each with its start time.
+    writing: VecDeque<(u64, Mono)>,
+    /// The settings for the checks of membership changes.
+    pub(super) membership: MembershipOptions,
+    /// Transfers of leadership that callers wait for, each with its target and its deadline.
+    leader_transfers: Vec<(NodeId, Mono, oneshot::Sender<Result<()>>)>,
+    /// The newest checkpoint, and the index up to which the log on the disk may be deleted.
+    checkpoint: (Index, Index),
+    /// When the log was last released, the entries after this index were kept for members that are
+    /// being sent a checkpoint.
+    needed: Index,
+    /// The last slow write for which this leader tried to transfer leadership.
+    yielded_for: u64,
+    /// This member was removed from the cluster, and is leaving.
+    is_leaving: bool,
+}
+
+impl Node {
+    pub fn new(
+        core: RaftCore,
+        shared: Arc<Shared>,
+        outlets: Outlets,
+        membership: MembershipOptions,
+    ) -> Node {
+        let reads = Reads::new(shared.draw());
+        Node {
+            core,
+            shared,
+            outlets,
+            reads,
+            unsent: VecDeque::new(),
+            forwarded: Vec::new(),
+            rounds: Rounds::default(),
+            applied_term: 0,
+            conf_changes: VecDeque::new(),
+            membership,
+            writing: VecDeque::new(),
+            leader_transfers: Vec::new(),
+            checkpoint: (0, 0),
+            needed: Index::MAX,
+            yielded_for: 0,
+            is_leaving: false,
+        }
+    }
+
+    /// Runs until the server stops.
+    pub async fn run(mut self, mut inbox: mpsc::Receiver<Event>) {
+        self.hold_while_lost();
+        // The process may have been killed while it was leaving.
+        self.note_membership();
+        self.hand_out();
+        while let Some(first) = inbox.recv().await {
+            let mut next = Some(first);
+            let mut taken = 0;
+            while let Some(event) = next {
+                if matches!(event, Event::Stop) {
+                    return;
+                }
+                self.handle(event);
+                taken += 1;
+                next = if taken < DRAIN_EVENTS { inbox.try_recv().ok() } else { None };
+            }
+            self.propose_if_due();
+            self.propose_conf_changes();
+            self.begin_reads();
+            self.hand_out();
+        }
+    }
+
+    fn handle(&mut self, event: Event) {
+        match event {
+            // The request has timed out in the inbox, and its caller was told that it was never
+            // sent. Only this task times requests out, so it can't happen between here and there.
+            Event::Propose { id, .. } if !self.shared.pending().contains(id) => {}
+            Event::Propose { id, data, again } => {
+                self.unsent.push_back(Unsent { id, data, again });
+            }
+            Event::ProposeConfChange(change) => self.enter_conf_change(*change),
+            Event::Read(reply) if self.reads.count() >= self.shared.limits.max_waiting_reads => {
+                // The caller may be gone; then the answer is dropped.
+                let _gone = reply.send(Err(Error::TooManyRequests));
+            }
+            Event::Read(reply) => {
+                let deadline = self.shared.env.clock.now() + self.shared.request_timeout();
+                self.reads.enter(deadline, reply);
+            }
+            Event::Peer(messages) => messages.into_iter().for_each(|m| self.receive(m)),
+            Event::Unreachable(peer) => self.core.report_unreachable(peer),
+            Event::Gone(peer) => self.core.suspect(peer),
+            Event::Removed => self.leave(),
+            Event::Tick => self.tick(),
+            Event::Persisted { seq } => {
+                while self.writing.pop_front_if(|(oldest, _)| *oldest <= seq).is_some() {}
+                self.core.persisted(seq);
+            }
+            Event::Applied { index, conf_changes } => self.applied(index, conf_changes),
+            Event::Checkpointed { index, releasable } => {
+                self.checkpoint = (index, releasable);
+                self.release_log();
+            }
+            Event::PrepareInstall { index, reply } => {
+                let _gone = reply.send(self.core.prepare_install(index));
+                self.hold_while_lost();
+            }
+            Event::HoldApply { reply } => {
+                let reached = (!self.core.is_leader()).then(|| self.core.hold_apply());
+                if reply.send(reached).is_err() && reached.is_some() {
+                    self.core.abort_install();
+                }
+            }
+            Event::AbortInstall => {
+                self.core.abort_install();
+                self.hold_while_lost();
+            }
+            Event::Install(swap) => {
+                let _failed = self.outlets.apply.send(ApplyJob::Install(swap));
+            }
+            Event::Installed(installed) => self.installed(installed),
+            Event::SnapshotSent { peer, ok } => self.core.report_snapshot(peer, ok),
+            Event::TransferLeader { target, done } => self.transfer(target, done),
+            Event::Stop => unreachable!("the loop ends at Stop"),
+        }
+    }
+
+    fn receive(&mut self, message: Message) {
+        // A first member that starts on an empty disk founds its cluster again, with the same ids.
+        if matches!(message.payload, Payload::Heartbeat { .. } | Payload::Append { .. })
+            && self.core.is_only_voter()
+            && !self.shared.state().members.is_removed(message.from)
+        {
+            self.core.report_unknown_leader(message.from);
+        }
+        if matches!(message.payload, Payload::Propose { .. }) {
+            self.forwarded.push(message);
+        } else {
+            self.core.step(message);
+        }
+    }
+
+    /// A lost state can't apply entries. Apply stays on hold until a snapshot is installed.
+    fn hold_while_lost(&mut self) {
+        if self.shared.state().is_lost() {
+            self.core.hold_apply();
+        }
+    }
+
+    fn tick(&mut self) {
+        self.core.tick();
+        let now = self.shared.env.clock.now();
+        let expired = self.shared.pending().expire(now);
+        let pending = self.shared.pending();
+        self.unsent.retain(|request| pending.contains(request.id));
+        self.conf_changes.retain(|(_, asked)| pending.contains(asked.change.id));
+        self.shared.metrics.proposals_pending.set(pending.len() as i64);
+        drop(pending);
+        self.shared.metrics.proposals_failed_total.inc_by(expired as u64);
+        let error = match self.leaderless_for_long(now) {
+            true => Error::NoLeader,
+            false => Error::Timeout,
+        };
+        let expired = self.reads.expire(now, &error);
+        self.shared.metrics.read_indexes_failed_total.inc_by(expired as u64);
+        self.shared.metrics.slow_read_indexes_total.inc_by(self.reads.take_lost());
+        self.yield_leadership_if_stalled(now);
+        self.finish_leader_transfers(now);
+        self.review_checkpoint_transfers(now);
+    }
+
+    /// Whether no leader has been known for a whole request timeout.
+    fn leaderless_for_long(&self, now: Mono) -> bool {
+        let view = self.shared.view();
+        view.leader == 0 && now - view.leaderless_since >= self.shared.request_timeout()
+    }
+
+    /// A leader whose disk has stalled delays all writes of the cluster, so it transfers leadership
+    /// to another member. (etcd's leader stays leader: etcd issue 15247.)
+    fn yield_leadership_if_stalled(&mut self, now: Mono) {
+        let longest = self.writing.front().map(|&(seq, since)| (seq, now - since));
+        let longest = longest.filter(|(_, time)| *time >= self.shared.election_timeout);
+        self.core.set_disk_stalled(longest.is_some());
+        let Some((seq, outstanding)) = longest.filter(|(seq, _)| *seq != self.yielded_for) else {
+            return;
+        };
+        self.shared.env.recorder.record(&recorder::Event::SyncStalled { outstanding });
+        if self.core.hand_over().is_ok() {
+            self.yielded_for = seq;
+        }
+    }
+
+    fn transfer(&mut self, target: NodeId, done: oneshot::Sender<Result<()>>) {
+        let begun = match target {
+            _ if !self.core.is_leader() => Err(Error::NotLeader),
+            0 => self.core.hand_over().map_err(|_| Error::BadLeaderTransferee),
+            _ => self.core.transfer_leader(target).map_err(|_| Error::BadLeaderTransferee),
+        };
+        match begun {
+            Ok(()) => {
+                let deadline = self.shared.env.clock.now() + self.shared.request_timeout();
+                self.leader_transfers.push((target, deadline, done));
+            }
+            Err(error) => {
+                // The caller may be gone; then the answer is dropped.
+                let _gone = done.send(Err(error));
+            }
+        }
+    }
+
+    fn finish_leader_transfers(&mut self, now: Mono) {
+        let leader = self.core.leader();
+        for (target, deadline, done) in std::mem::take(&mut self.leader_transfers) {
+            let is_done =
+                if target == 0 { ![0, self.core.id()].contains(&leader) } else { leader == target };
+            if is_done {
+                let _gone = done.send(Ok(()));
+            } else if deadline <= now {
+                let _gone = done.send(Err(Error::Timeout));
+            } else {
+                self.leader_transfers.push((target, deadline, done));
+            }
+        }
+    }
+
+    fn applied(&mut self, index: u64, conf_changes: Vec<raftpb::ConfChange>) {
+        for change in conf_changes {
+            if let Some(change) = request::core_change(&change) {
+                self.core.apply_conf_change(&change);
+            }
+            self.update_peer(change);
+            self.note_membership();
+        }
+        self.core.applied(index);
+        self.take_back_lost(index);
+        // This comes before the reads: a lease renewal waits for a read index and then needs a
+        // deadline.
+        self.start_deadlines();
+        self.reads.applied(index);
+    }
+
+    /// Tells the other tasks what the configuration of the core says about this member.
+    fn note_membership(&mut self) {
+        let (conf, me) = (self.core.conf_state(), self.shared.member_id);
+        self.shared.update_view(|view| view.is_learner = conf.learners.contains(&me));
+        if conf.contains(me) {
+            self.shared.change_state(Change::Joined);
+        } else if self.shared.is_removed() {
+            self.leave();
+        }
+    }
+
+    /// Sends the requests again that earlier leaders have lost. Otherwise a client whose request
+    /// was on its way to a leader that died would wait for the whole request timeout.
+    fn take_back_lost(&mut self, applied: Index) {
+        let term = self.core.term_at(applied).unwrap_or(0);
+        if term <= std::mem::replace(&mut self.applied_term, term) {
+            return;
+        }
+        // An older leader would also take a proposal that was sent to it in an earlier term.
+        if self.shared.state().members.level() < operations::PROPOSALS_OF_ONE_TERM {
+            return;
+        }
+        let lost = self.shared.pending().take_lost(term);
+        for (id, data) in lost.into_iter().rev() {
+            self.unsent.push_front(Unsent { id, data, again: true });
+        }
+    }
+
+    /// Deletes log entries that the checkpoints include, from the disk and from memory. In memory
+    /// it keeps those that slow followers are likely to need.
+    fn release_log(&mut self) {
+        let options = &self.shared.checkpoints.options;
+        let (entries, bytes) = (options.keep_entries, options.keep_bytes);
+        let (index, releasable) = self.checkpoint;
+        let point = self.core.compaction_point(index, entries, bytes);
+        let needed = self.outlets.peers.transfers.oldest_index().unwrap_or(Index::MAX);
+        self.core.compact(point.min(needed));
+        let up_to = releasable.min(needed);
+        // The log writer ends only when the disk has failed, and then the server stops.
+        let _failed = self.outlets.log.send(LogJob::Release { up_to });
+        self.needed = needed;
+    }
+
+    /// Releases the log that was kept for members which have received it by now, or were given up.
+    fn review_checkpoint_transfers(&mut self, now: Mono) {
+        let transfers = &self.outlets.peers.transfers;
+        if transfers.count() > 0 {
+            let followers = self.core.progress();
+            let has_arrived = |to: NodeId, index: Index| {
+                followers.get(&to).is_none_or(|follower| follower.matched >= index)
+            };
+            let moment = Moment {
+                now,
+                applied_bytes: self.shared.checkpoints.applied_bytes(),
+                patience: self.shared.election_timeout * PATIENCE_ELECTIONS,
+                margin_bytes: 4 * self.shared.checkpoints.options.log_bytes,
+            };
+            for (to, reason) in transfers.review(&moment, has_arrived) {
+                let name = || self.shared.named(to);
+                tracing::warn!(to = name(), reason, "gave up sending a checkpoint to a member");
+            }
+        }
+        if transfers.oldest_index().unwrap_or(Index::MAX) > self.needed {
+            self.release_log();
+        }
+    }
+
+    fn installed(&mut self, installed: Installed) {
+        let Installed { applied, conf_state, members, done } = installed;
+        self.core.install_snapshot(applied.index, applied.term, conf_state);
+        self.shared.pending().lose_track();
+        self.outlets.peers.set_all(&members);
+        self.note_membership();
+        self.start_deadlines();
+        self.reads.applied(applied.index);
+        let _gone = done.send(());
+    }
+
+    /// Starts the expiry of leases on a new leader. The leader must first have applied an entry of
+    /// its own term, because the last renewals of earlier terms may have reset the remaining TTLs.
+    fn start_deadlines(&self) {
+        if self.core.has_applied_in_term() && !self.shared.state().lessor.is_primary() {
+            self.shared.start_deadlines();
+        }
+    }
+
+    /// Starts to leave the cluster, once.
+    fn leave(&mut self) {
+        if !std::mem::replace(&mut self.is_leaving, true) {
+            self.shared.change_state(Change::Removed);
+            tokio::spawn(leave(self.shared.clone(), self.outlets.peers.clone()));
+        }
+    }
+
+    fn update_peer(&mut self, change: raftpb::ConfChange) {
+        let Some(member) = change.member else { return };
+        let removed = change.kind == raftpb::ConfChangeKind::Remove as i32;
+        if removed && member.id == self.shared.member_id {
+            self.leave();
+        } else if removed {
+            self.outlets.peers.remove(member.id);
+        } else if !member.peer_urls.is_empty() {
+            self.outlets.peers.set(member.id, &member.peer_urls);
+        }
+    }
+
+    /// Passes on the waiting proposals, unless they should wait for the next round.
+    fn propose_if_due(&mut self) {
+        let now = self.shared.env.clock.now();
+        self.note_round(now);
+        if !self.rounds.should_wait(now, self.unsent.len() + self.forwarded.len()) {
+            self.forwarded.drain(..).for_each(|message| self.core.step(message));
+            self.propose_unsent();
+            self.note_round(now);
+        }
+    }
+
+    /// A leader's round ends with the commit. A follower's ends with its sync, so that its
+    /// proposals travel with the acknowledgement.
+    fn note_round(&mut self, now: Mono) {
+        let core = &self.core;
+        let done = if core.is_leader() { core.commit_index() } else { core.persisted_index() };
+        self.rounds.note(now, (done, core.last_index()));
+    }
+
+    /// Sends the waiting proposals to the leader, which may be this member, in batches.
+    fn propose_unsent(&mut self) {
+        while !self.unsent.is_empty() {
+            match self.propose_batch() {
+                Ok(()) => {}
+                // The requests wait for a leader until they time out.
+                Err(ProposeRefused::NoLeader | ProposeRefused::Transferring) => return,
+                Err(_) => self.refuse_first(),
+            }
+        }
+    }
+
+    fn propose_batch(&mut self) -> std::result::Result<(), ProposeRefused> {
+        let mut bytes = 0;
+        let mut batch = Vec::new();
+        for Unsent { data, .. } in &self.unsent {
+            if !batch.is_empty() && bytes + data.len() > BATCH_BYTES {
+                break;
+            }
+            bytes += data.len();
+            batch.push(data.clone());
+        }
+        let count = batch.len();
+        self.core.propose(batch)?;
+        self.shared.env.recorder.record(&recorder::Event::Proposed { count });
+        let (term, mut pending) = (self.core.term(), self.shared.pending());
+        for Unsent { id, data, again } in self.unsent.drain(..count) {
+            pending.sent(id, term, again.then_some(data));
+        }
+        Ok(())
+    }
+
+    fn refuse_first(&mut self) {
+        if let Some(Unsent { id, .. }) = self.unsent.pop_front() {
+            self.shared.pending().answer(id, Err(Error::TooManyRequests));
+        }
+    }
+
+    fn begin_reads(&mut self) {
+        if self.core.leader() == 0 || self.reads.is_idle() {
+            return;
+        }
+        if let Some(ctx) = self.reads.begin(self.shared.env.clock.now())
+            && self.core.read_index(ctx).is_err()
+        {
+            self.reads.refused(ctx);
+        }
+    }
+
+    /// Passes on everything that the core wants done.
+    fn hand_out(&mut self) {
+        while self.core.has_ready() {
+            let ready = self.core.ready();
+            self.hand_out_one(ready);
+        }
+        self.shared.update_view(|view| {
+            view.last_index = self.core.last_index();
+            view.commit = self.core.commit_index();
+            view.readers = self.reads.count();
+            view.log_entries = self.core.last_index() + 1 - self.core.first_index();
+        });
+        self.shared.metrics.proposals_committed_total.set(self.core.commit_index() as i64);
+    }
+
+    fn hand_out_one(&mut self, ready: Ready) {
+        if let Some(soft_state) = ready.soft_state {
+            self.role_changed(soft_state);
+        }
+        ready.violations.into_iter().for_each(|found| self.outlets.violations.report(found));
+        self.send(ready.messages);
+        if let Some(write) = ready.write {
+            self.writing.push_back((write.seq, self.shared.env.clock.now()));
+            // The log writer ends only when the disk has failed, and then the server stops.
+            let _failed = self.outlets.log.send(LogJob::Write(write));
+        }
+        if !ready.committed.is_empty() {
+            let _failed = self.outlets.apply.send(ApplyJob::Entries(ready.committed));
+        }
+        if let Some(offer) = ready.snapshot {
+            self.shared.env.recorder.record(&recorder::Event::Transfer(Transfer::Offered));
+            let _repeated = self.outlets.offers.try_send(offer);
+        }
+        for ReadState { ctx, index } in ready.read_states {
+            match index {
+                Some(index) => self.reads.confirmed(ctx, index, self.core.applied_index()),
+                None => self.reads.refused(ctx),
+            }
+        }
+    }
+
+    fn send(&self, messages: Vec<Message>) {
+        for message in messages {
+            self.outlets.peers.send(message);
+        }
+    }
+
+    fn role_changed(&mut self, soft_state: SoftState) {
+        let SoftState { leader, role, term } = soft_state;
+        let now = self.shared.env.clock.now();
+        let before = self.shared.view();
+        let is_leader = role == RoleKind::Leader;
+        self.shared.update_view(|view| {
+            if before.leader != 0 && leader == 0 {
+                view.leaderless_since = now;
+            }
+            view.leader = leader;
+            view.term = term;
+            view.is_leader = is_leader;
+        });
+        let metrics = &self.shared.metrics;
+        metrics.has_leader.set(i64::from(leader != 0));
+        metrics.is_leader.set(i64::from(is_leader));
+        if leader != 0 && leader != before.leader {
+            metrics.leader_changes_seen_total.inc();
+        }
+        if before.is_leader && (!is_leader || term != before.term) {
+            self.shared.state_mut().lessor.demote();
+        }
+        let role = match role {
+            RoleKind::Follower => RoleName::Follower,
+            RoleKind::PreCandidate => RoleName::PreCandidate,
+            RoleKind::Candidate => RoleName::Candidate,
+            RoleKind::Leader => RoleName::Leader,
+        };
+        tracing::info!(?role, term, leader = self.shared.named(leader), "role changed");
+        self.shared.env.recorder.record(&recorder::Event::RoleChanged { role, term, leader });
+    }
+}
+
+/// The election timeout in ticks of the core.
+pub fn election_ticks(election_ms: u64, heartbeat_ms: u64) -> u32 {
+    let ticks = election_ms * u64::from(TICKS_PER_HEARTBEAT) / heartbeat_ms.max(1);
+    u32::try_from(ticks).unwrap_or(u32::MAX).max(2)
+}

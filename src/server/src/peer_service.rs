@@ -1,0 +1,259 @@
+//! The gRPC service on the peer port.
+
+use crate::checkpoints::snapshots::{Outgoing, await_checkpoint};
+use crate::member::event::Event;
+use crate::member::shared::Shared;
+use crate::metrics::hex;
+use crate::service::handle::Handle;
+use crate::service::reconfigure;
+use crate::transport::streams::{NO_STATE, PROTOCOL_VERSION, Peers, REFUSALS_LOG_INTERVAL};
+use crate::transport::wire;
+use detcd_env::rarely::Rarely;
+use detcd_env::recorder::Standing;
+use detcd_proto::raftpb as pb;
+use detcd_proto::raftpb::peer_server::Peer;
+use detcd_raft::message::{Message, NodeId};
+use detcd_state::apply::request::core_change;
+use detcd_state::mvcc::store::STATE_HASH_VERSION;
+use futures::stream::BoxStream;
+use std::sync::Arc;
+use tonic::{Request, Response, Status, Streaming};
+
+/// Serves the other members.
+#[derive(Clone)]
+pub struct PeerService {
+    handle: Handle,
+    shared: Arc<Shared>,
+    peers: Arc<Peers>,
+    /// Limits the log lines about refused peers.
+    refusals: Arc<Rarely>,
+}
+
+impl PeerService {
+    pub fn new(handle: Handle) -> PeerService {
+        let (shared, peers) = (handle.shared().clone(), handle.peers().clone());
+        let refusals = Arc::new(Rarely::every(REFUSALS_LOG_INTERVAL));
+        PeerService { handle, shared, peers, refusals }
+    }
+
+    /// Refuses a peer of another cluster, a peer that looks for another member, and one with a
+    /// newer protocol.
+    fn check(&self, header: Option<pb::PeerHeader>) -> Result<pb::PeerHeader, Status> {
+        let header = header.ok_or_else(|| {
+            Status::invalid_argument("the request has no header that names its sender")
+        })?;
+        if header.protocol_version > PROTOCOL_VERSION {
+            let version = header.protocol_version;
+            let reason = format!(
+                "peer protocol {version} is newer than {PROTOCOL_VERSION}: upgrade this member \
+                 first"
+            );
+            return Err(self.refuse(&header, reason));
+        }
+        self.check_cluster(&header)?;
+        if header.to != self.shared.member_id {
+            let reason = format!(
+                "this is member {}, and the sender expected {}; check the peer URLs of both",
+                self.shared.named(self.shared.member_id),
+                self.shared.named(header.to)
+            );
+            return Err(self.refuse(&header, reason));
+        }
+        Ok(header)
+    }
+
+    fn check_cluster(&self, header: &pb::PeerHeader) -> Result<(), Status> {
+        if header.cluster_id == self.shared.cluster_id {
+            return Ok(());
+        }
+        let reason = format!(
+            "cluster ID mismatch: the sender is of cluster {:x}, the receiver of {:x}. After a \
+             restore: stop all members, and restore the same backup on each, with the same \
+             --initial-cluster and --initial-cluster-token. Otherwise: all founders need the same \
+             values of these two flags, and a later member needs --initial-cluster-state existing",
+            header.cluster_id, self.shared.cluster_id
+        );
+        Err(self.refuse(header, reason))
+    }
+
+    /// The error for a peer, which logs it too.
+    fn refuse(&self, header: &pb::PeerHeader, reason: String) -> Status {
+        if self.refusals.allows(self.shared.env.clock.now()).is_some() {
+            // Anybody may have sent this text.
+            let url = header.peer_urls.first().map_or("", String::as_str);
+            let sender: String = url.escape_default().take(200).collect();
+            tracing::warn!(sender, reason, "refused another member");
+        }
+        Status::failed_precondition(reason)
+    }
+
+    fn is_removed(&self, id: NodeId) -> bool {
+        self.shared.state().members.is_removed(id)
+    }
+}
+
+/// The answer to a member that was removed.
+fn removed(id: NodeId) -> pb::PeerClosed {
+    let reason = format!("member {id:x} has been removed from the cluster");
+    pb::PeerClosed { reason, removed: true }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    async fn messages(
+        &self,
+        request: Request<Streaming<pb::PeerBatch>>,
+    ) -> Result<Response<pb::PeerClosed>, Status> {
+        let mut stream = request.into_inner();
+        let Some(opening) = stream.message().await? else {
+            return Ok(Response::new(pb::PeerClosed::default()));
+        };
+        let header = self.check(opening.header)?;
+        let (from, to) = (header.from, header.to);
+        if self.is_removed(from) {
+            return Ok(Response::new(removed(from)));
+        }
+        // The peer may have joined while this member was away, so that its addition is not applied
+        // here yet.
+        self.peers.introduce(from, &header.peer_urls);
+        let metrics = &self.shared.metrics;
+        let received = metrics.peer_received_bytes_total.with_label_values(&[&hex(from)]);
+        let broken = |_: &Status| {
+            metrics.peer_received_failures_total.with_label_values(&[&hex(from)]).inc();
+        };
+        while let Some(batch) = stream.message().await.inspect_err(broken)? {
+            let awaits = batch.awaits_commit;
+            let count = batch.messages.len();
+            let messages = batch.messages.into_iter().filter_map(|m| wire::decode(from, to, m));
+            let messages: Vec<Message> = messages.collect();
+            if messages.len() < count {
+                metrics.peer_received_failures_total.with_label_values(&[&hex(from)]).inc();
+            }
+            if !self.peers.heard(from, &messages, awaits) && self.is_removed(from) {
+                return Ok(Response::new(removed(from)));
+            }
+            if messages.is_empty() {
+                continue;
+            }
+            received.inc_by(messages.iter().map(|m| wire::size_bytes(m) as u64).sum());
+            if self.shared.inbox.send(Event::Peer(messages)).await.is_err() {
+                return Err(Status::unavailable("this member is stopping"));
+            }
+        }
+        Ok(Response::new(pb::PeerClosed::default()))
+    }
+
+    async fn lease_renew(
+        &self,
+        request: Request<pb::LeaseRenewRequest>,
+    ) -> Result<Response<pb::LeaseRenewResponse>, Status> {
+        let request = request.into_inner();
+        self.check(request.header)?;
+        let ttls = crate::service::lease_driver::renew_here(&self.handle, &request.ids).await;
+        let ttls = ttls.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(pb::LeaseRenewResponse { ttls }))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<pb::PeerLeaseTimeToLiveRequest>,
+    ) -> Result<Response<pb::PeerLeaseTimeToLiveResponse>, Status> {
+        let request = request.into_inner();
+        self.check(request.header)?;
+        let found = crate::service::lease_driver::time_to_live_here(&self.handle, request.id).await;
+        let found = found.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(match found {
+            Some(found) => pb::PeerLeaseTimeToLiveResponse {
+                found: true,
+                ttl: found.remaining.unwrap_or(0),
+                granted_ttl: found.granted,
+            },
+            None => pb::PeerLeaseTimeToLiveResponse::default(),
+        }))
+    }
+
+    async fn info(
+        &self,
+        request: Request<pb::InfoRequest>,
+    ) -> Result<Response<pb::InfoResponse>, Status> {
+        // A running member would take the answer for that of its peer: after a restore, the ids of
+        // the members are the same. One that is about to start wants to know who is here.
+        if let Some(header) = request.into_inner().header
+            && let Err(refusal) = self.check_cluster(&header)
+            && header.to != 0
+        {
+            return Err(refusal);
+        }
+        let leader = self.handle.view().leader;
+        let state = self.shared.state();
+        if state.is_lost() {
+            return Err(Status::unavailable(NO_STATE));
+        }
+        Ok(Response::new(pb::InfoResponse {
+            cluster_id: self.shared.cluster_id,
+            member_id: self.shared.member_id,
+            version: detcd_proto::ETCD_VERSION.to_string(),
+            members: state.members.iter().cloned().collect(),
+            removed: state.members.removed().collect(),
+            applied: state.applied().index,
+            level: self.shared.level,
+            needed_level: state.members.level(),
+            leader,
+        }))
+    }
+
+    async fn change_members(
+        &self,
+        request: Request<pb::ChangeMembersRequest>,
+    ) -> Result<Response<pb::ChangeMembersResponse>, Status> {
+        let request = request.into_inner();
+        self.check(request.header)?;
+        let change = request.change.filter(|change| core_change(change).is_some());
+        let change =
+            change.ok_or_else(|| Status::invalid_argument("the change names no member"))?;
+        Ok(Response::new(reconfigure::serve_forwarded(&self.handle, change, request.caller).await))
+    }
+
+    type FetchSnapshotStream = BoxStream<'static, Result<pb::SnapshotChunk, Status>>;
+
+    async fn fetch_snapshot(
+        &self,
+        request: Request<pb::FetchSnapshotRequest>,
+    ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+        let request = request.into_inner();
+        let to = self.check(request.header.clone())?.from;
+        await_checkpoint(&self.shared, request.index_min).await?;
+        let outgoing = Outgoing::open(&self.shared, &self.peers, to, &request).await?;
+        let pieces = futures::stream::unfold(outgoing, |mut outgoing| async {
+            let piece = outgoing.next_piece().await?;
+            Some((piece, outgoing))
+        });
+        Ok(Response::new(Box::pin(pieces)))
+    }
+
+    async fn fetch_values(
+        &self,
+        request: Request<pb::FetchValuesRequest>,
+    ) -> Result<Response<pb::FetchValuesResponse>, Status> {
+        let request = request.into_inner();
+        self.check(request.header)?;
+        if self.shared.standing() == Standing::Quarantined {
+            return Err(Status::unavailable("the state of this member is damaged"));
+        }
+        let values = crate::checkpoints::repair::values(&self.shared, &request.revisions).await;
+        Ok(Response::new(pb::FetchValuesResponse { values }))
+    }
+
+    async fn state_hash(
+        &self,
+        request: Request<pb::StateHashRequest>,
+    ) -> Result<Response<pb::StateHashResponse>, Status> {
+        let request = request.into_inner();
+        self.check(request.header)?;
+        let version = STATE_HASH_VERSION;
+        Ok(Response::new(match self.shared.hashes().at(request.index) {
+            Some(hash) => pb::StateHashResponse { index: request.index, hash, version },
+            None => pb::StateHashResponse { version, ..Default::default() },
+        }))
+    }
+}

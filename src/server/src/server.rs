@@ -1,0 +1,405 @@
+//! The server: the tasks around the consensus core that do its input and output.
+//!
+//! `Server::start` reads the disk, puts what all tasks share into one `Shared`, and spawns the
+//! tasks. Callers get a `Handle`, which checks a request, proposes it and waits for its outcome.
+//!
+//! # Rooms
+//!
+//! Each folder is a room. A room imports only from rooms above it in this table; `tests/tidy.rs`
+//! checks this. The files directly in this folder use all rooms.
+//!
+//! | room | contents |
+//! |---|---|
+//! | `runs/` | reads values that are on the disk and not in memory |
+//! | `member/` | `Shared`: the state machine, the limits, and what the tasks tell each other |
+//! | `peers/` | connections to the other members, and the messages on them |
+//! | `ring/` | the way of an entry: proposed, written to the log, applied |
+//! | `calls/` | `Handle`, with one file for the calls of each subject |
+//! | `startup/` | everything before the tasks run: recovery, joining, restoring a backup |
+//! | `upkeep/` | what a member does by itself: alarms, versions, compactions, comparisons |
+//! | `checkpoints/` | writes, sends, receives and repairs checkpoints |
+//!
+//! # Tasks
+//!
+//! Each task runs from the start to the end of the server, if nothing else is said.
+//!
+//! | task | what it does |
+//! |---|---|
+//! | `ring/node` | owns the Raft core; its inbox is the complete input of consensus |
+//! | `ring/log_writer` | owns the write-ahead log; makes one batch at a time durable |
+//! | `ring/log_remover` | deletes segments of the log that checkpoints have replaced |
+//! | `ring/applier` | applies committed entries, notifies watchers, answers callers |
+//! | `ring/applier`, `compactor` | removes compacted records from memory |
+//! | `ring/ticker` | turns the clock into ticks for the core |
+//! | `ring/leave` | only in a removed member: stops it when the others no longer need its vote |
+//! | `ring/violations` | only in a member whose log can't be trusted: stops it for good |
+//! | `peers/streams` | one for each other member: keeps a stream to it open |
+//! | `peers/prober` | measures round trips, and asks the others for their versions |
+//! | `calls/keep_alive` | renews leases in batches, on the leader or through it |
+//! | `calls/lease_driver` | on the leader: revokes expired leases, replicates remaining TTLs |
+//! | `calls/recipes` | deletes the lock and election keys of callers that disconnected |
+//! | `calls/watch_stream`, `catch_up` | feeds watchers that lag behind from the history |
+//! | `calls/backup` | one for each backup, while it is sent |
+//! | `checkpoints/run_dir` | owns the directory of runs: takes, installs and rewrites checkpoints |
+//! | `checkpoints/outliner` | writes what the next start needs to know of the values on disk |
+//! | `checkpoints/repair` | fetches damaged values from other members |
+//! | `checkpoints/scrub` | reads all runs again and again to find damage |
+//! | `upkeep/publish` | publishes this member's name and client URLs, and then ends |
+//! | `upkeep/publish`, `catch_up` | finds out when this member has caught up and may serve |
+//! | `upkeep/versions` | on the leader: raises the cluster version |
+//! | `upkeep/auto_compactor` | on the leader: requests compactions |
+//! | `upkeep/space_driver` | checks the quota and the disk, and raises the alarm NOSPACE |
+//! | `upkeep/state_check` | compares this member's state with those of the others |
+//! | `upkeep/state_check`, `recheck` | checks the values in memory (`--corrupt-check-time`) |
+//! | `upkeep/quorum` | logs which members are missing; only the daemon starts it |
+//!
+//! Some short tasks come and go: one writes the key of a Lock or Campaign call, one asks why a
+//! stream to another member broke, one frees the memory of a very large change.
+//!
+//! # Threads
+//!
+//! These tasks share one thread: between two awaits of one, no other runs. The calls of clients run
+//! there too, or on threads of their own (`http/threads`). So a task must not rely on what a call
+//! may change meanwhile (waiting requests, watchers, pins, queues of calls), and a call relies only
+//! on what it has locked. A lock is held for one bounded step, and never across an await.
+//! `member/lock_order` checks the order of the locks.
+//!
+//! # Limits
+//!
+//! `Limits` is in `member/shared`.
+//!
+//! | queue | bound | when it is full |
+//! |---|---|---|
+//! | inbox of `node` | 4,096 events | the sender waits, and so do the peers' streams |
+//! | proposals that wait for the next round | 64 requests or messages | they begin a round |
+//! | lease keep-alives | 200,000 | `too many requests` |
+//! | revisions in a watch stream | `Limits`: 1,024, and 8 MiB | the watchers read history |
+//! | requests that wait for their outcome | `Limits`: 20,000 and 256 MiB | `too many requests` |
+//! | linearizable reads that wait for their index | `Limits`: 100,000 | `too many requests` |
+//! | keys that apply reads or changes in one step | 4,096 | other tasks run before the next step |
+//! | keys that a client's read takes in one step | 512 | as above |
+//! | depth of nested transactions | 32 | `too many operations` |
+//! | operations and compares in a transaction | 4 times `--max-txn-ops` | `too many operations` |
+//! | keys that its compares read | 100,000, and the largest range | `too many operations` |
+//! | bytes of one answer | 2 GiB | a read is refused; a write's answer is cut, with `more` |
+//! | entries committed and not yet applied | `Limits`: 50,000 | `too many requests` |
+//! | jobs for `log_writer` | 512 MiB of uncommitted data in the core | the core refuses proposals |
+//! | jobs for `applier` | the entries committed and not yet applied, as above | as above |
+//! | passwords hashed at once | 2 | others wait |
+//! | tokens of users | 100,000 | the one closest to its end is deleted |
+//! | backups at once | 4 | `too many requests` |
+//! | pieces of a backup | 8 | it waits, and ends after a minute without a reader |
+//! | cached blocks of runs | 16 MiB | the least recently used block is dropped |
+//! | blocks read from the disk at once | 64 | the next reader waits |
+//! | offers of a snapshot from the leader | 1 | dropped; the leader offers again |
+//! | log kept for a checkpoint in transfer | see `peers/transfers` | the transfer is given up |
+//! | requests to rebuild this member | 1 | dropped; the next comparison asks again |
+//! | messages for one peer | 4,096 | dropped and reported; Raft sends again |
+//! | batches in a peer's stream | HTTP/2 flow control | they wait in the queue above |
+//!
+//! These limits apply to network clients. Each number is in the named file of `http/`, or in
+//! `Limits`. Names that begin with `detcd_` are metrics.
+//!
+//! - Open files and sockets: the limit of the process. Without a free one, the log and the
+//!   checkpoints wait and log a warning.
+//! - Client connections (`detcd_connections`, `places`): that limit less 310 and the open runs.
+//!   Another 16 may make one plain HTTP request, such as `/metrics`. All further ones are closed
+//!   (`detcd_refused_connections_total`).
+//! - Connections of members 128, of probes 16 (`places`). Further ones are closed.
+//! - A connection without a request is closed after a minute (`connection`).
+//! - Request headers: 16 KiB (`http2`); in HTTP/1 64 KiB and 30 seconds (`settings`).
+//! - Bytes that a connection reads before other connections run: 32 KiB (`http2`).
+//! - Bytes that wait for the socket: about 640 KiB a connection (`http2`). Then it is not read.
+//! - Unread data: 64 KiB per call, 4 MiB per connection. Then the client must wait (`settings`).
+//! - Calls per connection: `--max-concurrent-streams`. Then the client must wait.
+//! - Open calls beyond the first 32 of each connection (`detcd_open_call_bytes`, `calls`): 1 GiB
+//!   together, which is about 65,000 calls. Further ones are refused with `REFUSED_STREAM`
+//!   (`detcd_refused_calls_total`).
+//! - Requests of more than 16 KiB that are still arriving (`detcd_arriving_request_bytes`,
+//!   `arriving`): 512 MiB together. Beyond that `too many requests`.
+//! - One message: `--max-request-bytes` plus 512 KiB; `received message larger than max`.
+//! - Peer calls that have not identified their caller (`detcd_opening_peer_calls`, `opening`):
+//!   1,000, with 64 KiB and 10 seconds each. Further ones are refused.
+//! - JSON requests (`detcd_gateway_request_bytes`): 64 MiB together, and a minute each. Long ones
+//!   are converted one at a time. Beyond that `too many requests`.
+//! - Answers that clients have not read (`detcd_unsent_answer_bytes`, `unsent`): 512 MiB together.
+//!   Then reads wait up to 5 seconds before `too many requests`, and unread answers are dropped.
+
+use crate::background;
+use crate::checkpoints;
+use crate::checkpoints::checkpointer::Checkpointer;
+use crate::member;
+use crate::member::halt_file::HaltFile;
+use crate::member::shared::{Parts, Shared, StopReason};
+use crate::member::sign_in::SignIn;
+use crate::member::space::{Space, SpaceParts};
+use crate::member::state::{Calls, Change};
+use crate::member::tokens::Tokens;
+use crate::metrics::Metrics;
+use crate::node;
+use crate::node::raft_node::{Node, Outlets};
+use crate::node::reconfig_check::MembershipOptions;
+use crate::node::violations::Violations;
+use crate::peer_service::PeerService;
+use crate::service;
+use crate::service::handle::Handle;
+use crate::startup;
+use crate::startup::recovery::{Recovery, recover};
+use crate::startup::server_config::ServerConfig;
+use crate::startup::start_error::StartError;
+use crate::transport;
+use crate::transport::streams::Peers;
+use detcd_env::Env;
+use detcd_env::passwords::Passwords;
+use detcd_env::wakes;
+use detcd_proto::raftpb::Member;
+use detcd_proto::raftpb::peer_server::{Peer, PeerServer};
+use detcd_raft::core::RaftCore;
+use detcd_raft::state::Config;
+use detcd_state::membership::Members;
+use detcd_state::watch::hub::{Hub, HubOptions};
+use detcd_storage::checkpoint::NextNumbers;
+use detcd_storage::data_dir::DataDir;
+use detcd_storage::reserve::Reserve;
+use detcd_storage::wal::Wal;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+/// The most events that wait for the consensus task.
+const INBOX_EVENTS: usize = 4096;
+
+impl ServerConfig {
+    fn hub_options(&self, seed: u64) -> HubOptions {
+        HubOptions {
+            queue_items: self.limits.watch_queue_items,
+            fragment_bytes: self.limits.max_request_bytes + (512 << 10),
+            progress_interval: self.progress_notify_interval,
+            seed,
+            ..HubOptions::default()
+        }
+    }
+
+    fn space(&self, env: &Env, data_dir: &DataDir, wal: &Wal) -> Space {
+        Space::new(SpaceParts {
+            disk: env.disk.clone(),
+            dir: data_dir.wal_dir(),
+            quota_bytes: self.quota_bytes,
+            segment_bytes: self.segment_bytes,
+            next_segment_bytes: wal.next_segment_bytes(),
+            reserve: Reserve::new(env.disk.clone(), data_dir.reserve_path()),
+            reserve_bytes: self.reserve_bytes,
+            reserve_bytes_min: self.reserve_bytes_min,
+        })
+    }
+
+    /// The members as the settings name them, and those that a joining member was told of.
+    fn known_members(&self, remotes: &[Member]) -> Members {
+        let configured = Members::bootstrap(&self.initial_cluster, &self.initial_cluster_token);
+        Members::of(configured.iter().chain(remotes).cloned())
+    }
+
+    fn core_config(&self, id: u64, seed: u64) -> Config {
+        Config {
+            id,
+            election_ticks: node::raft_node::election_ticks(self.election_ms, self.heartbeat_ms),
+            heartbeat_ticks: node::ticker::TICKS_PER_HEARTBEAT,
+            max_append_bytes: 1 << 20,
+            max_inflight_messages: 512,
+            max_inflight_bytes: 64 << 20,
+            pre_vote: self.pre_vote,
+            initial_tick_advance: self.initial_tick_advance,
+            check_quorum: true,
+            seed: seed ^ id,
+            max_uncommitted_bytes: 512 << 20,
+            max_ready_bytes: 16 << 20,
+        }
+    }
+}
+
+/// A running server. Dropping it leaves its tasks running; `stop` ends them.
+pub struct Server {
+    handle: Handle,
+    tasks: Vec<JoinHandle<()>>,
+    // Keeps the data directory locked while the server lives.
+    _data_dir: DataDir,
+}
+
+impl Server {
+    /// Recovers the state from the disk and starts the tasks.
+    ///
+    /// # Errors
+    /// When the data directory can't be used or is damaged, or contradicts the configuration.
+    pub async fn start(config: ServerConfig, env: Env) -> Result<Server, StartError> {
+        startup::adopt::adopt(&env.disk, &config).await?;
+        let recovery = recover(&config, &env).await?;
+        recovery.report(&*env.recorder);
+        let configured = config.known_members(&recovery.remotes);
+        let lifecycle = startup::first_state::first_state(&recovery, &config, &*env.recorder);
+        let Recovery { data_dir, wal, cluster_id, member_id, state, core, runs, next, .. } =
+            recovery;
+        let (inbox, events) = mpsc::channel(INBOX_EVENTS);
+        let core_config = config.core_config(member_id, env.seed);
+        let metrics = Arc::new(Metrics::new());
+        metrics.quota_backend_bytes.set(config.quota_bytes);
+        let space = config.space(&env, &data_dir, &wal);
+        let hub = Hub::new(config.hub_options(env.seed), state.store.revision());
+        let sign_in = SignIn {
+            tokens: Tokens::new(config.token_ttl),
+            signer: config.signer.clone(),
+            passwords: Passwords::new(config.bcrypt_cost),
+            changes: Default::default(),
+        };
+        let shared = Arc::new(Shared::new(Parts {
+            env,
+            name: config.name.clone(),
+            cluster_id,
+            member_id,
+            limits: config.limits.clone(),
+            election_timeout: Duration::from_millis(config.election_ms),
+            space,
+            inbox,
+            checkpoints: config.checkpoints,
+            peer_urls: config.advertise_peer_urls.clone(),
+            level: config.level,
+            sign_in,
+            configured,
+            runs,
+            run_dir: data_dir.run_dir(),
+            lease_ttl_secs_min: config.lease_ttl_secs_min(),
+            lease_checkpoint_interval: config.lease_checkpoint_interval,
+            state,
+            lifecycle,
+            hub,
+            metrics,
+        }));
+        let peers = Peers::new(shared.clone(), config.dialer.clone());
+        peers.set_all(&shared.state().members.iter().cloned().collect::<Vec<_>>());
+        for remote in recovery.remotes {
+            peers.set(remote.id, &remote.peer_urls);
+        }
+        let core = RaftCore::new(core_config, core);
+        let heartbeat = Duration::from_millis(config.heartbeat_ms);
+        let (membership, halt_file) = (config.membership, HaltFile::new(&data_dir.beside_wal()));
+        let recheck =
+            background::state_check::recheck(shared.clone(), config.corrupt_check_interval);
+        let parts = RingParts { core, wal, next, events, heartbeat, membership, halt_file };
+        let handle = Handle::new(shared, peers);
+        let mut tasks = spawn_tasks(parts, &handle);
+        let (name, client_urls) = (config.name, config.advertise_client_urls);
+        let publish = background::publish::run(handle.clone(), name.clone(), client_urls.clone());
+        tasks.push(tokio::spawn(publish));
+        tasks.push(tokio::spawn(background::publish::catch_up(handle.clone(), name, client_urls)));
+        tasks.push(tokio::spawn(recheck));
+        let versions = background::versions::run(handle.clone(), config.rollback_time);
+        tasks.push(tokio::spawn(versions));
+        let compactor = background::auto_compactor::run(handle.clone(), config.auto_compaction);
+        tasks.push(tokio::spawn(compactor));
+        Ok(Server { handle, tasks, _data_dir: data_dir })
+    }
+
+    pub fn handle(&self) -> Handle {
+        self.handle.clone()
+    }
+
+    /// The gRPC service for the peer port.
+    pub fn peer_service(&self) -> PeerService {
+        PeerService::new(self.handle.clone())
+    }
+
+    /// Completes once this member serves clients (`member/state`).
+    pub async fn ready(&self) {
+        self.handle.shared().await_state(|state| state.rules().calls == Calls::Served).await;
+    }
+
+    /// Completes when the server has stopped.
+    pub async fn stopped(&self) -> StopReason {
+        self.handle.stopped().await
+    }
+
+    /// Takes no new clients, ends watches, and transfers leadership if this member leads. Calls
+    /// that have begun go on until `stop`.
+    pub async fn begin_stop(&self) {
+        let shared = self.handle.shared();
+        shared.change_state(Change::Stopping);
+        if self.handle.view().is_leader && self.handle.stop_reason().is_none() {
+            tokio::select! {
+                biased;
+                // If no member can take over, the others elect a leader after a timeout.
+                _nobody = self.handle.transfer_leadership(0) => {}
+                () = shared.env.clock.sleep(shared.election_timeout) => {}
+            }
+        }
+    }
+
+    /// Ends all tasks, and the calls that still wait for them.
+    pub fn stop(mut self) {
+        self.handle.shared().stop(StopReason::Requested);
+        self.handle.shared().pending().stop();
+        self.handle.queues().keep_alives.stop();
+        self.handle.peers().stop();
+        for task in self.tasks.drain(..) {
+            task.abort();
+        }
+    }
+}
+
+/// The state that is passed to the tasks of the ring.
+struct RingParts {
+    core: RaftCore,
+    wal: Wal,
+    next: NextNumbers,
+    events: mpsc::Receiver<member::event::Event>,
+    heartbeat: Duration,
+    membership: MembershipOptions,
+    halt_file: HaltFile,
+}
+
+fn spawn_tasks(parts: RingParts, handle: &Handle) -> Vec<JoinHandle<()>> {
+    let (shared, peers) = (handle.shared(), handle.peers());
+    let RingParts { core, wal, next, events, heartbeat, membership, halt_file } = parts;
+    let (log, log_jobs) = mpsc::unbounded_channel();
+    let (apply, apply_jobs) = mpsc::unbounded_channel();
+    let (offers, offered) = mpsc::channel(1);
+    let (rebuilds, wishes) = mpsc::channel(1);
+    let checkpointer = Checkpointer::new(shared.clone(), peers.clone(), next);
+    let violations = Violations::new(shared.clone(), halt_file);
+    let outlets = Outlets { peers: peers.clone(), log, apply, offers, violations };
+    let tick = heartbeat / node::ticker::TICKS_PER_HEARTBEAT;
+    let node = Node::new(core, shared.clone(), outlets, membership);
+    vec![
+        tokio::spawn(wakes::batched(Box::pin(node.run(events)))),
+        tokio::spawn(node::log_writer::run(wal, log_jobs, peers.clone(), shared.clone())),
+        tokio::spawn(node::applier::run(apply_jobs, shared.clone())),
+        tokio::spawn(node::applier::compactor(shared.clone())),
+        tokio::spawn(checkpoints::run_dir::run(checkpointer, offered, wishes)),
+        tokio::spawn(checkpoints::outliner::run(shared.clone())),
+        tokio::spawn(checkpoints::repair::run(shared.clone(), peers.clone())),
+        tokio::spawn(checkpoints::scrub::run(shared.clone())),
+        tokio::spawn(node::ticker::run(tick, shared.clone())),
+        tokio::spawn(transport::prober::run(shared.clone(), peers.clone())),
+        tokio::spawn(background::state_check::run(handle.clone(), rebuilds)),
+        tokio::spawn(service::watch_stream::catch_up(shared.clone())),
+        tokio::spawn(service::lease_driver::run(handle.clone())),
+        tokio::spawn(background::space_driver::run(handle.clone())),
+        tokio::spawn(service::keep_alive::run(handle.clone())),
+        tokio::spawn(service::recipes::run(handle.clone())),
+    ]
+}
+
+/// Serves the peer port until the server stops.
+///
+/// # Errors
+/// When the address can't be listened on.
+pub async fn serve_peers(
+    service: impl Peer,
+    address: SocketAddr,
+) -> Result<(), tonic::transport::Error> {
+    // The type is not named, because it has one more parameter in the simulated build.
+    let service = PeerServer::new(service)
+        .max_decoding_message_size(transport::dialer::MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(transport::dialer::MESSAGE_BYTES_MAX);
+    tonic::transport::Server::builder().add_service(service).serve(address).await
+}

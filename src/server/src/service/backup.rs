@@ -1,0 +1,427 @@
+//! Backups: writes the state at one moment as a database file of etcd, while writes continue.
+//!
+//! The state at that moment is pinned, so that compacted records are not removed. The records up to
+//! its revision are read in chunks, and other tasks run in between. They are read twice, because
+//! the first pages of the file refer to pages at its end. The first pass needs only the lengths of
+//! the values, which the index knows. The second pass reads the values. Memory holds one chunk and
+//! the open pages of a tree.
+
+use super::handle::Handle;
+use super::queues::Queues;
+use crate::data_files::table::to_place;
+use crate::member::removal::RemovalPin;
+use crate::member::shared::Shared;
+use crate::member::throttle::{Pause, Throttle};
+use bytes::Bytes;
+use detcd_env::yield_now;
+use detcd_proto::error::{Error, Result};
+use detcd_state::apply::buckets::{
+    self, SmallBucket, put_record_head, put_record_tail, record_key, record_value_len,
+    small_buckets,
+};
+use detcd_state::mvcc::record::{RecordRef, Value};
+use detcd_state::mvcc::revision::{Revision, stored_key};
+use detcd_storage::bbolt::writer::{Payload, Plan, Writer};
+use detcd_storage::run::{Near, Run};
+use detcd_storage::run_writer::RECORD_COST_BYTES;
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// The most backups that one member sends at once.
+const BACKUPS_MAX: usize = 4;
+/// The most pieces that wait for their reader.
+const PIECES_MAX: usize = 8;
+/// A chunk ends once its records fill this many pieces, because a value may have megabytes.
+const CHUNK_PIECES: usize = 2;
+/// A reader that takes no piece for this long is disconnected, because compaction waits for it.
+const READER_PATIENCE: Duration = Duration::from_secs(60);
+/// How long to wait for the repair of a value in a damaged run.
+const REPAIR_PATIENCE: Duration = Duration::from_secs(10);
+
+/// One piece of a backup.
+pub struct Piece {
+    /// The bytes of the file after this piece, without the checksum at the end.
+    pub remaining: u64,
+    pub bytes: Bytes,
+}
+
+/// The pieces of a backup, as its reader receives them.
+pub type Pieces = mpsc::Receiver<Result<Piece>>;
+
+/// Starts a backup of the current state.
+///
+/// # Errors
+/// When too many backups are running, or the state is known to be damaged.
+pub async fn begin(handle: &Handle) -> Result<Pieces> {
+    let shared = handle.shared();
+    shared.check_running()?;
+    shared.check_trusted()?;
+    let moment = Moment::pin(handle).await?;
+    let (pieces, taken) = mpsc::channel(PIECES_MAX);
+    let outlet = Outlet { shared: shared.clone(), pieces };
+    tokio::spawn(async move {
+        if let Err(error) = run(moment, &outlet).await {
+            // The reader gets the error, unless it has disconnected.
+            outlet.give(Err(error)).await.ok();
+        }
+    });
+    Ok(taken)
+}
+
+/// The state at one moment, pinned until this is dropped.
+struct Moment {
+    shared: Arc<Shared>,
+    /// All buckets except the one with the records.
+    small: Vec<SmallBucket>,
+    revision: i64,
+    compacted: i64,
+    swaps: u64,
+    _pin: RemovalPin,
+    _counted: Counted,
+}
+
+/// Counts one running backup.
+struct Counted(Arc<Queues>);
+
+impl Counted {
+    fn enter(queues: &Arc<Queues>) -> Result<Counted> {
+        if queues.backups.get() >= BACKUPS_MAX {
+            return Err(Error::TooManyRequests);
+        }
+        queues.backups.update(|backups| *backups += 1);
+        Ok(Counted(queues.clone()))
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.backups.update(|backups| *backups -= 1);
+    }
+}
+
+impl Moment {
+    async fn pin(handle: &Handle) -> Result<Moment> {
+        let shared = handle.shared();
+        let counted = Counted::enter(handle.queues())?;
+        let state = shared.state_between_entries().await;
+        Ok(Moment {
+            small: small_buckets(&state),
+            revision: state.store.revision(),
+            compacted: state.store.compact_revision(),
+            swaps: shared.swaps.get(),
+            _pin: shared.removal.pin(),
+            _counted: counted,
+            shared: shared.clone(),
+        })
+    }
+
+    /// Passes the next records from `from` on to `each`. Returns the revision at which to continue.
+    fn each(&self, from: Revision, each: impl FnMut(RecordRef)) -> Result<Option<Revision>> {
+        let state = self.shared.state();
+        // An installed snapshot has replaced the pinned state.
+        if self.shared.swaps.get() != self.swaps {
+            return Err(Error::BackupInterrupted);
+        }
+        let (up_to, compacted) = (self.revision, self.compacted);
+        let count = self.shared.limits.backup_chunk_records;
+        Ok(state.store.each_record_at(from, up_to, compacted, count, each))
+    }
+
+    /// The next records, starting at `from`, with the runs that hold their values.
+    fn chunk(&self, from: Revision) -> Result<Chunk> {
+        let (mut heads, mut items, mut runs) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let (mut value_bytes, mut left_out) = (0, None);
+        let bytes_max = CHUNK_PIECES * self.shared.limits.backup_piece_bytes;
+        let next = self.each(from, |record| {
+            if heads.len() + value_bytes >= bytes_max {
+                left_out.get_or_insert(record.revision);
+                return;
+            }
+            value_bytes += record.value.len();
+            put_record_head(&record, &mut heads);
+            if let Value::Cold(location) = record.value
+                && !runs.contains_key(&location.run)
+            {
+                let run = self.shared.runs.get(location.run);
+                runs.insert(location.run, run.expect("a cold value stands in an open run"));
+            }
+            items.push(Item {
+                revision: record.revision,
+                tombstone: record.tombstone,
+                head_end: heads.len(),
+                value: record.value.clone(),
+                lease: record.lease,
+            });
+        })?;
+        Ok(Chunk { shared: self.shared.clone(), heads, items, runs, next: left_out.or(next) })
+    }
+
+    /// The current revision, if a restore has raised it above the last record. etcd stores such a
+    /// revision as an item without a value.
+    fn bumped(&self, last: i64) -> Option<Bytes> {
+        if last.max(self.compacted).max(1) >= self.revision {
+            return None;
+        }
+        let (key, len) = stored_key(self.revision, 0, false);
+        Some(Bytes::copy_from_slice(&key[..len]))
+    }
+}
+
+/// A record in a chunk.
+struct Item {
+    revision: Revision,
+    tombstone: bool,
+    /// End offset of the bytes before the value.
+    head_end: usize,
+    value: Value,
+    lease: i64,
+}
+
+/// Some records in order. Their runs stay readable even if they are replaced meanwhile.
+struct Chunk {
+    shared: Arc<Shared>,
+    /// The encoded bytes before each value, one after the other.
+    heads: Vec<u8>,
+    items: Vec<Item>,
+    runs: BTreeMap<u64, Arc<Run>>,
+    /// The revision at which the next chunk begins.
+    next: Option<Revision>,
+}
+
+impl Chunk {
+    async fn values(&self, near: &mut Near) -> Result<Vec<Bytes>> {
+        let mut values = Vec::with_capacity(self.items.len());
+        for item in &self.items {
+            values.push(self.value(item, near).await?);
+        }
+        Ok(values)
+    }
+
+    async fn value(&self, item: &Item, near: &mut Near) -> Result<Bytes> {
+        let location = match &item.value {
+            Value::Resident(value) => return Ok(value.clone()),
+            Value::Cold(location) => *location,
+        };
+        let value = self.runs[&location.run].value_near(to_place(location), near).await;
+        value.map_err(|error| {
+            tracing::debug!(%error, "cannot read a value for a backup");
+            self.shared.runs.damage.report(location.run);
+            Error::Unreadable
+        })
+    }
+
+    /// Passes the items of the bucket `key` to `take`: the key, and the parts of the value.
+    fn each(&self, values: &[Bytes], mut take: impl FnMut(&[u8], &[&[u8]])) {
+        let (mut begin, mut tail) = (0, Vec::new());
+        for (item, value) in self.items.iter().zip(values) {
+            let (key, len) = record_key(item.revision, item.tombstone);
+            tail.clear();
+            put_record_tail(item.lease, &mut tail);
+            take(&key[..len], &[&self.heads[begin..item.head_end], value, &tail]);
+            begin = item.head_end;
+        }
+    }
+}
+
+/// Reads all records of a moment in order.
+struct Walk<'a> {
+    moment: &'a Moment,
+    from: Revision,
+    last_main: i64,
+    near: Near,
+}
+
+impl<'a> Walk<'a> {
+    fn new(moment: &'a Moment) -> Walk<'a> {
+        Walk { moment, from: Revision::default(), last_main: 0, near: Near::default() }
+    }
+
+    /// Passes the next chunk of items of the bucket `key` to `take`. Returns false at the end.
+    async fn step(&mut self, mut take: impl FnMut(&[u8], &[&[u8]])) -> Result<bool> {
+        let (chunk, values) = self.read().await?;
+        chunk.each(&values, &mut take);
+        let last = chunk.items.last().map(|item| item.revision);
+        Ok(self.go_on(last, chunk.next, |key| take(&key, &[])))
+    }
+
+    /// The next chunk with its values. If a value is in a damaged run, this waits for its repair.
+    async fn read(&mut self) -> Result<(Chunk, Vec<Bytes>)> {
+        let shared = &self.moment.shared;
+        let until = shared.env.clock.now() + REPAIR_PATIENCE;
+        loop {
+            let round = shared.runs.damage.round();
+            let chunk = self.moment.chunk(self.from)?;
+            match chunk.values(&mut self.near).await {
+                Ok(values) => return Ok((chunk, values)),
+                Err(Error::Unreadable) if shared.env.clock.now() < until => {
+                    shared.repaired_since(round, until).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Like `step`, but passes only the lengths of the values.
+    fn plan_step(&mut self, mut take: impl FnMut(&[u8], usize)) -> Result<bool> {
+        let mut last = None;
+        let next = self.moment.each(self.from, |record| {
+            let (key, len) = record_key(record.revision, record.tombstone);
+            take(&key[..len], record_value_len(&record));
+            last = Some(record.revision);
+        })?;
+        Ok(self.go_on(last, next, |key| take(&key, 0)))
+    }
+
+    /// Notes the last record that was found, and where to continue. Returns false at the end.
+    fn go_on(
+        &mut self,
+        last: Option<Revision>,
+        next: Option<Revision>,
+        end: impl FnOnce(Bytes),
+    ) -> bool {
+        self.last_main = last.map_or(self.last_main, |last| last.main);
+        if let Some(next) = next {
+            self.from = next;
+            return true;
+        }
+        if let Some(key) = self.moment.bumped(self.last_main) {
+            end(key);
+        }
+        false
+    }
+}
+
+/// Sends the pieces to the reader.
+struct Outlet {
+    shared: Arc<Shared>,
+    pieces: mpsc::Sender<Result<Piece>>,
+}
+
+impl Outlet {
+    /// Sends a piece.
+    ///
+    /// # Errors
+    /// When the reader has disconnected, or takes no piece for too long.
+    async fn give(&self, piece: Result<Piece>) -> Result<()> {
+        tokio::select! {
+            biased;
+            given = self.pieces.send(piece) => given.map_err(|_| Error::Canceled),
+            () = self.shared.env.clock.sleep(READER_PATIENCE) => Err(Error::Canceled),
+        }
+    }
+}
+
+async fn run(moment: Moment, outlet: &Outlet) -> Result<()> {
+    let plan = plan(&moment).await?;
+    let throttle = Throttle::new(&outlet.shared, Pause::UntilApplied);
+    let mut stream = Stream { outlet, throttle, left: plan.bytes(), hash: Sha256::new() };
+    let (mut writer, piece) = (Writer::writing(plan), outlet.shared.limits.backup_piece_bytes);
+    for bucket in &moment.small {
+        writer.begin(bucket.name);
+        for (at, (key, value)) in bucket.items.iter().enumerate() {
+            writer.push(key, Payload::Parts(&[value]));
+            if at % outlet.shared.limits.backup_chunk_records == 0 {
+                stream.send(writer.take(piece)).await?;
+            }
+        }
+        writer.end();
+    }
+    let mut walk = Walk::new(&moment);
+    writer.begin(buckets::KEY);
+    while walk.step(|key, parts| writer.push(key, Payload::Parts(parts))).await? {
+        stream.send(writer.take(piece)).await?;
+        yield_now().await;
+    }
+    writer.end();
+    writer.finish();
+    stream.send(writer.take(1)).await?;
+    // Compaction need not wait until a slow reader has taken the last pieces.
+    drop(moment);
+    stream.finish().await
+}
+
+async fn plan(moment: &Moment) -> Result<Plan> {
+    let mut writer = Writer::planning();
+    for bucket in &moment.small {
+        writer.begin(bucket.name);
+        for (key, value) in &bucket.items {
+            writer.push(key, Payload::Length(value.len()));
+        }
+        writer.end();
+    }
+    let (shared, mut walk) = (&moment.shared, Walk::new(moment));
+    let mut throttle = Throttle::new(shared, Pause::UntilApplied);
+    writer.begin(buckets::KEY);
+    while walk.plan_step(|key, length| writer.push(key, Payload::Length(length)))? {
+        throttle.pass(shared.limits.backup_chunk_records * RECORD_COST_BYTES, shared).await;
+        yield_now().await;
+    }
+    writer.end();
+    Ok(writer.finish())
+}
+
+/// Sends the file in pieces, with its checksum as the last one.
+struct Stream<'a> {
+    outlet: &'a Outlet,
+    throttle: Throttle,
+    left: u64,
+    hash: Sha256,
+}
+
+impl Stream<'_> {
+    async fn send(&mut self, mut bytes: Bytes) -> Result<()> {
+        let most = self.outlet.shared.limits.backup_piece_bytes;
+        while !bytes.is_empty() {
+            let piece = bytes.split_to(most.min(bytes.len()));
+            self.throttle.pass(piece.len(), &self.outlet.shared).await;
+            self.hash.update(&piece);
+            self.left -= piece.len() as u64;
+            self.outlet.give(Ok(Piece { remaining: self.left, bytes: piece })).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(self) -> Result<()> {
+        assert_eq!(self.left, 0, "a backup has the length that was planned");
+        let hash = Bytes::copy_from_slice(&self.hash.finalize());
+        self.outlet.give(Ok(Piece { remaining: 0, bytes: hash })).await
+    }
+}
+
+/// The hash over all buckets of a backup. Members with the same data have the same hash.
+///
+/// # Errors
+/// The errors of a backup.
+pub async fn hash(handle: &Handle) -> Result<(u32, i64)> {
+    let moment = Moment::pin(handle).await?;
+    let mut crc = 0;
+    let mut add = |bytes: &[u8]| crc = crc32c::crc32c_append(crc, bytes);
+    let (before, behind): (Vec<_>, Vec<_>) =
+        moment.small.iter().partition(|bucket| bucket.name < buckets::KEY);
+    let small = |buckets: Vec<&SmallBucket>, add: &mut dyn FnMut(&[u8])| {
+        for bucket in buckets {
+            add(bucket.name.as_bytes());
+            for (key, value) in bucket.items.iter().filter(|(key, _)| bucket.is_hashed(key)) {
+                add(key);
+                add(value);
+            }
+        }
+    };
+    small(before, &mut add);
+    add(buckets::KEY.as_bytes());
+    let mut walk = Walk::new(&moment);
+    while walk
+        .step(|key, parts| {
+            add(key);
+            parts.iter().for_each(|part| add(part));
+        })
+        .await?
+    {
+        yield_now().await;
+    }
+    small(behind, &mut add);
+    Ok((crc, moment.revision))
+}

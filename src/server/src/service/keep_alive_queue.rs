@@ -1,0 +1,78 @@
+//! The lease keep-alives that wait on this member, and its connection to the leader, which changes
+//! of members use too.
+
+use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_proto::error::{Error, Result};
+use detcd_proto::raftpb::peer_client::PeerClient;
+use detcd_raft::message::NodeId;
+use tokio::sync::{Notify, oneshot};
+use tonic::transport::Channel;
+
+/// The most keep-alives that may wait on one member. Further ones are refused.
+const WAITING_MAX: usize = 200_000;
+
+/// The most keep-alives renewed in one step, while the state is locked.
+const BATCH_MAX: usize = 2_000;
+
+/// The id of a lease, and where its new TTL is to be sent.
+type Waiting = (i64, oneshot::Sender<Result<i64>>);
+
+/// The lease keep-alives that wait on one member.
+pub struct KeepAlives {
+    /// `None` once the server has stopped.
+    waiting: Mutex<Option<Vec<Waiting>>>,
+    /// Wakes the task that renews them.
+    pub wake: Notify,
+    link: Mutex<Option<Link>>,
+}
+
+/// The last connection to a leader.
+pub struct Link {
+    pub leader: NodeId,
+    pub client: PeerClient<Channel>,
+}
+
+impl Default for KeepAlives {
+    fn default() -> KeepAlives {
+        let waiting = Mutex::new(Some(Vec::new()));
+        KeepAlives { waiting, wake: Notify::new(), link: Mutex::default() }
+    }
+}
+
+impl KeepAlives {
+    fn waiting(&self) -> MutexGuard<'_, Option<Vec<Waiting>>> {
+        self.waiting.lock().expect("no holder of keep-alives panics")
+    }
+
+    pub fn enter(&self, id: i64) -> Result<oneshot::Receiver<Result<i64>>> {
+        let (reply, answer) = oneshot::channel();
+        match &mut *self.waiting() {
+            None => return Err(Error::Stopped),
+            Some(waiting) if waiting.len() >= WAITING_MAX => return Err(Error::TooManyRequests),
+            Some(waiting) => waiting.push((id, reply)),
+        }
+        self.wake.notify_one();
+        Ok(answer)
+    }
+
+    /// The number of waiting keep-alives.
+    pub fn count(&self) -> usize {
+        self.waiting().as_ref().map_or(0, Vec::len)
+    }
+
+    pub fn take_batch(&self) -> Vec<Waiting> {
+        let mut waiting = self.waiting();
+        let Some(waiting) = &mut *waiting else { return Vec::new() };
+        let count = waiting.len().min(BATCH_MAX);
+        waiting.drain(..count).collect()
+    }
+
+    /// Refuses all that wait, and all that come later, because the server stops.
+    pub fn stop(&self) {
+        *self.waiting() = None;
+    }
+
+    pub fn link(&self) -> MutexGuard<'_, Option<Link>> {
+        self.link.lock().expect("no holder of the link panics")
+    }
+}

@@ -1,0 +1,390 @@
+//! Queues of keys, on which locks and elections are built.
+//!
+//! A caller that wants its turn creates a key under a prefix, attached to its lease. The creation
+//! revisions give the order: a key has its turn when no older one is left. Each caller watches only
+//! the key just before its own, so a deletion wakes a single caller. The creation revision also
+//! works as a fencing token: it differs each time that the same lease enters the queue. (etcd,
+//! `client/v3/concurrency`, `mutex.go` and `election.go`.)
+
+use super::handle::{Caller, Handle};
+use super::queues::Queues;
+use super::watch_stream::WatchSession;
+use crate::service::place::{Claim, Place};
+use bytes::{BufMut, Bytes, BytesMut};
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::{
+    self as api, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader,
+    TxnRequest, TxnResponse, WatchCreateRequest, response_op,
+};
+use detcd_proto::mvccpb::event::EventType;
+use detcd_proto::mvccpb::{Event, KeyValue};
+use detcd_state::apply::permission::Judge;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// The number of claims that were given up and are still remembered.
+const GIVEN_UP_MAX: usize = 256;
+
+/// Gives up a claim when it is dropped, unless `keep` was called. If a caller disconnects, the
+/// future in which it waits is dropped, and this with it.
+struct Guard {
+    queues: Arc<Queues>,
+    claim: Option<Claim>,
+}
+
+impl Guard {
+    fn keep(mut self) {
+        self.claim = None;
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        let Some(claim) = self.claim.take() else { return };
+        self.queues.abandoned.push(claim);
+    }
+}
+
+/// Deletes the keys of callers that disconnected; runs until the server stops.
+///
+/// If an earlier call with the same key may have been told that it holds the lock, the key stays
+/// until its lease ends. That is better than two holders.
+pub async fn run(handle: Handle) {
+    let abandoned = &handle.queues().abandoned;
+    // The last calls that disconnected. The key of a repeated call is deleted only if the call
+    // before it is among them: otherwise that one may hold the lock.
+    let mut given_up: VecDeque<Claim> = VecDeque::new();
+    loop {
+        abandoned.wake.notified().await;
+        for claim in abandoned.take() {
+            let is_before =
+                |other: &Claim| other.key == claim.key && Some(other.revision) == claim.before;
+            if claim.before.is_some() && !given_up.iter().any(is_before) {
+                continue;
+            }
+            // Without a quorum the key stays until its lease ends.
+            if let Err(error) = handle.give_up(&claim).await {
+                tracing::debug!(%error, "an abandoned lock key stays until its lease ends");
+            }
+            given_up.push_back(claim);
+            if given_up.len() > GIVEN_UP_MAX {
+                given_up.pop_front();
+            }
+        }
+    }
+}
+
+/// The result of entering a queue.
+pub struct Entered {
+    pub header: ResponseHeader,
+    pub place: Place,
+    pub claim: Claim,
+    /// Another key is first in the queue.
+    pub waits: bool,
+}
+
+impl Handle {
+    /// Enters a queue, or claims the place that the lease already has in it.
+    ///
+    /// Unlike in etcd, the key is written in both cases. The write tells the task that cleans up
+    /// after an earlier call of the same lease that the place is in use again.
+    pub async fn join_queue(
+        &self,
+        caller: &Caller,
+        prefix: &Bytes,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Entered> {
+        let mut key = BytesMut::from(prefix.as_ref());
+        key.put_slice(format!("{lease:x}").as_bytes());
+        let key = key.freeze();
+        let put =
+            PutRequest { key: key.clone(), value, lease, prev_kv: true, ..Default::default() };
+        let first = Request::RequestRange(first_of(prefix));
+        let success = [Request::RequestPut(put), first].map(op).into();
+        let response = self.txn(caller, TxnRequest { success, ..Default::default() }).await?;
+        let header = response.header.expect("the handle fills in the header");
+        let before = kv_at(&response, 0);
+        let revision = before.as_ref().map_or(header.revision, |kv| kv.create_revision);
+        let first = kv_at(&response, 1).map(|kv| kv.create_revision);
+        let before = before.map(|kv| kv.mod_revision);
+        let claim = Claim { key: key.clone(), revision: header.revision, before };
+        Ok(Entered {
+            header,
+            place: Place { key, revision },
+            claim,
+            waits: first != Some(revision),
+        })
+    }
+
+    /// Enters a queue and waits for the turn. Returns `None` if the lease ended meanwhile. If the
+    /// caller disconnects at any point before, its claim is given up.
+    pub async fn take_turn(
+        &self,
+        caller: &Caller,
+        prefix: &Bytes,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Option<Entered>> {
+        self.take_turn_with(caller, prefix, lease, value, || ()).await
+    }
+
+    /// Like `take_turn`. Calls `on_wait` if the key is written and is not the first.
+    pub async fn take_turn_with(
+        &self,
+        caller: &Caller,
+        prefix: &Bytes,
+        lease: i64,
+        value: Bytes,
+        on_wait: impl FnOnce(),
+    ) -> Result<Option<Entered>> {
+        let (reply, answer) = oneshot::channel();
+        let (handle, queue) = (self.clone(), prefix.clone());
+        let who = caller.clone();
+        // This runs in its own task, so that the key does not stay behind if the caller disconnects
+        // while it is being written. The guard either comes back with the answer, or is dropped
+        // here.
+        tokio::spawn(async move {
+            let entered = handle.join_queue(&who, &queue, lease, value).await;
+            let guarded = entered.map(|entered| {
+                let claim = Some(entered.claim.clone());
+                (entered, Guard { queues: handle.queues().clone(), claim })
+            });
+            let _gone = reply.send(guarded);
+        });
+        let (mut entered, guard) = answer.await.map_err(|_| Error::Stopped)??;
+        if entered.waits {
+            on_wait();
+            let (caller, place) = (&caller.for_long(), &entered.place);
+            let may_wait = |judge: &Judge| {
+                judge.access.may_write(judge.who, &place.key, &[])?;
+                judge.access.may_read(judge.who, prefix, &prefix_end(prefix))
+            };
+            let turn = tokio::select! {
+                biased;
+                refusal = self.refused(&caller.who, may_wait) => return Err(refusal),
+                turn = self.wait_turn(caller, prefix, place) => turn.map_err(after_write)?,
+            };
+            match turn {
+                Some(header) => entered.header = header,
+                None => return Ok(None),
+            }
+        }
+        guard.keep();
+        Ok(Some(entered))
+    }
+
+    /// Waits until no older key is left in the queue. Returns `None` if this caller's own key is
+    /// gone by then.
+    async fn wait_turn(
+        &self,
+        caller: &Caller,
+        prefix: &Bytes,
+        place: &Place,
+    ) -> Result<Option<ResponseHeader>> {
+        let own = RangeRequest { key: place.key.clone(), ..Default::default() };
+        let before = last_before(prefix, place.revision);
+        let both = TxnRequest {
+            success: [own, before].map(|range| op(Request::RequestRange(range))).into(),
+            ..Default::default()
+        };
+        loop {
+            let response = self.txn(caller, both.clone()).await?;
+            let header = response.header.expect("the handle fills in the header");
+            // Both are read at one revision: the turn needs the caller's own key too.
+            let own = kv_at(&response, 0).filter(|kv| kv.create_revision == place.revision);
+            match (own, kv_at(&response, 1)) {
+                (None, _) => return Ok(None),
+                (Some(_), None) => return Ok(Some(header)),
+                (Some(own), Some(before)) => {
+                    self.wait_for_delete(caller, [own.key, before.key], header.revision).await?;
+                }
+            }
+        }
+    }
+
+    /// Waits until one of two keys, both seen at `revision`, is deleted. One of them is the
+    /// caller's own key, so that a caller whose lease has expired gets its error at once.
+    async fn wait_for_delete(
+        &self,
+        caller: &Caller,
+        keys: [Bytes; 2],
+        revision: i64,
+    ) -> Result<()> {
+        let mut session = self.watch(false)?;
+        for key in keys {
+            let request =
+                WatchCreateRequest { key, start_revision: revision + 1, ..Default::default() };
+            session.create(&caller.who, &request);
+        }
+        while let Some(response) = session.next().await {
+            let response = response?;
+            let deleted = |event: &Event| event.r#type() == EventType::Delete;
+            // If a compaction has overtaken the watch, the keys must be read again too.
+            if response.canceled || response.events.iter().any(deleted) {
+                return Ok(());
+            }
+        }
+        Err(Error::Stopped)
+    }
+
+    /// Leaves a queue, if the key was not deleted and created again since it was entered.
+    pub async fn leave(&self, caller: &Caller, place: &Place) -> Result<ResponseHeader> {
+        self.delete_if(caller, created_at(&place.key, place.revision)).await
+    }
+
+    /// Leaves a queue, unless the key was written again after the claim.
+    async fn give_up(&self, claim: &Claim) -> Result<ResponseHeader> {
+        let written = Compare {
+            target: CompareTarget::Mod as i32,
+            target_union: Some(TargetUnion::ModRevision(claim.revision)),
+            ..created_at(&claim.key, 0)
+        };
+        self.delete_if(&Caller::server(), written).await
+    }
+
+    /// Deletes the key of a comparison, if the comparison holds.
+    async fn delete_if(&self, caller: &Caller, compare: Compare) -> Result<ResponseHeader> {
+        let delete = DeleteRangeRequest { key: compare.key.clone(), ..Default::default() };
+        let request = TxnRequest {
+            compare: vec![compare],
+            success: vec![op(Request::RequestDeleteRange(delete))],
+            failure: Vec::new(),
+        };
+        let response = self.txn(caller, request).await?;
+        Ok(response.header.expect("the handle fills in the header"))
+    }
+
+    /// Changes the value of a place. Returns false if the place is lost.
+    pub async fn proclaim(
+        &self,
+        caller: &Caller,
+        place: &Place,
+        value: Bytes,
+        lease: i64,
+    ) -> Result<(bool, ResponseHeader)> {
+        let put = PutRequest { key: place.key.clone(), value, lease, ..Default::default() };
+        let request = TxnRequest {
+            compare: vec![created_at(&place.key, place.revision)],
+            success: vec![op(Request::RequestPut(put))],
+            failure: Vec::new(),
+        };
+        let response = self.txn(caller, request).await?;
+        Ok((response.succeeded, response.header.expect("the handle fills in the header")))
+    }
+
+    /// The first key in a queue.
+    pub async fn first_in_queue(
+        &self,
+        caller: &Caller,
+        prefix: &Bytes,
+    ) -> Result<api::RangeResponse> {
+        self.range(caller, first_of(prefix)).await
+    }
+
+    /// Watches one key from a revision on.
+    pub fn watch_key(&self, caller: &Caller, key: &Bytes, from: i64) -> Result<WatchSession> {
+        let session = self.watch(false)?;
+        let key = key.clone();
+        let request = WatchCreateRequest { key, start_revision: from, ..Default::default() };
+        session.create(&caller.who, &request);
+        Ok(session)
+    }
+
+    /// Watches a whole queue from a revision on.
+    pub fn watch_queue(&self, caller: &Caller, prefix: &Bytes, from: i64) -> Result<WatchSession> {
+        let session = self.watch(false)?;
+        let request = WatchCreateRequest {
+            key: prefix.clone(),
+            range_end: prefix_end(prefix),
+            start_revision: from,
+            ..Default::default()
+        };
+        session.create(&caller.who, &request);
+        Ok(session)
+    }
+}
+
+/// The error of a call whose key is already written. It must not say that nothing was done.
+fn after_write(error: Error) -> Error {
+    match error {
+        Error::NoLeader | Error::TooManyRequests => Error::Timeout,
+        Error::NotServing => Error::Stopped,
+        error => error,
+    }
+}
+
+/// The prefix of the keys of a queue.
+pub fn queue_prefix(name: &Bytes) -> Bytes {
+    let mut prefix = BytesMut::from(name.as_ref());
+    prefix.put_u8(b'/');
+    prefix.freeze()
+}
+
+/// The first key after all keys with a prefix.
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
+    let kept = prefix.iter().rposition(|&byte| byte < u8::MAX);
+    let Some(last) = kept else { return Bytes::from_static(&[0]) };
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Bytes::from(end)
+}
+
+fn op(request: Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+fn created_at(key: &Bytes, revision: i64) -> Compare {
+    Compare {
+        result: CompareResult::Equal as i32,
+        target: CompareTarget::Create as i32,
+        key: key.clone(),
+        range_end: Bytes::new(),
+        target_union: Some(TargetUnion::CreateRevision(revision)),
+    }
+}
+
+fn first_of(prefix: &Bytes) -> RangeRequest {
+    RangeRequest {
+        key: prefix.clone(),
+        range_end: prefix_end(prefix),
+        sort_order: SortOrder::Ascend as i32,
+        sort_target: SortTarget::Create as i32,
+        limit: 1,
+        ..Default::default()
+    }
+}
+
+fn last_before(prefix: &Bytes, revision: i64) -> RangeRequest {
+    RangeRequest {
+        sort_order: SortOrder::Descend as i32,
+        max_create_revision: revision - 1,
+        ..first_of(prefix)
+    }
+}
+
+/// The key that a range in the transaction found, or the previous value that a put returned.
+fn kv_at(response: &TxnResponse, op: usize) -> Option<KeyValue> {
+    match response.responses.get(op)?.response.as_ref()? {
+        response_op::Response::ResponseRange(range) => range.kvs.first().cloned(),
+        response_op::Response::ResponsePut(put) => put.prev_kv.clone(),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_prefix_skips_bytes_that_cannot_grow() {
+        assert_eq!(prefix_end(b"a/"), Bytes::from("a0"));
+        assert_eq!(prefix_end(&[b'a', 255, 255]), Bytes::from("b"));
+        assert_eq!(prefix_end(&[255]), Bytes::from_static(&[0]));
+        assert_eq!(queue_prefix(&Bytes::from("lock")), Bytes::from("lock/"));
+    }
+}

@@ -1,0 +1,228 @@
+//! Membership changes, which a client may request from any member. Any member but the leader
+//! forwards the request to the leader, with its caller. The leader authorizes the caller, checks
+//! the change and proposes it (`ring/conf_changes.rs`).
+
+use super::handle::{Caller, Handle};
+use super::keep_alive::leader_client;
+use crate::member::event::{Event, MemberChange};
+use detcd_env::clock::Mono;
+use detcd_proto::error::{Error, Result};
+use detcd_proto::raftpb::{self, ChangeRefusal, ConfChange, ConfChangeKind, Member};
+use detcd_state::apply::outcome::Response;
+use detcd_state::auth::identity::Identity;
+use detcd_state::membership::member_id;
+use std::time::Duration;
+
+/// The pause before the next attempt to reach a leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Makes a change on this member, which must be the leader. Returns the members after it.
+///
+/// # Errors
+/// `NotLeader` when nothing was proposed because this member is not the leader; the reason of a
+/// refusal; `Timeout` when the outcome is unknown.
+async fn change_here(
+    handle: &Handle,
+    mut change: ConfChange,
+    who: Identity,
+) -> Result<Vec<Member>> {
+    let (id, answer) = handle.enter(prost::Message::encoded_len(&change))?;
+    change.id = id;
+    handle.send(Event::ProposeConfChange(Box::new(MemberChange { change, who }))).await?;
+    match answer.await.map_err(|_| Error::Stopped)?? {
+        Response::Members(members) => Ok(members),
+        other => unreachable!("a change of membership was answered with {other:?}"),
+    }
+}
+
+impl Handle {
+    /// Adds a member with these addresses. It must be started afterwards.
+    pub async fn member_add(
+        &self,
+        caller: &Caller,
+        mut peer_urls: Vec<String>,
+        is_learner: bool,
+    ) -> Result<(Member, Vec<Member>)> {
+        peer_urls.sort_unstable();
+        let now = self.shared().env.clock.wall().as_secs();
+        // As in etcd, the id does not depend on the cluster token.
+        let id = member_id(&peer_urls, "", Some(now));
+        let member = Member { id, peer_urls, is_learner, ..Default::default() };
+        let kind = match is_learner {
+            true => ConfChangeKind::AddLearner,
+            false => ConfChangeKind::AddVoter,
+        };
+        let members = self.change_members(caller, kind, member.clone()).await?;
+        Ok((member, members))
+    }
+
+    pub async fn member_remove(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
+        let member = Member { id, ..Default::default() };
+        self.change_members(caller, ConfChangeKind::Remove, member).await
+    }
+
+    pub async fn member_promote(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
+        let member = Member { id, ..Default::default() };
+        let promoted = self.change_members(caller, ConfChangeKind::Promote, member).await;
+        let metrics = self.metrics();
+        match &promoted {
+            Ok(_) => metrics.learner_promote_successes.inc(),
+            Err(error) => {
+                let reason = format!("{error:?}");
+                metrics.learner_promote_failures.with_label_values(&[&reason]).inc();
+            }
+        }
+        promoted
+    }
+
+    /// Changes the addresses of a member. The Raft configuration stays the same, so this is an
+    /// ordinary entry.
+    pub async fn member_update(
+        &self,
+        caller: &Caller,
+        id: u64,
+        mut peer_urls: Vec<String>,
+    ) -> Result<Vec<Member>> {
+        peer_urls.sort_unstable();
+        let member = Member { id, peer_urls, ..Default::default() };
+        let kind = ConfChangeKind::Update.into();
+        let change = ConfChange { id: 0, kind, member: Some(member) };
+        let op = detcd_state::apply::request::Op::MemberUpdate(change);
+        match self.propose(caller, op).await? {
+            Response::Members(members) => Ok(members),
+            other => unreachable!("an update of a member was answered with {other:?}"),
+        }
+    }
+
+    /// Lets the leader make a change, and waits until this member has applied it too.
+    async fn change_members(
+        &self,
+        caller: &Caller,
+        kind: ConfChangeKind,
+        member: Member,
+    ) -> Result<Vec<Member>> {
+        self.admit_write(caller)?;
+        self.check_admin(caller).await?;
+        let shared = self.shared();
+        let deadline = shared.env.clock.now() + shared.request_timeout();
+        let removes_me = kind == ConfChangeKind::Remove && member.id == shared.member_id;
+        let change = ConfChange { id: 0, kind: kind.into(), member: Some(member) };
+        loop {
+            shared.check_running()?;
+            let changed = match shared.view().is_leader {
+                true => change_here(self, change.clone(), caller.who.clone()).await,
+                false => ask_leader(self, change.clone(), &caller.who, deadline).await,
+            };
+            match changed {
+                Err(Error::NotLeader) => {}
+                Ok(members) if !shared.view().is_leader && !removes_me => {
+                    // The change is committed; wait until this member has applied it.
+                    let _slow = self.linearizable_barrier().await;
+                    return Ok(members);
+                }
+                changed => return changed,
+            }
+            if shared.env.clock.now() >= deadline {
+                let known = shared.view().leader != 0;
+                return Err(if known { Error::Timeout } else { Error::NoLeader });
+            }
+            shared.env.clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// Asks the leader for a change. Returns `NotLeader` if nothing was proposed because there is none.
+async fn ask_leader(
+    handle: &Handle,
+    change: ConfChange,
+    who: &Identity,
+    deadline: Mono,
+) -> Result<Vec<Member>> {
+    let shared = handle.shared();
+    let (mut client, header) = leader_client(handle).map_err(|_| Error::NotLeader)?;
+    let hello = raftpb::InfoRequest { header: Some(header.clone()) };
+    // If the answer to a change is lost, the change may have been made, so it is never sent twice.
+    // A harmless request goes first, so that most connection failures happen before the change is
+    // sent.
+    tokio::select! {
+        biased;
+        answer = client.info(hello) => answer.map_err(|_| Error::NotLeader)?,
+        () = shared.env.clock.sleep(shared.election_timeout) => return Err(Error::NotLeader),
+    };
+    let caller = match who {
+        Identity::User(user) => {
+            raftpb::Caller { username: user.name.to_string(), auth_revision: user.revision }
+        }
+        Identity::Anonymous
+        | Identity::Unchecked(_)
+        | Identity::BadToken
+        | Identity::Member(_)
+        | Identity::Server => raftpb::Caller::default(),
+    };
+    let (header, change, caller) = (Some(header), Some(change), Some(caller));
+    let request = raftpb::ChangeMembersRequest { header, change, caller };
+    let answer = tokio::select! {
+        biased;
+        answer = client.change_members(request) => answer.map_err(|_| Error::Timeout)?,
+        () = shared.env.clock.sleep_until(deadline) => return Err(Error::Timeout),
+    };
+    let answer = answer.into_inner();
+    match refused(answer.refusal) {
+        Some(error) => Err(error),
+        None => Ok(answer.members),
+    }
+}
+
+/// Makes a change that another member has forwarded, and returns the answer to that member.
+pub async fn serve_forwarded(
+    handle: &Handle,
+    change: ConfChange,
+    caller: Option<raftpb::Caller>,
+) -> raftpb::ChangeMembersResponse {
+    let who = match &caller {
+        None | Some(raftpb::Caller { auth_revision: 0, .. }) => Identity::Anonymous,
+        Some(user) => Identity::user(&user.username, user.auth_revision),
+    };
+    match change_here(handle, change, who).await {
+        // Version 0.2 names no caller, and would take a refusal that it does not know for success.
+        Err(Error::UserEmpty) if caller.is_none() => answer(Err(Error::UnhealthyCluster)),
+        changed => answer(changed),
+    }
+}
+
+fn answer(changed: Result<Vec<Member>>) -> raftpb::ChangeMembersResponse {
+    match changed {
+        Ok(members) => raftpb::ChangeMembersResponse { members, ..Default::default() },
+        Err(error) => {
+            let known = REFUSALS.iter().find(|(_, known)| *known == error);
+            let refusal = known.map_or(ChangeRefusal::TimedOut, |(refusal, _)| *refusal);
+            raftpb::ChangeMembersResponse { refusal: refusal.into(), ..Default::default() }
+        }
+    }
+}
+
+const REFUSALS: [(ChangeRefusal, Error); 14] = [
+    (ChangeRefusal::NotLeader, Error::NotLeader),
+    (ChangeRefusal::MemberExists, Error::MemberExists),
+    (ChangeRefusal::PeerUrlExists, Error::PeerUrlExists),
+    (ChangeRefusal::NotEnoughStartedMembers, Error::NotEnoughStartedMembers),
+    (ChangeRefusal::MemberNotFound, Error::MemberNotFound),
+    (ChangeRefusal::MemberNotLearner, Error::MemberNotLearner),
+    (ChangeRefusal::LearnerNotReady, Error::LearnerNotReady),
+    (ChangeRefusal::TooManyLearners, Error::TooManyLearners),
+    (ChangeRefusal::UnhealthyCluster, Error::UnhealthyCluster),
+    (ChangeRefusal::TooManyRequests, Error::TooManyRequests),
+    (ChangeRefusal::UserEmpty, Error::UserEmpty),
+    (ChangeRefusal::UserNotFound, Error::UserNotFound),
+    (ChangeRefusal::PermissionDenied, Error::PermissionDenied),
+    (ChangeRefusal::AuthOldRevision, Error::AuthOldRevision),
+];
+
+fn refused(refusal: i32) -> Option<Error> {
+    if refusal == i32::from(ChangeRefusal::NotRefused) {
+        return None;
+    }
+    let known = REFUSALS.iter().find(|(known, _)| i32::from(*known) == refusal);
+    // After any other failure the change may have been made.
+    Some(known.map_or(Error::Timeout, |(_, error)| error.clone()))
+}

@@ -1,0 +1,182 @@
+//! Users and roles: who a client is, how they get a token, and the calls that change permissions.
+
+use super::handle::{Caller, Handle};
+use detcd_env::passwords::PASSWORD_BYTES_MAX;
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb::ResponseHeader;
+use detcd_proto::raftpb::AuthToken;
+use detcd_state::apply::outcome::Response;
+use detcd_state::apply::permission::Judge;
+use detcd_state::apply::request::Op;
+use detcd_state::auth::identity::{Fingerprint, Identity, Proof, User};
+use detcd_state::auth::users::Access;
+use std::time::Duration;
+
+/// How long the answer to a wrong password is held back, so that guessing takes long.
+const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(1);
+/// A stranger chooses the name that is logged with a wrong password.
+const LOGGED_NAME_BYTES_MAX: usize = 256;
+/// The letters before the dot of a token.
+const TOKEN_LETTERS: usize = 16;
+
+impl Handle {
+    /// Waits until this member can know the token of a client. The number in a simple token is the
+    /// index of the log entry that made it; a signed one has the revision of users and roles.
+    pub async fn await_token(&self, proof: &Proof) {
+        let (shared, Some(token)) = (self.shared(), &proof.token) else { return };
+        let is_ahead = match &shared.sign_in.signer {
+            Some(signer) => {
+                let signed_at = signer.claimed_revision(token);
+                signed_at.is_some_and(|signed_at| signed_at > shared.state().access.revision())
+            }
+            None => {
+                let made_at = token.rsplit_once('.').and_then(|(_, index)| index.parse().ok());
+                made_at.is_some_and(|made_at: u64| made_at > shared.view().applied)
+            }
+        };
+        // The number may be invented, so only what is committed is waited for.
+        let is_awaited = is_ahead && shared.state().access.is_enabled();
+        if is_awaited && self.linearizable_barrier().await.is_ok() {
+            tracing::debug!("waited for the entry of a token");
+        }
+    }
+
+    /// The user that a token or a certificate belongs to; no user while authentication is off.
+    pub fn identify(&self, proof: &Proof) -> Identity {
+        let shared = self.shared();
+        // A signature takes too long to be checked while the state is locked.
+        let signed = shared.sign_in.signer.as_ref().zip(proof.token.as_ref());
+        let signed = signed.map(|(signer, token)| signer.user(token, shared.env.clock.wall()));
+        let state = shared.state();
+        let (access, revision) = (&state.access, state.access.revision());
+        if !access.is_enabled() {
+            let name = proof.certificate.as_ref().map(|names| &names.common_name[..]);
+            let name = name.filter(|name| !name.is_empty());
+            return name.map_or(Identity::Anonymous, |name| Identity::Unchecked(name.into()));
+        }
+        let user = match (signed, &proof.token, &proof.certificate) {
+            (Some(user), ..) => user.and_then(|user| with_password(user, access)),
+            (None, Some(token), _) => {
+                let name = shared.sign_in.tokens.user(token, shared.env.clock.now());
+                name.map(|name| User { password: access.fingerprint_of(&name), name, revision })
+            }
+            (None, None, Some(names)) if !names.common_name.is_empty() => {
+                return Identity::user(&names.common_name, revision);
+            }
+            (None, None, _) => return Identity::Anonymous,
+        };
+        user.map_or(Identity::BadToken, Identity::User)
+    }
+
+    /// Completes with the refusal as soon as a long call is no longer permitted. `who` comes from
+    /// `Identity::for_long`.
+    pub async fn refused(&self, who: &Identity, check: impl Fn(&Judge) -> Result<()>) -> Error {
+        let changes = &self.shared().sign_in.changes;
+        loop {
+            let seen = changes.get();
+            let checked = check(&self.shared().state().judge(who));
+            if let Err(refusal) = checked {
+                return refusal;
+            }
+            changes.wait_for(|changes| *changes != seen).await;
+        }
+    }
+
+    /// Exchanges a password for a token.
+    ///
+    /// # Errors
+    /// When the password is wrong, or authentication is off.
+    pub async fn authenticate(&self, name: &str, password: String) -> Result<String> {
+        self.linearizable_barrier().await?;
+        let shared = self.shared();
+        // Counted from here, so that the time for bcrypt does not tell whether the user exists.
+        let refuse_at = shared.env.clock.now() + WRONG_PASSWORD_PAUSE;
+        loop {
+            let (hash, revision) = {
+                let state = shared.state();
+                (state.access.password_of(name), state.access.revision())
+            };
+            // An unknown user waits for bcrypt too, which takes longer than the pause under load.
+            let compared = match &hash {
+                Ok(hash) => &hash[..],
+                Err(Error::AuthFailed | Error::NoPasswordUser) => &[],
+                Err(error) => return Err(error.clone()),
+            };
+            if !shared.sign_in.passwords.is_right(password.clone(), compared).await {
+                let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
+                tracing::warn!(user, "a wrong password was given");
+                shared.env.clock.sleep_until(refuse_at).await;
+                return Err(hash.err().unwrap_or(Error::AuthFailed));
+            }
+            if let Some(signer) = &shared.sign_in.signer {
+                let password = Some(Fingerprint::of(&hash?));
+                let user = User { name: name.into(), revision, password };
+                let token = signer.sign(&user, shared.env.clock.wall());
+                return token.ok_or(Error::AuthNotEnabled);
+            }
+            let asked = AuthToken {
+                username: name.to_string(),
+                token: self.draw_letters(),
+                issued_at_ms: u64::try_from(shared.env.clock.wall().as_millis()).unwrap_or(0),
+            };
+            let token = match self.propose(&Caller::server(), Op::AuthToken(asked)).await? {
+                Response::Token(token) => token,
+                other => unreachable!("a request for a token was answered with {other:?}"),
+            };
+            // The password may have changed while it was checked.
+            if shared.state().access.revision() == revision {
+                return Ok(token);
+            }
+        }
+    }
+
+    fn draw_letters(&self) -> String {
+        const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+        let mut bytes = [0; 4 * TOKEN_LETTERS];
+        self.shared().env.secrets.fill(&mut bytes);
+        // With four bytes for each, all letters are as good as equally likely.
+        let letter = |four| char::from(LETTERS[u32::from_le_bytes(four) as usize % LETTERS.len()]);
+        bytes.as_chunks().0.iter().copied().map(letter).collect()
+    }
+
+    /// The hash of a new password.
+    ///
+    /// # Errors
+    /// When the password is so long that its end would not count.
+    pub async fn hash_password(&self, password: String) -> Result<String> {
+        if password.len() > PASSWORD_BYTES_MAX {
+            return Err(Error::PasswordTooLong);
+        }
+        let shared = self.shared();
+        let mut salt = [0; 16];
+        shared.env.secrets.fill(&mut salt);
+        Ok(shared.sign_in.passwords.hash(password, salt).await)
+    }
+
+    /// Changes users, roles or permissions.
+    pub async fn change_access(&self, caller: &Caller, op: Op) -> Result<ResponseHeader> {
+        match self.propose(caller, op).await? {
+            Response::Done => Ok(self.header()),
+            other => unreachable!("a change of users was answered with {other:?}"),
+        }
+    }
+
+    /// Reads users and roles, as they are after everything that was committed before.
+    pub async fn read_access<T>(&self, read: impl FnOnce(&Access) -> Result<T>) -> Result<T> {
+        self.linearizable_barrier().await?;
+        read(&self.shared().state().access)
+    }
+}
+
+/// The user of a signed token, with the password that it stands for. `None` if its revision is
+/// yet to come: the token is of another cluster, or of the time before a restore.
+fn with_password(user: User, access: &Access) -> Option<User> {
+    let password = match user.password {
+        _ if user.revision > access.revision() => return None,
+        Some(password) => Some(password),
+        None if user.revision == access.revision() => access.fingerprint_of(&user.name),
+        // Any of the changes since may have been one of this password.
+        None => Some(Fingerprint::UNKNOWN),
+    };
+    Some(User { password, ..user })
+}

@@ -1,0 +1,253 @@
+//! A client's stream of watchers, and the task that sends events to watchers that lag behind.
+
+use super::handle::Handle;
+use crate::data_files::block_reader::NeededBlocks;
+use crate::member::lock_order::Ordered;
+use crate::member::shared::Shared;
+use detcd_env::clock::Mono;
+use detcd_env::locks::MutexGuard;
+use detcd_env::pace::Pace;
+use detcd_env::yield_now;
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use detcd_state::auth::identity::Identity;
+use detcd_state::watch::catch_up::StepBudget;
+use detcd_state::watch::hub::{Hub, StreamId};
+use detcd_state::watch::owner::{Owner, refusal};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+/// If a client requires a leader, its stream ends after this many checks in a row without one. The
+/// checks are an election timeout apart (etcd, `v3rpc/interceptor.go`, `maxNoLeaderCnt`).
+const LEADERLESS_CHECKS_MAX: u32 = 3;
+
+/// The shortest and the longest time between two checks of the progress timers and the metrics.
+const CHECK_MIN: Duration = Duration::from_millis(10);
+const CHECK_MAX: Duration = Duration::from_secs(1);
+/// A watcher that lags behind by more revisions than this is fed more slowly.
+const FAR_BEHIND: i64 = 10_000;
+/// How long the events for such watchers are read between two pauses.
+const CATCH_UP_BURST: Duration = Duration::from_millis(2);
+
+/// A stream of watchers. Dropping it ends all of them.
+///
+/// Responses are created only when the client reads the stream. If a client does not read them,
+/// `is_congested` becomes true, and then no more of its requests should be read.
+pub struct WatchSession {
+    shared: Arc<Shared>,
+    stream: StreamId,
+    generation: u64,
+    /// Completes with the reason when the stream must end.
+    ending: BoxFuture<'static, Error>,
+    ended: bool,
+}
+
+impl Handle {
+    /// Opens a stream of watchers.
+    ///
+    /// # Errors
+    /// When the server has stopped, or knows no leader and the client wants one.
+    pub fn watch(&self, require_leader: bool) -> Result<WatchSession> {
+        let shared = self.shared().clone();
+        shared.check_running()?;
+        if require_leader && shared.view().leader == 0 {
+            return Err(Error::NoLeader);
+        }
+        let (stream, generation) = {
+            let mut hub = shared.watchers.hub();
+            // A quarantine that begins later ends this stream too.
+            shared.check_trusted()?;
+            (hub.open_stream(), hub.generation())
+        };
+        let ending = Box::pin(ending(shared.clone(), require_leader));
+        Ok(WatchSession { shared, stream, generation, ending, ended: false })
+    }
+}
+
+impl WatchSession {
+    /// The hub, unless a quarantine has ended all streams since this one was opened.
+    fn hub(&self) -> Option<Ordered<MutexGuard<'_, Hub>>> {
+        Some(self.shared.watchers.hub()).filter(|hub| hub.generation() == self.generation)
+    }
+
+    /// Creates a watcher. The next reply in the stream says whether that worked. Returns the reason
+    /// if it did not: a refusal, or `Canceled` for a request that is not valid.
+    pub fn create(&self, who: &Identity, request: &WatchCreateRequest) -> Option<Error> {
+        let now = self.shared.env.clock.now().since_start();
+        let (behind, refused) = {
+            // Permissions can't change between their check and the creation.
+            let state = self.shared.state();
+            let Some(mut hub) = self.hub() else { return Some(Error::NotServing) };
+            let before = hub.watchers();
+            let owner = Owner::of(who, request, &state.access);
+            let refused = owner.as_ref().err().cloned();
+            match owner {
+                Ok(owner) => hub.create_for(self.stream, Some(Box::new(owner)), request, now),
+                Err(error) => hub.refuse(self.stream, refusal(&error)),
+            }
+            (hub.is_behind(), refused.or((hub.watchers() == before).then_some(Error::Canceled)))
+        };
+        if behind {
+            self.shared.watchers.wake();
+        }
+        refused
+    }
+
+    /// Replies that a watcher was not created, with the reason.
+    pub fn refuse(&self, cancel_reason: String) {
+        if let Some(mut hub) = self.hub() {
+            hub.refuse(self.stream, cancel_reason);
+        }
+    }
+
+    pub fn cancel(&self, watch_id: i64) {
+        let Some(mut hub) = self.hub() else { return };
+        hub.cancel(self.stream, watch_id);
+        if hub.is_behind() {
+            self.shared.watchers.wake();
+        }
+    }
+
+    pub fn request_progress(&self) {
+        if let Some(mut hub) = self.hub() {
+            hub.request_progress(self.stream);
+        }
+    }
+
+    /// Whether so many replies wait that no more requests should be read.
+    pub fn is_congested(&self) -> bool {
+        self.hub().is_some_and(|hub| hub.is_congested(self.stream))
+    }
+
+    /// The next response. There are none after an error.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<WatchResponse>>> {
+        if self.ended {
+            return Poll::Ready(None);
+        }
+        let polled =
+            self.hub().map(|mut hub| (hub.poll_next(self.stream, cx.waker()), hub.is_behind()));
+        let Some((response, behind)) = polled else {
+            self.ended = true;
+            return Poll::Ready(Some(Err(Error::NotServing)));
+        };
+        if behind {
+            // This response may have made room in the queue for watchers that lag behind.
+            self.shared.watchers.wake();
+        }
+        if let Some(mut response) = response {
+            let revision = response.header.map_or(0, |header| header.revision);
+            response.header = Some(self.shared.header_at(revision));
+            return Poll::Ready(Some(Ok(response)));
+        }
+        let error = ready!(self.ending.as_mut().poll(cx));
+        self.ended = true;
+        Poll::Ready(Some(Err(error)))
+    }
+
+    /// The next response, for callers that do not need a `Stream`.
+    pub async fn next(&mut self) -> Option<Result<WatchResponse>> {
+        std::future::poll_fn(|cx| self.poll_next(cx)).await
+    }
+}
+
+impl Drop for WatchSession {
+    fn drop(&mut self) {
+        if let Some(mut hub) = self.hub() {
+            hub.close_stream(self.stream);
+        }
+    }
+}
+
+/// Waits until a stream must end, and returns the reason.
+async fn ending(shared: Arc<Shared>, require_leader: bool) -> Error {
+    let mut leaderless_checks = 0;
+    loop {
+        if !require_leader {
+            return shared.closing().await;
+        }
+        let pause = shared.env.clock.sleep(shared.election_timeout);
+        tokio::select! {
+            biased;
+            error = shared.closing() => return error,
+            () = pause => {}
+        }
+        leaderless_checks = if shared.view().leader == 0 { leaderless_checks + 1 } else { 0 };
+        if leaderless_checks >= LEADERLESS_CHECKS_MAX {
+            return Error::NoLeader;
+        }
+    }
+}
+
+/// Sends events to the watchers that lag behind, and sends progress notifications; runs until the
+/// server stops. Other tasks run between two steps, writers first.
+pub async fn catch_up(shared: Arc<Shared>) {
+    // The first notification of a new watcher is due after a whole interval, so this pause is short
+    // enough.
+    let pause = shared.watchers.hub().progress_interval().clamp(CHECK_MIN, CHECK_MAX);
+    let mut check_at: Mono = shared.env.clock.now() + pause;
+    let mut events = 0;
+    loop {
+        let timer = shared.env.clock.sleep_until(check_at);
+        tokio::select! {
+            biased;
+            () = timer => {
+                let now = shared.env.clock.now();
+                let strike = shared.watchers.hub().tick_progress(now.since_start()).map(Mono::new);
+                check_at = strike.map_or(now + pause, |at| at.clamp(now + CHECK_MIN, now + pause));
+                measure(&shared, &mut events);
+            }
+            () = shared.watchers.woken() => catch_up_all(&shared).await,
+        }
+    }
+}
+
+/// Reads history in steps until every watcher with queue space is up to date. While a watcher is
+/// far behind, there is a pause after each step, so that a million revisions take at most half of
+/// the processor. Other tasks encode and send the events before the pause, and their work counts
+/// too.
+async fn catch_up_all(shared: &Shared) {
+    let (mut pace, mut needs) = (None, NeededBlocks::default());
+    while next_step(shared, &mut needs).await {
+        yield_now().await;
+        if shared.watchers.hub().farthest_behind() > FAR_BEHIND {
+            let pace = pace
+                .get_or_insert_with(|| Pace::with_bursts(shared.env.clock.clone(), CATCH_UP_BURST));
+            pace.rest().await;
+        }
+    }
+}
+
+/// Updates the metrics of the hub. `events` is the number of events counted so far.
+fn measure(shared: &Shared, events: &mut u64) {
+    let stats = shared.watchers.hub().stats();
+    let metrics = &shared.metrics;
+    metrics.mvcc_watch_stream_total.set(stats.streams as i64);
+    metrics.mvcc_watcher_total.set(stats.watchers as i64);
+    metrics.mvcc_slow_watcher_total.set(stats.slow_watchers as i64);
+    metrics.mvcc_pending_events_total.set(stats.pending as i64);
+    metrics.mvcc_events_total.inc_by(stats.events - *events);
+    *events = stats.events;
+}
+
+/// One step. If it needs history from the disk, this waits for it.
+async fn next_step(shared: &Shared, needs: &mut NeededBlocks) -> bool {
+    loop {
+        let more = shared.runs.attempt(needs, || step(shared));
+        if more {
+            // This attempt got further, so the blocks that it read are no longer needed.
+            needs.release();
+        }
+        if !needs.lacks_some() {
+            return more;
+        }
+        shared.runs.fetch(needs).await;
+    }
+}
+
+fn step(shared: &Shared) -> bool {
+    let state = shared.state();
+    let changes = shared.limits.catch_up_changes;
+    shared.watchers.hub().catch_up(&state.store, StepBudget { changes, ..StepBudget::default() })
+}

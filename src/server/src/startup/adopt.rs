@@ -1,0 +1,278 @@
+//! Converts a data directory that etcd's own tools have restored from a backup, at the first start.
+//! So `etcdctl snapshot restore` works as before.
+//!
+//! This works only if no etcd has ever run on the directory: the log of an etcd that has run may
+//! hold entries that are not in its database yet, and these would be lost. Other etcd directories
+//! are refused; the error prints the import command.
+//!
+//! The new files are made in a separate directory, and two renames put them in place. etcd's files
+//! are kept as `member.etcd`. If the log has its own directory (`--wal-dir`), the new log is made
+//! in a subdirectory of it and moved last. etcd's log files are kept there as `*.wal.etcd`.
+
+use super::import_advice::import_advice;
+use super::server_config::ServerConfig;
+use super::start_error::StartError;
+use detcd_env::disk::Disk;
+use detcd_proto::detcd::raft::Member;
+use detcd_state::membership::{Members, cluster_id};
+use detcd_storage::error::StorageError;
+use detcd_storage::etcd_wal::{self, FreshLog};
+use detcd_storage::restore::{BackupFile, RestoreOptions, restore_as};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The subdirectory for the new files, in the data directory and in that of the log.
+const ASIDE: &str = "from-etcd";
+/// The new name of the directory with etcd's files.
+const BEFORE: &str = "member.etcd";
+
+/// Converts the data directory if it is one of etcd's.
+///
+/// # Errors
+/// When the etcd directory can't be converted, or when the log directory holds a log of etcd's.
+pub async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), StartError> {
+    let root = &config.data_dir;
+    let failed = |error: io::Error| refuse(format!("looking into {}: {error}", root.display()));
+    let (member, aside, before) = (root.join("member"), root.join(ASIDE), root.join(BEFORE));
+    let database = member.join("snap/db");
+    let wal_dir = config.wal_dir.as_deref();
+    let is_etcds = disk.exists(&database).map_err(failed)?;
+    let is_begun = disk.exists(&before).map_err(failed)?;
+    if is_etcds || is_begun {
+        let _lock = lock(&**disk, root)?;
+        if is_etcds {
+            let log = fresh_log(&**disk, config, &member, &database)?;
+            if is_begun {
+                return Err(refuse(format!(
+                    "{} has the files of an earlier restore by etcd's tools: move them away, and \
+                     start again",
+                    before.display()
+                )));
+            }
+            // An interrupted start may have left unfinished files.
+            for dir in wal_dir.map(|dir| dir.join(ASIDE)).iter().chain([&aside]) {
+                remove_files(&**disk, dir).map_err(failed)?;
+            }
+            make_aside(disk, config, &database, log, aside.clone()).await?;
+            disk.rename(&member, &before).map_err(failed)?;
+            disk.sync_dir(root).await.map_err(failed)?;
+        }
+        // This also continues after a crash between or after the two renames.
+        if !disk.exists(&member).map_err(failed)? {
+            if !disk.exists(&aside.join("member")).map_err(failed)? {
+                return Err(refuse(format!(
+                    "{} has etcd's old files ({BEFORE}) and no member: finish the import, or move \
+                     {BEFORE} away to start without data",
+                    root.display()
+                )));
+            }
+            disk.rename(&aside.join("member"), &member).map_err(failed)?;
+            disk.sync_dir(root).await.map_err(failed)?;
+            let from = database.display();
+            tracing::info!(%from, "converted a data directory that etcd's tools had restored");
+        }
+        if let Some(dir) = wal_dir {
+            move_log(&**disk, dir).await.map_err(failed)?;
+        }
+    }
+    match wal_dir {
+        Some(dir) if !etcd_wal::segments(&**disk, dir).map_err(failed)?.is_empty() => {
+            Err(refuse(log_of_etcd(&**disk, config, dir)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Locks the directory, because files are about to be moved.
+fn lock(disk: &dyn Disk, root: &Path) -> Result<Box<dyn Send + Sync>, StartError> {
+    let path = root.join("lock");
+    disk.lock(&path).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => StorageError::Locked { path: root.to_path_buf() }.into(),
+        _ => StorageError::io(&path, "locking", error).into(),
+    })
+}
+
+/// Removes all files below a directory, but keeps the directories.
+fn remove_files(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let names = if disk.exists(dir)? { disk.list(dir)? } else { Vec::new() };
+    for path in names.iter().map(|name| dir.join(name)) {
+        // Listing works only for a directory.
+        if disk.list(&path).is_ok() {
+            remove_files(disk, &path)?;
+        } else {
+            disk.remove(&path)?;
+        }
+    }
+    Ok(())
+}
+
+/// The log that etcd's tools made for this directory: inside it, or in `--wal-dir`.
+fn fresh_log(
+    disk: &dyn Disk,
+    config: &ServerConfig,
+    member: &Path,
+    database: &Path,
+) -> Result<FreshLog, StartError> {
+    let dir = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
+    let failed = |error: io::Error| refuse(format!("looking into {}: {error}", dir.display()));
+    if etcd_wal::segments(disk, &dir).map_err(failed)?.is_empty() {
+        return Err(refuse(log_is_elsewhere(disk, config, database, &dir)));
+    }
+    let log = etcd_wal::read_fresh(disk, &dir).map_err(failed)?;
+    log.ok_or_else(|| refuse(has_run(disk, config, database)))
+}
+
+/// Replaces etcd's log by the new one.
+async fn move_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let aside = dir.join(ASIDE);
+    if !disk.exists(&aside)? {
+        return Ok(());
+    }
+    for name in etcd_wal::segments(disk, dir)? {
+        disk.rename(&dir.join(&name), &dir.join(format!("{name}.etcd")))?;
+    }
+    for name in disk.list(&aside)?.iter().filter(|name| name.ends_with(".wal")) {
+        disk.rename(&aside.join(name), &dir.join(name))?;
+    }
+    disk.sync_dir(dir).await?;
+    disk.sync_dir(&aside).await
+}
+
+async fn make_aside(
+    disk: &Arc<dyn Disk>,
+    config: &ServerConfig,
+    database: &Path,
+    log: FreshLog,
+    data_dir: PathBuf,
+) -> Result<(), StartError> {
+    let backup = BackupFile::open(&**disk, database, true).map_err(refuse)?;
+    let decoded = backup.decode().map_err(refuse)?;
+    if decoded.consistent_index != log.founders.len() as u64 {
+        return Err(refuse(has_run(&**disk, config, database)));
+    }
+    // The members were given to the restore. The flags of this start do not count, as in etcd.
+    let founders = log.founders.into_iter().map(|founder| Member {
+        id: founder.id,
+        name: founder.name,
+        peer_urls: founder.peer_urls,
+        ..Default::default()
+    });
+    let options = RestoreOptions {
+        name: config.name.clone(),
+        initial_cluster: config.initial_cluster.clone(),
+        initial_cluster_token: config.initial_cluster_token.clone(),
+        initial_advertise_peer_urls: Vec::new(),
+        data_dir,
+        wal_dir: config.wal_dir.as_ref().map(|dir| dir.join(ASIDE)),
+        skip_hash_check: true,
+        bump_revision: None,
+    };
+    let members = Members::of(founders);
+    // etcd's id depends on the members alone. That of the restored cluster will differ from it.
+    let of_members = cluster_id(members.iter().map(|member| member.id));
+    if of_members != log.cluster_id {
+        return Err(refuse(format!(
+            "{} was restored for cluster {:x}, and its members make it {of_members:x}; restore it \
+             again",
+            config.data_dir.display(),
+            log.cluster_id,
+        )));
+    }
+    let made = restore_as(disk.clone(), &backup, &options, members, log.member_id);
+    made.await.map(drop).map_err(refuse)
+}
+
+fn refuse(what: String) -> StartError {
+    StartError::Config(what)
+}
+
+/// The error for a directory on which etcd has run.
+fn has_run(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
+    format!(
+        "{} is the data directory of an etcd that has run. {}",
+        config.data_dir.display(),
+        import_advice(disk, config, database)
+    )
+}
+
+/// The error for a directory without its log.
+fn log_is_elsewhere(disk: &dyn Disk, config: &ServerConfig, database: &Path, dir: &Path) -> String {
+    format!(
+        "{} is the data directory of an etcd, and its log is not in {}. If etcd's tools made it \
+         with --wal-dir, and no etcd has run on it, name that directory in the same way. {}",
+        config.data_dir.display(),
+        dir.display(),
+        import_advice(disk, config, database)
+    )
+}
+
+/// The error for a log whose database is not in the data directory.
+fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
+    if disk.exists(&config.data_dir.join("member/runs")).unwrap_or(false) {
+        return format!(
+            "{} holds the log of an etcd, and {} is a data directory of detcd: name the --wal-dir \
+             that it was made with, or leave the flag out",
+            dir.display(),
+            config.data_dir.display()
+        );
+    }
+    format!(
+        "{} holds the log of an etcd, and {} is not its data directory: if etcd's tools made both, \
+         and no etcd has run on them, name both (--data-dir, --wal-dir). {}",
+        dir.display(),
+        config.data_dir.display(),
+        import_advice(disk, config, Path::new("FILE"))
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_env::mem_disk::MemDisk;
+    use detcd_storage::segment::WalMetadata;
+    use detcd_storage::wal::{Wal, WalOptions};
+    use futures::executor::block_on;
+
+    /// The first bytes of a segment of etcd's: a record with a checksum of 0.
+    const ETCDS: [u8; 16] = [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 16, 0, 0, 0, 0, 0];
+    const FIRST: &str = "0000000000000000-0000000000000000.wal";
+
+    #[test]
+    fn what_a_start_that_was_cut_short_has_made_is_removed() {
+        let disk = MemDisk::new();
+        let aside = Path::new("/data/from-etcd");
+        remove_files(&disk, aside).expect("there is none yet");
+        disk.create_dir_all(&aside.join("member/runs")).expect("in memory");
+        for name in ["lock", "member/reserve", "member/runs/1.run.tmp"] {
+            disk.create(&aside.join(name)).expect("in memory");
+        }
+        remove_files(&disk, aside).expect("in memory");
+        assert_eq!(disk.list(aside).expect("it stays"), ["member"]);
+        assert_eq!(disk.list(&aside.join("member")).expect("it stays"), ["runs"]);
+        assert!(disk.list(&aside.join("member/runs")).expect("it stays").is_empty());
+    }
+
+    #[test]
+    fn a_log_elsewhere_moves_once_and_as_often_as_it_takes() {
+        let mem = MemDisk::new();
+        let disk: Arc<dyn Disk> = Arc::new(mem.clone());
+        let (dir, aside) = (Path::new("/log"), Path::new("/log/from-etcd"));
+        let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
+        let made = Wal::create(disk.clone(), aside, metadata, WalOptions::default());
+        block_on(made).map(drop).expect("in memory");
+        disk.create(&dir.join(FIRST)).expect("etcd made it");
+        mem.set_contents(&dir.join(FIRST), ETCDS.to_vec());
+        assert_eq!(etcd_wal::segments(&*disk, dir).expect("in memory"), [FIRST]);
+        for _ in 0..2 {
+            block_on(move_log(&*disk, dir)).expect("in memory");
+            let logs = |name: &String| name.contains(".wal");
+            let names: Vec<String> = disk.list(dir).expect("it is there");
+            let names: Vec<String> = names.into_iter().filter(logs).collect();
+            assert_eq!(names, [&format!("{FIRST}.etcd"), "0000000000000000-0000000000000001.wal"]);
+            assert!(etcd_wal::segments(&*disk, dir).expect("in memory").is_empty());
+        }
+        let opened = block_on(Wal::open(disk, dir, 0, WalOptions::default()));
+        assert_eq!(opened.expect("it is whole").1.metadata, metadata);
+    }
+}

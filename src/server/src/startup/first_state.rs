@@ -1,0 +1,29 @@
+//! The state in which a member begins, by what it has found on its disk.
+
+use super::recovery::Recovery;
+use super::server_config::ServerConfig;
+use crate::member::state::Lifecycle;
+use detcd_env::recorder::{self, Recorder, Standing};
+use detcd_raft::message::{Entry, EntryKind};
+use detcd_state::apply::request;
+
+/// The first state of a member. It is recorded if the data is not trusted.
+pub fn first_state(found: &Recovery, config: &ServerConfig, recorder: &dyn Recorder) -> Lifecycle {
+    let standing = match (found.is_damaged, config.initial_corrupt_check) {
+        (true, _) => Standing::Quarantined,
+        (false, true) => Standing::Unverified,
+        (false, false) => Standing::Trusted,
+    };
+    if standing != Standing::Trusted {
+        let index = found.state.applied().index;
+        recorder.record(&recorder::Event::Standing { standing, index });
+    }
+    // Before its first checkpoint, only the log of a member says that it was added.
+    let names_me = |entry: &Entry| {
+        let change = Some(entry).filter(|entry| entry.kind == EntryKind::ConfChange);
+        let change = change.and_then(|entry| request::try_decode_conf_change(&entry.data));
+        change.and_then(|change| change.member).is_some_and(|added| added.id == found.member_id)
+    };
+    let is_listed = found.state.members.get(found.member_id).is_some();
+    Lifecycle::new(is_listed || found.core.entries.iter().any(names_me), standing)
+}

@@ -1,0 +1,95 @@
+//! Checks that a data directory belongs to the member that is started on it.
+//!
+//! The member id is in the log, so the directory decides which member runs, not `--name`. etcd
+//! accepts any name and publishes it, so members can be renamed. But it also starts `m3` on the
+//! data of `m2`. Then `m2` answers at an address where the others expect `m3`. This is refused here
+//! if the settings name both members.
+
+use super::server_config::ServerConfig;
+use super::start_error::StartError;
+use detcd_state::membership::{Members, member_id};
+
+/// Checks the name of this member against its data. `me` is the id in the log.
+///
+/// # Errors
+/// When the data belongs to another member of `--initial-cluster`.
+pub fn check(config: &ServerConfig, me: u64, members: &Members) -> Result<(), StartError> {
+    let recorded = members.get(me).filter(|member| !member.name.is_empty());
+    let owner = match recorded {
+        Some(member) if member.name == config.name => return Ok(()),
+        Some(member) => Some(member.name.as_str()),
+        // The member has not published its name yet. The id of a founder tells it.
+        None => founder(config, me).filter(|name| *name != config.name),
+    };
+    let Some(owner) = owner else { return Ok(()) };
+    let entry = |wanted: &str| config.initial_cluster.iter().find(|(name, _)| name == wanted);
+    let has_own_urls = |urls: &Vec<String>| recorded.is_some_and(|m| m.peer_urls == *urls);
+    match (entry(owner), entry(&config.name)) {
+        (Some((_, theirs)), Some((_, own))) if !has_own_urls(own) && !config.force_new_cluster => {
+            Err(StartError::Config(format!(
+                "the data directory {dir} belongs to member {owner} ({urls}), not to {name}: start \
+                 {name} with a --data-dir of its own, or start {owner} here with --name {owner} \
+                 and its URLs",
+                dir = config.data_dir.display(),
+                urls = theirs.join(","),
+                name = config.name,
+            )))
+        }
+        _ => {
+            let (dir, name) = (config.data_dir.display(), &config.name);
+            tracing::warn!("the member in {dir} was called {owner}, and is now renamed to {name}");
+            Ok(())
+        }
+    }
+}
+
+/// The name of the founder with this id, if the settings still name it.
+fn founder(config: &ServerConfig, id: u64) -> Option<&str> {
+    let token = &config.initial_cluster_token;
+    let mut founders = config.initial_cluster.iter();
+    founders.find(|(_, urls)| member_id(urls, token, None) == id).map(|(name, _)| name.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_proto::raftpb::Member;
+
+    fn url(number: u64) -> Vec<String> {
+        vec![format!("http://10.0.0.{number}:2380")]
+    }
+
+    /// Starts a member called `name` on the data of `m2`, of a cluster of three. `published` is the
+    /// name that `m2` has published.
+    fn start(name: &str, published: &str, cluster: &[(&str, u64)]) -> Result<(), String> {
+        let config = ServerConfig {
+            name: name.to_string(),
+            initial_cluster: cluster.iter().map(|(n, at)| (n.to_string(), url(*at))).collect(),
+            ..ServerConfig::default()
+        };
+        let id = member_id(&url(2), &config.initial_cluster_token, None);
+        let member = Member { id, name: published.into(), peer_urls: url(2), ..Member::default() };
+        check(&config, id, &Members::of([member])).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_data_of_another_member_is_refused_by_name() {
+        let three = [("m1", 1), ("m2", 2), ("m3", 3)];
+        for published in ["m2", ""] {
+            assert_eq!(start("m2", published, &three), Ok(()));
+            let refused = start("m3", published, &three).expect_err("it is m2's");
+            assert!(refused.contains("belongs to member m2 (http://10.0.0.2:2380)"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_member_may_be_renamed() {
+        // The settings have the new name, still have the old one, or name only this member.
+        assert_eq!(start("db2", "m2", &[("m1", 1), ("db2", 2), ("m3", 3)]), Ok(()));
+        assert_eq!(start("db2", "m2", &[("m1", 1), ("m2", 2), ("m3", 3)]), Ok(()));
+        assert_eq!(start("db2", "", &[("m1", 1), ("m2", 2), ("m3", 3)]), Ok(()));
+        assert_eq!(start("db2", "m2", &[("db2", 9)]), Ok(()));
+        // Two members have exchanged their names, and each kept its URL.
+        assert_eq!(start("m3", "m2", &[("m1", 1), ("m3", 2), ("m2", 3)]), Ok(()));
+    }
+}

@@ -1,0 +1,110 @@
+//! Tells the operator how to import the data of an etcd that has run.
+//!
+//! The advice on all machines must add up to one cluster. So the members come from etcd's database
+//! and the token is fixed. The settings say nothing here: kubeadm writes one, two and three members
+//! into the manifests of three nodes, and a member that joined needs no token.
+
+use super::server_config::ServerConfig;
+use detcd_env::disk::Disk;
+use detcd_storage::etcd_wal::Founder;
+use detcd_storage::restore::{BackupFile, initial_cluster};
+use std::path::Path;
+
+/// The steps for this machine. `database` is etcd's file, which may be missing or damaged.
+pub fn import_advice(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
+    let voters = BackupFile::open(disk, database, true).and_then(|file| file.voters());
+    advice(config, database, &voters.unwrap_or_default())
+}
+
+fn advice(config: &ServerConfig, database: &Path, voters: &[Founder]) -> String {
+    let root = config.data_dir.display();
+    let has_own_url =
+        |voter: &&Founder| voter.peer_urls.iter().any(|u| config.advertise_peer_urls.contains(u));
+    let own = voters.iter().find(|voter| voter.name == config.name);
+    let own = own.or_else(|| voters.iter().find(has_own_url));
+    let (name, urls, cluster) = match own {
+        Some(own) => (&own.name, &own.peer_urls, initial_cluster(voters)),
+        None => (&config.name, &config.advertise_peer_urls, "ALL_MEMBERS".to_string()),
+    };
+    let (file, steps) = match (own, voters.len()) {
+        (Some(_), 1) => {
+            let steps = "Its database lacks the last writes if etcd crashed: then let etcd start \
+                         and stop once more. To import it, run:";
+            (database.display().to_string(), steps.to_string())
+        }
+        _ => (format!("{root}/import.db"), steps_for_several(config, own.is_some())),
+    };
+    let wal = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}.detcd", dir.display()));
+    let start = match &wal {
+        Some(flag) => format!("Then start detcd with{flag}"),
+        None => "Then start detcd with the same settings".to_string(),
+    };
+    let keep = match database.starts_with(&config.data_dir) {
+        true => format!("mv {root}/member {root}/member.etcd && "),
+        false => String::new(),
+    };
+    format!(
+        "{steps}\n  detcdutl snapshot restore --skip-hash-check {file} --name {name} \
+         --initial-cluster {cluster} --initial-cluster-token from-etcd \
+         --initial-advertise-peer-urls {urls} --data-dir {root}/import{wal} && \
+         {keep}mv {root}/import/member {root}/member\n{start}. See docs/migration.md",
+        urls = urls.join(","),
+        wal = wal.unwrap_or_default(),
+    )
+}
+
+fn steps_for_several(config: &ServerConfig, knows_members: bool) -> String {
+    let members = match knows_members {
+        true => "The members are those in etcd's database here",
+        false => {
+            "This member is no voter in a database that can be read here. For ALL_MEMBERS write \
+             NAME=PEER_URL,... of all members (etcdctl member list), the same on each"
+        }
+    };
+    format!(
+        "etcd and detcd can't be members of one cluster, so all members move together, from ONE \
+         file. Their own databases differ.\n\
+         1. Stop the clients, save a snapshot (etcdctl snapshot save import.db), and stop all etcd \
+         members. If etcd no longer runs, take member/snap/db of the member with the highest \
+         revision (detcdutl snapshot status), which may lack the last writes.\n\
+         2. Copy that file to {}/import.db on every member.\n\
+         3. Run this on every member, each with its own name, peer URL and directories. {members}:",
+        config.data_dir.display()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn advice_for(name: &str, voters: &[&str]) -> String {
+        let urls = |name: &str| vec![format!("https://{name}:2380")];
+        let voter = |name: &&str| Founder { id: 1, name: name.to_string(), peer_urls: urls(name) };
+        let config = ServerConfig {
+            name: name.to_string(),
+            data_dir: "/d".into(),
+            initial_cluster: vec![(name.to_string(), urls(name))],
+            advertise_peer_urls: urls(name),
+            ..ServerConfig::default()
+        };
+        let voters: Vec<Founder> = voters.iter().map(voter).collect();
+        advice(&config, Path::new("/d/member/snap/db"), &voters)
+    }
+
+    #[test]
+    fn only_a_single_member_imports_its_own_database() {
+        let alone = advice_for("a", &["a"]);
+        assert!(alone.contains("--skip-hash-check /d/member/snap/db --name a"), "{alone}");
+        let first = advice_for("a", &["b", "a"]);
+        let words = "/d/import.db --name a --initial-cluster a=https://a:2380,b=https://b:2380 ";
+        assert!(first.contains(words), "{first}");
+    }
+
+    #[test]
+    fn unknown_members_are_not_taken_from_the_settings() {
+        for voters in [&[][..], &["b"]] {
+            let advice = advice_for("a", voters);
+            assert!(advice.contains("--initial-cluster ALL_MEMBERS "), "{advice}");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Questions that a member without data asks the other members. Before it founds a cluster, it asks
+//! whether it has been a member before. Before it joins a cluster, it asks for its member id.
+//!
+//! The rules and the error texts are etcd's (`server/etcdserver/bootstrap.go`,
+//! `api/membership/cluster.go`).
+
+use super::neighbors::Neighbors;
+use super::server_config::ServerConfig;
+use super::start_error::StartError;
+use detcd_env::Env;
+use detcd_proto::raftpb::Member;
+use detcd_state::membership::{Members, member_id};
+use detcd_storage::segment::WalMetadata;
+use std::collections::BTreeSet;
+
+/// The answer of the cluster to a joining member.
+pub struct Joined {
+    pub metadata: WalMetadata,
+    /// The members of the cluster, including this one.
+    pub members: Vec<Member>,
+}
+
+/// Refuses to found a cluster that already knows this member. Without its data this member could
+/// vote twice in a term, and would lack entries that it has acknowledged. Also refuses to found
+/// one in the place of another cluster.
+pub async fn check_founding(
+    config: &ServerConfig,
+    env: &Env,
+    metadata: WalMetadata,
+) -> Result<(), StartError> {
+    let neighbors = Neighbors::of_settings(config, env, Some(metadata)).await;
+    neighbors.check_no_etcd()?;
+    neighbors.check_no_data(metadata, &own_urls(config)?)?;
+    for (_, info) in neighbors.members {
+        if info.cluster_id != metadata.cluster_id {
+            continue;
+        }
+        let known = info.members.iter().find(|member| member.id == metadata.member_id);
+        if known.is_some_and(|member| !member.client_urls.is_empty()) {
+            return Err(bootstrapped(config, metadata.member_id));
+        }
+        if info.removed.contains(&metadata.member_id) {
+            return Err(removed(metadata.member_id));
+        }
+    }
+    Ok(())
+}
+
+/// Finds out the id of this member in the cluster that it joins.
+pub async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError> {
+    let own = own_urls(config)?;
+    let neighbors = Neighbors::of_settings(config, env, None).await;
+    neighbors.check_no_etcd()?;
+    let answers: Vec<_> = neighbors.members.into_iter().map(|(_, info)| info).collect();
+    let clusters: BTreeSet<u64> = answers.iter().map(|info| info.cluster_id).collect();
+    if clusters.len() > 1 {
+        let ids: Vec<String> = clusters.iter().map(|id| format!("{id:x}")).collect();
+        let ids = ids.join(", ");
+        return refuse(format!("the members of initial-cluster are of several clusters: {ids}"));
+    }
+    // The member that has applied the most entries is asked, because this member may have been
+    // added recently. One that is joining itself knows no members yet.
+    let answers = answers.into_iter().filter(|info| !info.members.is_empty());
+    let Some(info) = answers.max_by_key(|info| info.applied) else {
+        return refuse(
+            "cannot fetch cluster info from peer urls: could not retrieve cluster information \
+             from the given URLs"
+                .to_string(),
+        );
+    };
+    if info.needed_level > config.level {
+        return refuse(format!(
+            "this version of detcd is too old for the cluster (it knows level {}, and needs {}): \
+             install the version of the other members",
+            config.level, info.needed_level
+        ));
+    }
+    check_members(config, &info.members)?;
+    let me = info.members.iter().find(|member| member.peer_urls == own);
+    let me = me.expect("all members were found in the initial cluster, and have equal count");
+    if !me.client_urls.is_empty() {
+        return Err(bootstrapped(config, me.id));
+    }
+    let metadata = WalMetadata { cluster_id: info.cluster_id, member_id: me.id };
+    Ok(Joined { metadata, members: info.members })
+}
+
+/// Asks the other members of the initial cluster for the members of this member's cluster. Returns
+/// `None` if no member of that cluster answers.
+///
+/// # Errors
+/// When this member was removed.
+pub async fn ask_about_members(
+    config: &ServerConfig,
+    env: &Env,
+    me: WalMetadata,
+) -> Result<Option<Members>, StartError> {
+    let neighbors = Neighbors::of_settings(config, env, Some(me)).await;
+    let answers = neighbors.members.into_iter().map(|(_, info)| info);
+    let ours = answers.filter(|info| info.cluster_id == me.cluster_id && !info.members.is_empty());
+    let Some(info) = ours.max_by_key(|info| info.applied) else { return Ok(None) };
+    if info.removed.contains(&me.member_id) {
+        return Err(removed(me.member_id));
+    }
+    Ok(Some(Members::of(info.members)))
+}
+
+/// Checks that the initial cluster names exactly the existing members.
+fn check_members(config: &ServerConfig, members: &[Member]) -> Result<(), StartError> {
+    let named = &config.initial_cluster;
+    let list: Vec<String> =
+        named.iter().map(|(name, urls)| format!("{name}={}", urls.join(";"))).collect();
+    let wrong =
+        |what: String| refuse(format!("error validating peerURLs {{{}}}: {what}", list.join(" ")));
+    if named.len() != members.len() {
+        return wrong("member count is unequal".to_string());
+    }
+    for member in members {
+        let mut urls = member.peer_urls.clone();
+        urls.sort_unstable();
+        if named.iter().all(|(_, named)| sorted(named) != urls) {
+            return wrong(format!(
+                "PeerURLs: no match found for existing member ({:x}, [{}])",
+                member.id,
+                urls.join(" ")
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The peer URLs of this member in the initial cluster.
+fn own_urls(config: &ServerConfig) -> Result<Vec<String>, StartError> {
+    let own = config.initial_cluster.iter().find(|(name, _)| *name == config.name);
+    match own {
+        Some((_, urls)) => Ok(sorted(urls)),
+        None => refuse(format!(
+            "couldn't find local name \"{}\" in the initial cluster configuration",
+            config.name
+        )),
+    }
+}
+
+fn sorted(urls: &[String]) -> Vec<String> {
+    let mut urls = urls.to_vec();
+    urls.sort_unstable();
+    urls
+}
+
+/// The id of this member if it is a founder.
+pub fn founder_id(config: &ServerConfig) -> Result<u64, StartError> {
+    Ok(member_id(&own_urls(config)?, &config.initial_cluster_token, None))
+}
+
+fn bootstrapped(config: &ServerConfig, id: u64) -> StartError {
+    StartError::Config(format!(
+        "member {id:x} has already been bootstrapped: {} has lost the data it had under this id; \
+         remove the member and add it again, which gives it another one",
+        config.name
+    ))
+}
+
+/// The error for a member that was removed.
+pub fn removed(id: u64) -> StartError {
+    StartError::Config(format!(
+        "the member has been permanently removed from the cluster: {id:x} can't come back; \
+         remove its data directory, and its --wal-dir if it has one, and add it again, which gives \
+         it another id"
+    ))
+}
+
+fn refuse<T>(text: String) -> Result<T, StartError> {
+    Err(StartError::Config(text))
+}

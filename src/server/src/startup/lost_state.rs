@@ -1,0 +1,194 @@
+//! Starts a member whose checkpoints are all damaged. Its log is whole, so its votes and
+//! acknowledgements still hold. Its state must come from another member.
+//!
+//! The member starts with an empty state, placed after an entry that is known to be committed, and
+//! with the log after that entry. It is quarantined, applies no entries and has no Raft
+//! configuration, so it never stands for election. It votes and acknowledges as before.
+//! `state_check` rebuilds it, and the install replaces the empty state for good.
+
+use super::join::ask_about_members;
+use super::server_config::ServerConfig;
+use super::start_error::StartError;
+use detcd_env::Env;
+use detcd_raft::message::EntryKind;
+use detcd_state::apply::machine::{Position, StateMachine};
+use detcd_state::apply::request;
+use detcd_state::apply::snapshot::recorded_members;
+use detcd_state::membership::{Members, cluster_id};
+use detcd_storage::data_dir::DataDir;
+use detcd_storage::error::StorageError;
+use detcd_storage::manifest::Manifest;
+use detcd_storage::replay::Base;
+use detcd_storage::segment::WalMetadata;
+use detcd_storage::wal::{Wal, WalOptions, WalState};
+
+/// Run ids that are skipped if no manifest says which were used. Other members may still hold runs
+/// of this member that it no longer has.
+pub const RUN_IDS_LEFT_OUT: u64 = 1 << 16;
+
+/// The result of opening a member without a usable checkpoint.
+pub struct LostState {
+    /// An empty state, which only waits to be replaced.
+    pub state: StateMachine,
+    pub wal: Wal,
+    pub log: WalState,
+}
+
+/// Opens the log of a member whose checkpoints are damaged, if other members can provide a state.
+///
+/// # Errors
+/// The damage, when there are no other members or they are not known. Another error when the log is
+/// damaged too, or lacks entries that it had: then this member can't know what it has promised.
+pub async fn open(
+    data_dir: &DataDir,
+    options: WalOptions,
+    config: &ServerConfig,
+    env: &Env,
+    damage: StorageError,
+) -> Result<LostState, StartError> {
+    let opened = Wal::open_rest(env.disk.clone(), &data_dir.wal_dir(), options).await;
+    let (wal, log, base) = opened?;
+    let readable = readable_manifests(data_dir).await?;
+    // Checkpoints that were not installed were made from this member's own log.
+    let own: Vec<Position> =
+        readable.iter().filter(|found| !found.installed).map(reached).collect();
+    check_end(&wal, &own, data_dir)?;
+    let Some(position) = position(base, &log, &own) else { return Err(damage.into()) };
+    let members = members(&readable, &log, config, env).await?;
+    let me = log.metadata.member_id;
+    if !members.iter().any(|member| member.id != me) {
+        return Err(alone(damage).into());
+    }
+    tracing::error!(
+        %damage,
+        index = position.index,
+        "no checkpoint can be loaded: the state will come from another member"
+    );
+    let state = StateMachine::lost(position, members, config.lease_ttl_secs_min());
+    Ok(LostState { state, wal, log })
+}
+
+/// The undamaged manifests, newest first. Only their runs are damaged.
+async fn readable_manifests(data_dir: &DataDir) -> Result<Vec<Manifest>, StorageError> {
+    let (disk, dir) = (&**data_dir.disk(), data_dir.run_dir());
+    let mut readable = Vec::new();
+    for sequence in Manifest::sequences(disk, &dir)? {
+        match Manifest::load(disk, &dir, sequence).await {
+            Ok(manifest) => readable.push(manifest),
+            Err(StorageError::Damaged { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(readable)
+}
+
+fn reached(manifest: &Manifest) -> Position {
+    Position { index: manifest.applied_index, term: manifest.applied_term }
+}
+
+/// Checks that the log reaches at least as far as the checkpoints that were made from it. Otherwise
+/// it has lost entries, and perhaps a vote.
+fn check_end(wal: &Wal, own: &[Position], data_dir: &DataDir) -> Result<(), StorageError> {
+    let reached = own.iter().map(|position| position.index).max().unwrap_or(0);
+    if wal.last_index() >= reached {
+        return Ok(());
+    }
+    let last = wal.last_index();
+    let what = format!("a checkpoint reaches index {reached}, and the log ends at {last}");
+    Err(StorageError::missing(&data_dir.wal_dir(), what))
+}
+
+/// The position of the empty state: an entry at the start of the log that is known to be committed,
+/// with its term. An entry that a checkpoint replaced was committed, and so was everything in the
+/// checkpoints of this log. Otherwise the first entry of the log is used, if it is committed.
+fn position(base: Base, log: &WalState, own: &[Position]) -> Option<Position> {
+    if let Some(term) = base.term {
+        return Some(Position { index: base.index, term });
+    }
+    if let Some(known) = own.iter().find(|known| known.index == base.index) {
+        return Some(*known);
+    }
+    let reached = own.iter().map(|position| position.index).max().unwrap_or(0);
+    let committed = log.hard_state.commit.max(reached);
+    let first = log.entries.first().filter(|first| first.index <= committed)?;
+    Some(Position { index: first.index, term: first.term })
+}
+
+/// The members, as far as they can be known without a state: from a manifest, or from the other
+/// members, or from the settings that founded the cluster. The changes in the log are then applied.
+/// The list only serves to find the other members. It is empty if no source fits.
+async fn members(
+    readable: &[Manifest],
+    log: &WalState,
+    config: &ServerConfig,
+    env: &Env,
+) -> Result<Members, StartError> {
+    let ours = log.metadata;
+    let recorded = readable.iter().find_map(|found| recorded_members(&found.sections));
+    let mut members = match recorded {
+        Some(members) => members,
+        None => match ask_about_members(config, env, ours).await? {
+            Some(members) => return Ok(members),
+            None => founders(config, ours),
+        },
+    };
+    for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
+        // Apply reports an entry that does not decode.
+        let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
+        if members.validate(&change, usize::MAX).is_ok() {
+            members.apply(&change);
+        }
+    }
+    Ok(members)
+}
+
+/// The founders of this member's cluster, if the settings still name them. The id of a restored
+/// cluster does not tell that, but the id of a founder depends on its URLs and the token.
+fn founders(config: &ServerConfig, ours: WalMetadata) -> Members {
+    let founders = Members::bootstrap(&config.initial_cluster, &config.initial_cluster_token);
+    let is_ours = cluster_id(founders.iter().map(|member| member.id)) == ours.cluster_id;
+    if is_ours || founders.get(ours.member_id).is_some() { founders } else { Members::default() }
+}
+
+/// The error for damage that no other member can repair.
+pub fn alone(damage: StorageError) -> StorageError {
+    match damage {
+        StorageError::Damaged { path, offset, what } => {
+            let what = format!("{what}, and there is no other member to get the data from");
+            StorageError::damaged(&path, offset, what)
+        }
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use detcd_raft::message::{Entry, HardState};
+
+    fn log(first: u64, commit: u64) -> WalState {
+        let entry = |index| Entry { term: 4, index, kind: EntryKind::Normal, data: Bytes::new() };
+        WalState {
+            metadata: WalMetadata { cluster_id: 1, member_id: 2 },
+            hard_state: HardState { term: 5, vote: 0, commit },
+            entries: (first..first + 3).map(entry).collect(),
+            term_at_checkpoint: None,
+            repaired: None,
+        }
+    }
+
+    #[test]
+    fn the_place_of_the_state_is_after_an_entry_that_is_known_to_be_committed() {
+        let released = Base { index: 40, term: None };
+        let at = |index, term| Some(Position { index, term });
+        assert_eq!(position(released, &log(41, 43), &[]), at(41, 4));
+        assert_eq!(position(released, &log(41, 41), &[]), at(41, 4));
+        assert_eq!(position(released, &log(41, 40), &[]), None, "another may come in its place");
+        assert_eq!(position(Base { index: 40, term: Some(3) }, &log(41, 40), &[]), at(40, 3));
+        let own = |index| [Position { index, term: 3 }];
+        assert_eq!(position(released, &log(41, 40), &own(40)), at(40, 3));
+        assert_eq!(position(released, &log(41, 40), &own(42)), at(41, 4));
+        assert_eq!(position(released, &log(41, 40), &own(39)), None);
+    }
+}

@@ -1,0 +1,209 @@
+//! Asks who runs at the peer URLs of the other members, before this member starts. A start that
+//! could destroy or replace a running cluster is refused.
+//!
+//! A member that does not answer counts as absent: after a disaster, that is the usual case.
+
+use super::server_config::ServerConfig;
+use super::start_error::StartError;
+use crate::transport::streams::PROTOCOL_VERSION;
+use detcd_env::Env;
+use detcd_proto::raftpb::{InfoRequest, InfoResponse, Member, PeerHeader};
+use detcd_raft::quorum::majority;
+use detcd_state::membership::{Members, cluster_id};
+use detcd_storage::segment::WalMetadata;
+use futures::future::{join, join_all};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Those that have answered, each with its peer URL.
+#[derive(Default)]
+pub struct Neighbors {
+    pub members: Vec<(String, InfoResponse)>,
+    /// The servers that are etcd and not detcd, with their versions.
+    etcds: Vec<(String, String)>,
+}
+
+impl Neighbors {
+    /// Asks the other members of the initial cluster. `me` is unknown to a member that joins.
+    pub async fn of_settings(config: &ServerConfig, env: &Env, me: Option<WalMetadata>) -> Self {
+        let timeout = Duration::from_millis(config.election_ms);
+        Neighbors::ask(config, env, me, configured_urls(config), timeout).await
+    }
+
+    /// Asks all URLs in parallel.
+    async fn ask(
+        config: &ServerConfig,
+        env: &Env,
+        me: Option<WalMetadata>,
+        urls: Vec<String>,
+        timeout: Duration,
+    ) -> Neighbors {
+        // With this header, a member of another cluster can log who has asked.
+        let header = me.map(|me| PeerHeader {
+            protocol_version: PROTOCOL_VERSION,
+            cluster_id: me.cluster_id,
+            from: me.member_id,
+            to: 0,
+            peer_urls: config.advertise_peer_urls.clone(),
+        });
+        let requests = urls.iter().map(|url| {
+            let request = InfoRequest { header: header.clone() };
+            let info = async move {
+                let info = config.dialer.dial(url, timeout)?.info(request).await;
+                info.ok().map(|info| info.into_inner())
+            };
+            let version = config.dialer.etcd_version(url);
+            join(within(env, timeout, info), within(env, timeout, version))
+        });
+        let mut neighbors = Neighbors::default();
+        for (url, (info, version)) in urls.iter().zip(join_all(requests).await) {
+            neighbors.members.extend(info.map(|info| (url.clone(), info)));
+            neighbors.etcds.extend(version.map(|version| (url.clone(), version)));
+        }
+        neighbors
+    }
+
+    /// Refuses to start beside members that are etcd.
+    pub fn check_no_etcd(&self) -> Result<(), StartError> {
+        if self.etcds.is_empty() {
+            return Ok(());
+        }
+        let named = self.etcds.iter().map(|(url, version)| format!("{url} (etcd {version})"));
+        Err(StartError::Config(format!(
+            "these members are etcd, not detcd: {}. The two can't be members of one cluster, \
+             because their peer protocols differ. To keep that cluster, start etcd here. To \
+             migrate it, save a snapshot (etcdctl snapshot save FILE), stop all etcd members, and \
+             restore that file on each of them (detcdutl snapshot restore); see docs/migration.md",
+            named.collect::<Vec<_>>().join(", ")
+        )))
+    }
+
+    /// The members of other clusters that have a member at one of these peer URLs.
+    fn rivals<'a>(
+        &'a self,
+        me: WalMetadata,
+        own_urls: &'a [String],
+    ) -> impl Iterator<Item = &'a (String, InfoResponse)> {
+        let is_here = |member: &Member| member.peer_urls.iter().any(|url| own_urls.contains(url));
+        let others = self.members.iter().filter(move |(_, info)| info.cluster_id != me.cluster_id);
+        others.filter(move |(_, info)| info.members.iter().any(is_here))
+    }
+
+    /// Refuses to found an empty cluster in the place of one that has data.
+    pub fn check_no_data(&self, me: WalMetadata, own_urls: &[String]) -> Result<(), StartError> {
+        // A founder with other settings has nothing to lose, and must not keep the rest down.
+        let has_data = |info: &InfoResponse| {
+            let is_restored = info.cluster_id != cluster_id(info.members.iter().map(|m| m.id));
+            is_restored || info.applied > info.members.len() as u64
+        };
+        let Some((url, info)) = self.rivals(me, own_urls).find(|(_, info)| has_data(info)) else {
+            return Ok(());
+        };
+        Err(StartError::Config(format!(
+            "this member has no data and would found the empty cluster {:x}, but {url} is a member \
+             of cluster {:x}, which has data and expects a member at this peer URL. If that \
+             cluster was restored from a backup, restore the same backup here, or start with \
+             --initial-cluster-state existing to get the data from it. If it is no longer wanted, \
+             stop its members first",
+            me.cluster_id, info.cluster_id
+        )))
+    }
+}
+
+/// Refuses the first start of a restored member while the cluster that it replaces still takes
+/// writes. These would be lost, and clients would see two histories.
+pub async fn check_restored(
+    config: &ServerConfig,
+    env: &Env,
+    me: WalMetadata,
+    members: &Members,
+) -> Result<(), StartError> {
+    // Empty founders that start at the same moment wait longer, so they get this member's answer.
+    let timeout = Duration::from_millis(config.election_ms) / 2;
+    let urls = other_urls(config, me, members);
+    let neighbors = Neighbors::ask(config, env, Some(me), urls, timeout).await;
+    neighbors.check_no_etcd()?;
+    // A member publishes its client URLs when it has run. This directory has not.
+    let has_run = |member: &Member| member.id == me.member_id && !member.client_urls.is_empty();
+    let mut ours = neighbors.members.iter().filter(|(_, info)| info.cluster_id == me.cluster_id);
+    if let Some((url, _)) = ours.find(|(_, info)| info.members.iter().any(has_run)) {
+        return Err(StartError::Config(format!(
+            "{} was restored from the backup from which the cluster of {url} has run since, with \
+             the same token. To go back to that backup, stop all members, and restore it on each \
+             with a new --initial-cluster-token. To keep the cluster, remove this member from it, \
+             add it again, and start with an empty data directory",
+            config.data_dir.display()
+        )));
+    }
+    // A restore without flags records etcd's default URL, not the one at which this member runs.
+    let recorded = members.get(me.member_id).map_or(&[][..], |member| &member.peer_urls);
+    let own_urls = &[recorded, &config.advertise_peer_urls].concat();
+    let Some((url, info)) = neighbors.rivals(me, own_urls).find(|(_, info)| info.leader != 0)
+    else {
+        return Ok(());
+    };
+    Err(StartError::Config(format!(
+        "{} was restored from a backup as a member of the new cluster {:x}, but {url} is a member \
+         of cluster {:x}, which has a leader and expects a member at this peer URL. To replace \
+         that cluster, stop all its members, restore the same backup on each, and start them. To \
+         keep it, remove this member from it, add it again, and start with an empty data directory",
+        config.data_dir.display(),
+        me.cluster_id,
+        info.cluster_id
+    )))
+}
+
+/// Refuses `--force-new-cluster` while the cluster works without it. The other members would learn
+/// that they were removed, and stop.
+pub async fn check_forced(
+    config: &ServerConfig,
+    env: &Env,
+    me: WalMetadata,
+    members: &Members,
+) -> Result<(), StartError> {
+    let timeout = Duration::from_millis(config.election_ms);
+    let urls = other_urls(config, me, members);
+    let mut running = Neighbors::ask(config, env, Some(me), urls, timeout).await.members;
+    running.retain(|(_, info)| info.cluster_id == me.cluster_id && info.member_id != me.member_id);
+    // This member's own list may be old.
+    let Some((_, newest)) = running.iter().max_by_key(|(_, info)| info.applied) else {
+        return Ok(());
+    };
+    let voters = Members::of(newest.members.iter().cloned()).voters();
+    let runs = |id: &&u64| **id == me.member_id || running.iter().any(|(_, i)| i.member_id == **id);
+    let has_leader = running.iter().any(|(_, info)| ![0, me.member_id].contains(&info.leader));
+    // The only voter removes nobody who could go on without it.
+    let is_alone = voters == [me.member_id];
+    if !has_leader && (is_alone || voters.iter().filter(runs).count() < majority(voters.len())) {
+        return Ok(());
+    }
+    let urls: Vec<&str> = running.iter().map(|(url, _)| url.as_str()).collect();
+    Err(StartError::Config(format!(
+        "--force-new-cluster would destroy a running cluster: {} answered, and {}. Start without \
+         the flag. If you do want this member to go on alone, stop the others first",
+        urls.join(", "),
+        if has_leader { "there is a leader" } else { "with this member that is a quorum" }
+    )))
+}
+
+/// The peer URLs of the other members of the initial cluster.
+fn configured_urls(config: &ServerConfig) -> Vec<String> {
+    let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
+    others.flat_map(|(_, urls)| urls.clone()).collect()
+}
+
+/// The peer URLs of all others that the data or the settings name.
+fn other_urls(config: &ServerConfig, me: WalMetadata, members: &Members) -> Vec<String> {
+    let others = members.iter().filter(|member| member.id != me.member_id);
+    let recorded = others.flat_map(|member| member.peer_urls.clone());
+    let urls: BTreeSet<String> = recorded.chain(configured_urls(config)).collect();
+    urls.into_iter().filter(|url| !config.advertise_peer_urls.contains(url)).collect()
+}
+
+async fn within<T>(env: &Env, limit: Duration, call: impl Future<Output = Option<T>>) -> Option<T> {
+    tokio::select! {
+        biased;
+        response = call => response,
+        () = env.clock.sleep(limit) => None,
+    }
+}

@@ -1,0 +1,388 @@
+//! Recovers a server from its data directory: loads the newest checkpoint and the log after it.
+
+use super::identity;
+use super::join::{check_founding, founder_id, join, removed};
+use super::lost_state::{self, LostState};
+use super::neighbors::{check_forced, check_restored};
+use super::server_config::ServerConfig;
+use super::start_error::StartError;
+use crate::data_files::outline::Outlines;
+use crate::data_files::restore::restore;
+use crate::data_files::table::RunTable;
+use crate::member::halt_file::HaltFile;
+use detcd_env::Env;
+use detcd_env::recorder::{self, Recorder};
+use detcd_proto::raftpb::{self, ConfChangeKind};
+use detcd_raft::message::{Entry, EntryKind, HardState};
+use detcd_raft::state::Recovered;
+use detcd_state::alarm::Alarms;
+use detcd_state::apply::machine::{Position, StateMachine};
+use detcd_state::apply::request;
+use detcd_state::apply::snapshot::recorded_hash;
+use detcd_state::lease::Lessor;
+use detcd_state::membership::{Members, cluster_id};
+use detcd_state::mvcc::restore::Restored;
+use detcd_state::mvcc::store::Store;
+use detcd_storage::checkpoint::{self, Checkpoint, NextNumbers, next_numbers};
+use detcd_storage::data_dir::DataDir;
+use detcd_storage::error::StorageError;
+use detcd_storage::manifest::{self, Manifest};
+use detcd_storage::restore::FIRST_TERM;
+use detcd_storage::segment::WalMetadata;
+use detcd_storage::wal::{Wal, WalBatch, WalOptions, WalState};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Everything that a server needs to start.
+pub struct Recovery {
+    pub data_dir: DataDir,
+    pub wal: Wal,
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub state: StateMachine,
+    /// The state differs from the one that the checkpoint was taken of, or there is no state.
+    pub is_damaged: bool,
+    /// If the state is lost, this has no configuration, so that this member never stands for
+    /// election.
+    pub core: Recovered,
+    /// The runs of the checkpoint that the state was loaded from.
+    pub runs: Arc<RunTable>,
+    pub next: NextNumbers,
+    /// The members that a joining member knows before it has applied its own addition.
+    pub remotes: Vec<raftpb::Member>,
+}
+
+impl Recovery {
+    /// Records what was recovered.
+    pub fn report(&self, recorder: &dyn Recorder) {
+        let (state, core) = (&self.state, &self.core);
+        recorder.record(&recorder::Event::Recovered {
+            member: self.member_id,
+            term: core.hard_state.term,
+            vote: core.hard_state.vote,
+            last_index: core.entries.last().map_or(core.snapshot_index, |entry| entry.index),
+            commit: core.hard_state.commit,
+            applied: core.applied,
+            revision: state.store.revision(),
+            state_hash: state.state_hash(),
+            is_lost: state.is_lost(),
+        });
+    }
+}
+
+/// Opens the data directory, or creates it at the first start.
+pub async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, StartError> {
+    let (disk, wal_dir) = (env.disk.clone(), config.wal_dir.as_deref());
+    let data_dir = DataDir::open_with_wal(disk, &config.data_dir, wal_dir).await?;
+    check_halted(&data_dir, config).await?;
+    let wal_dir = data_dir.wal_dir();
+    let options = config.wal_options();
+    let mut remotes = Vec::new();
+    if !data_dir.is_initialised()? {
+        let (metadata, batches) = match config.joins {
+            true => {
+                let joined = join(config, env).await?;
+                remotes = joined.members;
+                // A joining member gets its whole log from the others.
+                (joined.metadata, Vec::new())
+            }
+            false => {
+                let (metadata, batch) = founding(config)?;
+                check_founding(config, env, metadata).await?;
+                (metadata, vec![batch])
+            }
+        };
+        Wal::create_with(env.disk.clone(), &wal_dir, metadata, options, &batches).await?;
+    }
+    let found = match newest_state(&data_dir, options, config, env).await {
+        // A member can be forced into a new cluster only with its own state.
+        Err(StartError::Storage(damage @ StorageError::Damaged { .. }))
+            if !config.force_new_cluster =>
+        {
+            Found::without_state(lost_state::open(&data_dir, options, config, env, damage).await?)
+        }
+        found => found?,
+    };
+    let Found { manifest, runs, state, mut wal, mut log } = found;
+    let WalMetadata { cluster_id, member_id } = log.metadata;
+    identity::check(config, member_id, &state.members)?;
+    let mut next = next_numbers(&*env.disk, &data_dir.run_dir(), member_id, manifest.as_ref())?;
+    if state.is_lost() {
+        next.run += lost_state::RUN_IDS_LEFT_OUT;
+    }
+    // A removed member may still start, because others may need its vote (see `leave`).
+    if state.members.is_removed(member_id) && config.force_new_cluster {
+        return Err(removed(member_id));
+    }
+    let is_damaged = state.is_lost() || is_damaged(&state, manifest.as_ref(), &data_dir)?;
+    check_neighbors(config, env, manifest.as_ref(), &state, &log).await?;
+    let applied = state.applied();
+    if config.force_new_cluster {
+        let batch = go_on_alone(&state, &log, member_id);
+        let removed = batch.entries.len();
+        tracing::warn!(removed, "--force-new-cluster: all other members are removed");
+        wal.append(std::slice::from_ref(&batch)).await?;
+        log.hard_state = batch.hard_state.unwrap_or(log.hard_state);
+        log.entries.extend(batch.entries);
+        forget_halt(&data_dir).await?;
+    }
+    let core = Recovered {
+        hard_state: log.hard_state,
+        conf_state: manifest.map(|manifest| manifest.conf_state).unwrap_or_default(),
+        snapshot_index: applied.index,
+        snapshot_term: applied.term,
+        entries: log.entries,
+        applied: applied.index,
+    };
+    Ok(Recovery {
+        data_dir,
+        wal,
+        cluster_id,
+        member_id,
+        state,
+        is_damaged,
+        core,
+        runs,
+        next,
+        remotes,
+    })
+}
+
+/// Refuses to start a member whose log was proved inconsistent, except as a cluster of its own.
+async fn check_halted(data_dir: &DataDir, config: &ServerConfig) -> Result<(), StartError> {
+    let file = HaltFile::new(&data_dir.beside_wal());
+    let text = file.read(&**data_dir.disk()).await;
+    match text.map_err(|error| StorageError::io(&file.path(), "reading", error))? {
+        Some(text) if !config.force_new_cluster => Err(StartError::Config(format!(
+            "this member has halted because its log can't be trusted ({}): {text}",
+            file.path().display()
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Lets a member start again that is now the only one of its cluster.
+async fn forget_halt(data_dir: &DataDir) -> Result<(), StorageError> {
+    let (file, disk) = (HaltFile::new(&data_dir.beside_wal()), &**data_dir.disk());
+    let failed = |error| StorageError::io(&file.path(), "removing", error);
+    match disk.exists(&file.path()).map_err(failed)? {
+        true => file.remove(disk).await.map_err(failed),
+        false => Ok(()),
+    }
+}
+
+/// Looks for a running cluster if this start could destroy or replace one.
+async fn check_neighbors(
+    config: &ServerConfig,
+    env: &Env,
+    manifest: Option<&Manifest>,
+    state: &StateMachine,
+    log: &WalState,
+) -> Result<(), StartError> {
+    // Only a restore leaves an installed checkpoint and no entries before the first election.
+    let is_unused = log.entries.is_empty() && log.hard_state.term == FIRST_TERM;
+    if is_unused && manifest.is_some_and(|it| it.installed && it.applied_term == FIRST_TERM) {
+        check_restored(config, env, log.metadata, &state.members).await?;
+    }
+    if config.force_new_cluster {
+        check_forced(config, env, log.metadata, &last_members(state, log)).await?;
+    }
+    Ok(())
+}
+
+/// The newest state on the disk, with the log after it.
+struct Found {
+    manifest: Option<Manifest>,
+    runs: Arc<RunTable>,
+    state: StateMachine,
+    wal: Wal,
+    log: WalState,
+}
+
+impl Found {
+    fn without_state(lost: LostState) -> Found {
+        let LostState { mut state, wal, log } = lost;
+        let runs = Arc::new(RunTable::new(Vec::new()));
+        state.store.set_cold(runs.clone());
+        Found { manifest: None, runs, state, wal, log }
+    }
+}
+
+/// Loads the newest checkpoint. If one of its runs is damaged, an older checkpoint is tried, as
+/// long as the log reaches back to it without a gap.
+async fn newest_state(
+    data_dir: &DataDir,
+    options: WalOptions,
+    config: &ServerConfig,
+    env: &Env,
+) -> Result<Found, StartError> {
+    let mut before = u64::MAX;
+    let mut damaged: Option<StorageError> = None;
+    loop {
+        let found = checkpoint::recover_before(data_dir, options, before).await;
+        let checkpoint::Recovery { checkpoint, wal, log, notes } = match (found, damaged.take()) {
+            // The log does not reach back to the older checkpoint, so the first damage is reported.
+            (Err(StorageError::Missing { .. }), Some(first)) => return Err(first.into()),
+            (found, first) => {
+                damaged = first;
+                found?
+            }
+        };
+        for note in notes {
+            tracing::warn!("at the start: {note}");
+        }
+        if damaged.is_some() {
+            env.recorder.record(&recorder::Event::FellBack);
+        }
+        let Some(Checkpoint { manifest, runs }) = checkpoint else {
+            let (runs, min_ttl) =
+                (Arc::new(RunTable::new(Vec::new())), config.lease_ttl_secs_min());
+            let (store, lessor) = (Store::new(), Lessor::new(min_ttl));
+            let mut state = StateMachine::new(store, lessor, Members::default(), Alarms::default());
+            state.store.set_cold(runs.clone());
+            return Ok(Found { manifest: None, runs, state, wal, log });
+        };
+        let runs = Arc::new(RunTable::new(runs));
+        let outlines = outlines(&manifest, data_dir).await?;
+        match load(&manifest, &runs, config, &outlines).await {
+            Ok(state) => return Ok(Found { manifest: Some(manifest), runs, state, wal, log }),
+            Err(StartError::Storage(error @ StorageError::Damaged { .. })) => {
+                tracing::error!(%error, "cannot load the newest checkpoint; trying an older one");
+                before = manifest.sequence;
+                damaged.get_or_insert(error);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// The outlines of the runs that the checkpoint before this one also has.
+async fn outlines(manifest: &Manifest, data_dir: &DataDir) -> Result<Outlines, StorageError> {
+    let (disk, run_dir) = (data_dir.disk().clone(), data_dir.run_dir());
+    let mut runs = BTreeSet::new();
+    let sequences = Manifest::sequences(&*disk, &run_dir)?;
+    if let Some(before) = sequences.into_iter().find(|number| *number < manifest.sequence)
+        && let Ok(before) = Manifest::load(&*disk, &run_dir, before).await
+    {
+        runs.extend(before.runs.iter().map(|run| run.id));
+    }
+    Ok(Outlines { disk, run_dir, runs })
+}
+
+/// The state machine from a checkpoint.
+async fn load(
+    manifest: &Manifest,
+    runs: &Arc<RunTable>,
+    config: &ServerConfig,
+    outlines: &Outlines,
+) -> Result<StateMachine, StartError> {
+    let Manifest { revision, compact_revision, .. } = *manifest;
+    let restored = Restored { revision, compact_revision };
+    let budget = config.checkpoints.resident_bytes;
+    let store = restore(runs, &manifest.runs, restored, budget, Some(outlines)).await?;
+    let applied = Position { index: manifest.applied_index, term: manifest.applied_term };
+    let min_ttl = config.lease_ttl_secs_min();
+    let state = StateMachine::from_image(store, applied, &manifest.sections, min_ttl);
+    let state = state.map_err(|bad| StartError::Config(bad.to_string()))?;
+    let (needed, known) = (state.members.level(), config.level);
+    if needed > known {
+        return Err(StartError::Config(format!(
+            "the data directory was used by a later version of detcd (level {needed}; this one \
+             knows {known}): start that version again"
+        )));
+    }
+    Ok(state)
+}
+
+/// Whether the loaded state differs from the one that was written. The checksums of all blocks were
+/// correct, so wrong data was written: by a bug, or by another program. The other members may have
+/// the right state.
+///
+/// # Errors
+/// When there are no other members.
+fn is_damaged(
+    state: &StateMachine,
+    manifest: Option<&Manifest>,
+    data_dir: &DataDir,
+) -> Result<bool, StartError> {
+    let Some(manifest) = manifest else { return Ok(false) };
+    if recorded_hash(&manifest.sections).is_none_or(|hash| hash == state.state_hash()) {
+        return Ok(false);
+    }
+    let what = "the state has another hash than it had when this checkpoint was taken";
+    if state.members.voters().len() > 1 {
+        tracing::error!("{what}");
+        return Ok(true);
+    }
+    let path = data_dir.run_dir().join(manifest::file_name(manifest.sequence));
+    let what = format!("{what}, and there is no other member; restore a backup");
+    Err(StorageError::damaged(&path, 0, what).into())
+}
+
+/// The first records in the log of a founding member: its ids, and the founders as committed
+/// entries of term 1. They are the same on every founder, as in etcd (`etcdserver/bootstrap.go`).
+fn founding(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartError> {
+    let token = &config.initial_cluster_token;
+    let members = Members::bootstrap(&config.initial_cluster, token);
+    let metadata = WalMetadata {
+        cluster_id: cluster_id(members.iter().map(|member| member.id)),
+        member_id: founder_id(config)?,
+    };
+    let mut entries = Vec::new();
+    for (position, member) in members.iter().enumerate() {
+        let change = raftpb::ConfChange {
+            id: 0,
+            kind: ConfChangeKind::AddVoter.into(),
+            member: Some(raftpb::Member { name: String::new(), ..member.clone() }),
+        };
+        entries.push(Entry {
+            term: 1,
+            index: position as u64 + 1,
+            kind: EntryKind::ConfChange,
+            data: request::encode_conf_change(&change),
+        });
+    }
+    let hard_state = HardState { term: 1, vote: 0, commit: entries.len() as u64 };
+    Ok((metadata, WalBatch { hard_state: Some(hard_state), entries, ..WalBatch::default() }))
+}
+
+/// The members after all entries of the log.
+fn last_members(state: &StateMachine, log: &WalState) -> Members {
+    let mut members = state.members.clone();
+    for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
+        // Apply reports an entry that does not decode.
+        let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
+        if members.validate(&change, usize::MAX).is_ok() {
+            members.apply(&change);
+        }
+    }
+    members
+}
+
+/// The log records that make this member the only one of its cluster: committed entries that remove
+/// all other members, learners too. Everything in this member's log becomes committed with them.
+/// The end of the log may hold entries that never reached a quorum. They stay, because they may
+/// also have been acknowledged.
+fn go_on_alone(state: &StateMachine, log: &WalState, me: u64) -> WalBatch {
+    let members = last_members(state, log);
+    let learners = members.learners();
+    let promoted = learners.iter().filter(|learner| **learner == me);
+    let promoted = promoted.map(|me| (ConfChangeKind::Promote, *me));
+    let others = members.iter().map(|member| member.id).filter(|member| *member != me);
+    let changes = promoted.chain(others.map(|other| (ConfChangeKind::Remove, other)));
+    let last = log.entries.last().map_or(state.applied().index, |entry| entry.index);
+    let term = log.entries.last().map_or(state.applied().term, |entry| entry.term);
+    let term = term.max(log.hard_state.term);
+    let entries: Vec<Entry> = changes
+        .zip(last + 1..)
+        .map(|((kind, id), index)| {
+            let member = raftpb::Member { id, ..Default::default() };
+            let change = raftpb::ConfChange { id: 0, kind: kind.into(), member: Some(member) };
+            let data = request::encode_conf_change(&change);
+            Entry { term, index, kind: EntryKind::ConfChange, data }
+        })
+        .collect();
+    let commit = last + entries.len() as u64;
+    let hard_state = HardState { term, commit, ..log.hard_state };
+    WalBatch { hard_state: Some(hard_state), entries, ..WalBatch::default() }
+}

@@ -1,0 +1,28 @@
+//! Why a server does not start.
+
+use detcd_storage::error::StorageError;
+use std::fmt;
+
+/// Why a server does not start. The text is shown to the operator.
+#[derive(Debug)]
+pub enum StartError {
+    Storage(StorageError),
+    Config(String),
+}
+
+impl fmt::Display for StartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StartError::Storage(error) => error.fmt(f),
+            StartError::Config(what) => f.write_str(what),
+        }
+    }
+}
+
+impl std::error::Error for StartError {}
+
+impl From<StorageError> for StartError {
+    fn from(error: StorageError) -> StartError {
+        StartError::Storage(error)
+    }
+}

@@ -1,0 +1,382 @@
+//! Calls of clients on threads of their own, beside the ring, in many orders.
+//!
+//! Each test starts a whole server, with its tasks on one thread, as in the daemon. Each client has
+//! another thread. Whenever a thread takes a lock, `shuttle` draws which one goes on. So an order
+//! that is rare on a real machine soon comes up here. A call that waits forever fails the test too,
+//! because the number of steps is limited.
+//!
+//! `cargo test --lib --features shuttle thread_orders`
+
+use crate::member::shared::Limits;
+use crate::server::Server;
+use crate::service::handle::{Caller, Handle};
+use crate::service::watch_stream::WatchSession;
+use crate::startup::server_config::ServerConfig;
+use bytes::Bytes;
+use detcd_env::Env;
+use detcd_env::clock::ManualClock;
+use detcd_env::mem_disk::MemDisk;
+use detcd_env::recorder::{NoRecorder, Standing};
+use detcd_env::secrets::SeededSecrets;
+use detcd_proto::authpb::Permission;
+use detcd_proto::authpb::permission::Type;
+use detcd_proto::error::Error;
+use detcd_proto::etcdserverpb as api;
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_state::apply::request::Op;
+use detcd_state::auth::identity::Identity;
+use futures::FutureExt;
+use shuttle::future::block_on;
+use shuttle::scheduler::{PctScheduler, RandomScheduler};
+use shuttle::{Config, Runner, thread};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+/// How many orders each test tries, in two ways.
+const ORDERS: usize = 200;
+/// The depth of `PctScheduler`: one more than the number of times that it interrupts a thread which
+/// could go on.
+const DEPTH: usize = 3;
+/// How far the clock moves before the other tasks run.
+const STEP: Duration = Duration::from_millis(20);
+
+/// The threads of one run.
+struct World {
+    handle: Handle,
+    /// The clients that have not ended.
+    running: Arc<AtomicUsize>,
+    /// Somebody wants the server to stop.
+    stop: Arc<AtomicBool>,
+}
+
+impl World {
+    /// Starts a client on a thread of its own.
+    fn client(&self, work: impl FnOnce(Handle) + Send + 'static) {
+        let (handle, running) = (self.handle.clone(), self.running.clone());
+        running.fetch_add(1, Ordering::SeqCst);
+        thread::spawn(move || {
+            work(handle);
+            running.fetch_sub(1, Ordering::SeqCst);
+        });
+    }
+}
+
+/// Runs a server and the clients that `begin` starts, each time in another order.
+fn in_many_orders(begin: impl Fn(&World) + Send + Sync + 'static) {
+    let mut config = Config::new();
+    config.stack_size = 8 << 20;
+    let begin = Arc::new(begin);
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        runtime.expect("it needs nothing").block_on(serve(&*begin));
+    };
+    Runner::new(RandomScheduler::new_from_seed(1, ORDERS), config.clone()).run(run.clone());
+    // Here one thread often gets far while another stands still.
+    Runner::new(PctScheduler::new_from_seed(1, DEPTH, ORDERS), config).run(run);
+}
+
+/// The thread of the ring. It never sleeps: its clock moves on whenever all tasks have had a turn.
+async fn serve(begin: &impl Fn(&World)) {
+    let clock = Arc::new(ManualClock::new());
+    let disk = Arc::new(MemDisk::new());
+    let env = Env {
+        clock: clock.clone(),
+        disk,
+        seed: 7,
+        secrets: Arc::new(SeededSecrets::new(7)),
+        recorder: Arc::new(NoRecorder),
+    };
+    let limits = Limits { max_txn_ops: 1000, ..Limits::default() };
+    // New segments are filled with zeros, so small ones save most of the time.
+    let (segment_bytes, first_segment_bytes) = (1 << 16, 1 << 16);
+    let sizes = ServerConfig { segment_bytes, first_segment_bytes, ..ServerConfig::default() };
+    let config = ServerConfig { limits, reserve_bytes: 0, reserve_bytes_min: 0, ..sizes };
+    let server = Server::start(config, env).await.expect("a sound disk");
+    let turn = async || {
+        clock.advance(STEP);
+        for _ in 0..12 {
+            tokio::task::yield_now().await;
+        }
+    };
+    let mut ready = Box::pin(server.ready());
+    while (&mut ready).now_or_never().is_none() {
+        turn().await;
+    }
+    drop(ready);
+    let world = World { handle: server.handle(), running: Arc::default(), stop: Arc::default() };
+    begin(&world);
+    let mut server = Some(server);
+    while world.running.load(Ordering::SeqCst) > 0 {
+        turn().await;
+        thread::yield_now();
+        if world.stop.load(Ordering::SeqCst)
+            && let Some(server) = server.take()
+        {
+            server.stop();
+        }
+    }
+    if let Some(server) = server {
+        server.stop();
+    }
+}
+
+fn put(handle: &Handle, key: &str) -> Result<i64, Error> {
+    let request = api::PutRequest { key: key.to_string().into(), ..Default::default() };
+    let response = block_on(handle.put(&Caller::anonymous(), request))?;
+    Ok(response.header.expect("filled in").revision)
+}
+
+/// A request for every key.
+fn everything() -> api::RangeRequest {
+    let all = Bytes::from_static(b"\0");
+    api::RangeRequest { key: all.clone(), range_end: all, ..Default::default() }
+}
+
+fn watch_everything(session: &WatchSession, who: &Identity, start_revision: i64) {
+    let all = Bytes::from_static(b"\0");
+    let request = api::WatchCreateRequest {
+        key: all.clone(),
+        range_end: all,
+        start_revision,
+        ..Default::default()
+    };
+    session.create(who, &request);
+}
+
+fn next(session: &mut WatchSession) -> Result<api::WatchResponse, Error> {
+    block_on(session.next()).unwrap_or(Err(Error::Stopped))
+}
+
+fn revisions(response: &api::WatchResponse) -> impl Iterator<Item = i64> {
+    response.events.iter().map(|event| event.kv.as_ref().expect("a key").mod_revision)
+}
+
+#[test]
+fn a_watcher_gets_each_change_once_wherever_it_begins() {
+    const LAST: i64 = 9;
+    in_many_orders(|world| {
+        for key in ["a", "b"] {
+            world.client(move |handle| {
+                for _ in 0..(LAST - 1) / 2 {
+                    put(&handle, key).expect("a leader");
+                }
+            });
+        }
+        // From the first change, and from whatever comes after the creation.
+        for start in [2, 0] {
+            world.client(move |handle| {
+                let mut session = handle.watch(true).expect("a leader");
+                watch_everything(&session, &Identity::Anonymous, start);
+                let created = next(&mut session).expect("created");
+                assert!(created.created && created.events.is_empty());
+                let now = created.header.expect("filled in").revision;
+                let mut due = if start == 0 { now + 1 } else { start };
+                while due <= LAST {
+                    for revision in revisions(&next(&mut session).expect("it goes on")) {
+                        assert_eq!(revision, due);
+                        due += 1;
+                    }
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn an_event_is_there_when_its_writer_has_the_answer() {
+    in_many_orders(|world| {
+        for key in ["a", "b"] {
+            world.client(move |handle| {
+                let mut session = handle.watch(true).expect("a leader");
+                watch_everything(&session, &Identity::Anonymous, 0);
+                next(&mut session).expect("created");
+                for _ in 0..3 {
+                    let (written, mut seen) = (put(&handle, key).expect("a leader"), 0);
+                    while seen < written {
+                        let response = session.next().now_or_never().expect("no need to wait");
+                        let response = response.expect("it goes on").expect("without failure");
+                        seen = revisions(&response).last().expect("events");
+                    }
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn a_long_read_shows_one_moment() {
+    const KEYS: usize = 600;
+    let write_all = |handle: &Handle, value: &'static [u8]| {
+        let put = |n: usize| api::PutRequest {
+            key: format!("{n:03}").into(),
+            value: Bytes::from_static(value),
+            ..Default::default()
+        };
+        let put = |n| api::RequestOp { request: Some(Request::RequestPut(put(n))) };
+        let request =
+            api::TxnRequest { success: (0..KEYS).map(put).collect(), ..Default::default() };
+        let written = block_on(handle.txn(&Caller::anonymous(), request)).expect("a leader");
+        written.header.expect("filled in").revision
+    };
+    in_many_orders(move |world| {
+        world.client(move |handle| {
+            for value in [b"1", b"2", b"3"] {
+                let revision = write_all(&handle, value);
+                let compaction = api::CompactionRequest { revision, physical: true };
+                block_on(handle.compact(&Caller::anonymous(), compaction)).expect("a leader");
+            }
+        });
+        for serializable in [false, true] {
+            world.client(move |handle| {
+                let mut newest = Bytes::new();
+                while newest != b"3"[..] {
+                    let request = api::RangeRequest { serializable, ..everything() };
+                    let read = block_on(handle.range(&Caller::anonymous(), request));
+                    let kvs = read.expect("the latest revision can always be read").kvs;
+                    let first = kvs.first().map(|kv| kv.value.clone()).unwrap_or_default();
+                    assert!(kvs.is_empty() || kvs.len() == KEYS);
+                    assert!(kvs.iter().all(|kv| kv.value == first));
+                    assert!(newest <= first, "{first:?} after {newest:?}");
+                    newest = first;
+                    thread::yield_now();
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn a_member_in_quarantine_answers_nobody() {
+    in_many_orders(|world| {
+        let (handle, known) = (world.handle.clone(), Arc::new(AtomicBool::new(false)));
+        let tell = known.clone();
+        // As a task of the ring does it.
+        tokio::spawn(async move {
+            handle.shared().set_standing(Standing::Quarantined);
+            tell.store(true, Ordering::SeqCst);
+        });
+        let is_known = known.clone();
+        world.client(move |handle| {
+            let request = api::RangeRequest { serializable: true, ..everything() };
+            loop {
+                let must_fail = is_known.load(Ordering::SeqCst);
+                match block_on(handle.range(&Caller::anonymous(), request.clone())) {
+                    Ok(_) => assert!(!must_fail),
+                    Err(error) => return assert_eq!(error, Error::NotServing),
+                }
+                thread::yield_now();
+            }
+        });
+        world.client(move |handle| {
+            loop {
+                let must_fail = known.load(Ordering::SeqCst);
+                match handle.watch(false) {
+                    Ok(mut session) => {
+                        assert!(!must_fail);
+                        watch_everything(&session, &Identity::Anonymous, 0);
+                        while next(&mut session).is_ok() {}
+                    }
+                    Err(error) => return assert_eq!(error, Error::NotServing),
+                }
+            }
+        });
+    });
+}
+
+/// Adds a user `reader` who may read everything, and turns the check of permissions on.
+fn add_reader(handle: &Handle) {
+    let name = |name: &str| name.to_string();
+    let user = |name| api::AuthUserAddRequest { name, ..Default::default() };
+    let role = |user, role| api::AuthUserGrantRoleRequest { user, role };
+    let all = Bytes::from_static(b"\0");
+    let perm = Permission { perm_type: Type::Read.into(), key: all.clone(), range_end: all };
+    for op in [
+        Op::AuthUserAdd(user(name("root"))),
+        Op::AuthUserAdd(user(name("reader"))),
+        Op::AuthUserGrantRole(role(name("root"), name("root"))),
+        Op::AuthRoleAdd(api::AuthRoleAddRequest { name: name("all") }),
+        Op::AuthRoleGrantPermission(api::AuthRoleGrantPermissionRequest {
+            name: name("all"),
+            perm: Some(perm),
+        }),
+        Op::AuthUserGrantRole(role(name("reader"), name("all"))),
+        Op::AuthEnable(api::AuthEnableRequest {}),
+    ] {
+        block_on(handle.propose(&Caller::server(), op)).expect("a leader");
+    }
+}
+
+#[test]
+fn a_user_without_permission_sees_nothing_more() {
+    in_many_orders(|world| {
+        world.client(|handle| {
+            add_reader(&handle);
+            let reader = Identity::user("reader", handle.shared().state().access.revision());
+            let watcher = handle.clone();
+            let watcher = thread::spawn(move || {
+                let mut session = watcher.watch(true).expect("a leader");
+                watch_everything(&session, &reader, 0);
+                loop {
+                    let response = next(&mut session).expect("the stream goes on");
+                    assert!(response.events.is_empty(), "the reader saw a secret");
+                    if response.canceled {
+                        return;
+                    }
+                }
+            });
+            let role = "all".to_string();
+            let gone = Op::AuthRoleDelete(api::AuthRoleDeleteRequest { role });
+            block_on(handle.propose(&Caller::server(), gone)).expect("a leader");
+            let secret = api::PutRequest { key: "secret".into(), ..Default::default() };
+            block_on(handle.put(&Caller::server(), secret)).expect("a leader");
+            watcher.join().expect("the watcher ends");
+        });
+    });
+}
+
+#[test]
+fn every_renewal_is_answered_and_none_saves_a_revoked_lease() {
+    in_many_orders(|world| {
+        let revoked = Arc::new(AtomicBool::new(false));
+        let grant = api::LeaseGrantRequest { id: 7, ttl: 60 };
+        let (tell, anyone) = (revoked.clone(), Caller::anonymous());
+        world.client(move |handle| {
+            block_on(handle.lease_grant(&anyone, grant)).expect("a leader");
+            let revoke = api::LeaseRevokeRequest { id: 7 };
+            block_on(handle.lease_revoke(&anyone, revoke)).expect("a leader");
+            tell.store(true, Ordering::SeqCst);
+        });
+        for _ in 0..2 {
+            let revoked = revoked.clone();
+            world.client(move |handle| {
+                loop {
+                    let must_fail = revoked.load(Ordering::SeqCst);
+                    let ttl = block_on(handle.lease_renew(&Caller::anonymous(), 7));
+                    assert!(matches!(ttl, Ok(0 | 60)), "{ttl:?}");
+                    assert!(ttl == Ok(0) || !must_fail);
+                    if must_fail {
+                        return;
+                    }
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn every_call_is_answered_when_the_server_stops() {
+    in_many_orders(|world| {
+        world.client(|handle| while put(&handle, "key").is_ok() {});
+        world.client(|handle| while block_on(handle.linearizable_barrier()).is_ok() {});
+        world.client(
+            |handle| while block_on(handle.lease_renew(&Caller::anonymous(), 7)).is_ok() {},
+        );
+        world.client(|handle| {
+            let mut session = handle.watch(false).expect("it runs");
+            while next(&mut session).is_ok() {}
+        });
+        let stop = world.stop.clone();
+        world.client(move |_| stop.store(true, Ordering::SeqCst));
+    });
+}

@@ -1,0 +1,83 @@
+//! Measures the round-trip time to the other members, with one small request to each every two
+//! seconds.
+//!
+//! The requests use their own connections, so they do not wait behind other messages. They measure
+//! only the network and the response time of the other member.
+
+use super::streams::Peers;
+use crate::member::shared::Shared;
+use crate::metrics::hex;
+use detcd_proto::raftpb::InfoRequest;
+use detcd_proto::raftpb::peer_client::PeerClient;
+use detcd_raft::message::NodeId;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::transport::Channel;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// The connection to one member.
+struct Probe {
+    client: PeerClient<Channel>,
+    /// The first request also opens the connection, so its time does not count.
+    is_connected: bool,
+}
+
+/// Sends the requests; runs until the server stops.
+pub async fn run(shared: Arc<Shared>, peers: Arc<Peers>) {
+    let mut probes: BTreeMap<NodeId, Probe> = BTreeMap::new();
+    while shared.stop_reason().is_none() {
+        let members: Vec<NodeId> = shared.state().members.iter().map(|member| member.id).collect();
+        probes.retain(|id, _| members.contains(id));
+        for id in members.into_iter().filter(|id| *id != shared.member_id) {
+            let probe = match probes.remove(&id) {
+                Some(probe) => Some(probe),
+                None => peers.client(id).map(|client| Probe { client, is_connected: false }),
+            };
+            let Some(mut probe) = probe else { continue };
+            let answered = ask(&shared, &peers, id, &mut probe).await;
+            note(&shared, id, probe.is_connected, answered);
+            // A member that did not answer may have a new address by now, so the connection is
+            // dropped.
+            if answered {
+                probe.is_connected = true;
+                probes.insert(id, probe);
+            }
+        }
+        shared.env.clock.sleep(INTERVAL).await;
+    }
+}
+
+/// Sends one request. Returns whether the member answered within an election timeout.
+async fn ask(shared: &Shared, peers: &Peers, id: NodeId, probe: &mut Probe) -> bool {
+    let begin = shared.env.clock.now();
+    let question = probe.client.info(InfoRequest { header: Some(peers.header(id)) });
+    let answered = tokio::select! {
+        biased;
+        answer = question => match answer {
+            Ok(info) => {
+                let info = info.into_inner();
+                peers.set_version(id, info.version, info.level);
+                true
+            }
+            Err(_) => false,
+        },
+        () = shared.env.clock.sleep(shared.election_timeout) => false,
+    };
+    if answered && probe.is_connected {
+        let took = (shared.env.clock.now() - begin).as_secs_f64();
+        shared.metrics.peer_round_trip_time_seconds.with_label_values(&[&hex(id)]).observe(took);
+    }
+    answered
+}
+
+fn note(shared: &Shared, id: NodeId, was_connected: bool, answered: bool) {
+    let names = [hex(shared.member_id), hex(id)];
+    let names = [names[0].as_str(), names[1].as_str()];
+    shared.metrics.active_peers.with_label_values(&names).set(i64::from(answered));
+    let lost = shared.metrics.disconnected_peers_total.with_label_values(&names);
+    if was_connected && !answered {
+        lost.inc();
+    }
+}

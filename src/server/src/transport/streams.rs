@@ -1,0 +1,482 @@
+//! The connections to the other members: each peer has a task, a bounded queue and a long stream.
+//!
+//! Messages arrive in order within one stream, and may be lost when it breaks; Raft needs no more.
+//! A message that finds its queue full is dropped and reported. So are all messages queued for a
+//! peer that can't be reached.
+
+use super::dialer::Dialer;
+use super::outbox::{Ends, Outbox};
+use super::transfers::Transfers;
+use crate::member::event::Event;
+use crate::member::shared::Shared;
+use crate::metrics::hex;
+use detcd_env::clock::Mono;
+use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_env::rarely::Rarely;
+use detcd_env::recorder;
+use detcd_proto::raftpb::peer_client::PeerClient;
+use detcd_proto::raftpb::{InfoRequest, Member, PeerBatch, PeerClosed, PeerHeader};
+use detcd_raft::message::{Message, NodeId, Payload};
+use prometheus::{Histogram, IntCounter};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tonic::Code;
+use tonic::transport::Channel;
+
+/// The version of the peer protocol. A member refuses peers with a newer version.
+pub const PROTOCOL_VERSION: u32 = 1;
+
+/// The least time between two log lines about members that refuse each other.
+pub const REFUSALS_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The error with which a member that has lost its state answers the others.
+pub const NO_STATE: &str = "this member has no state yet";
+
+/// The most messages that wait for one peer. The core's in-flight limits keep it far below this.
+const QUEUE_MESSAGES: usize = 4096;
+/// How often a peer whose stream broke is asked for its status before this member gives up.
+const QUESTIONS_MAX: u32 = 5;
+
+struct Peer {
+    urls: Vec<String>,
+    queue: mpsc::Sender<Message>,
+    task: JoinHandle<()>,
+    /// When this member last heard from the peer, over the stream that the peer opened.
+    heard: Mono,
+    /// Messages to the peer were lost, and it has not been heard from since.
+    lost: bool,
+    /// The peer's address refused the connection, and the peer has not been heard from since.
+    gone: bool,
+    /// When the oldest unanswered heartbeat was sent.
+    asked: Option<Mono>,
+    /// Since when the peer has been connected without a longer silence; `None` if never.
+    connected_since: Option<Mono>,
+    /// A client or watcher of the peer waits for the next commit.
+    awaits: Arc<AtomicBool>,
+    /// The round-trip times of heartbeats.
+    round_trip: Histogram,
+}
+
+/// The other members, and how to reach them.
+pub struct Peers {
+    shared: Arc<Shared>,
+    dialer: Dialer,
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// The versions of the other members, as far as they are known, and the level that each knows
+    /// (`apply/operations.rs`).
+    versions: Mutex<BTreeMap<NodeId, (String, u32)>>,
+    /// Checkpoints that are being sent to other members.
+    pub transfers: Transfers,
+}
+
+impl Peers {
+    pub fn new(shared: Arc<Shared>, dialer: Dialer) -> Arc<Peers> {
+        let (peers, versions) = (Mutex::default(), Mutex::default());
+        Arc::new(Peers { shared, dialer, peers, versions, transfers: Transfers::default() })
+    }
+
+    /// The version of a member and the level that it knows, once it has told them.
+    pub fn version(&self, id: NodeId) -> Option<(String, u32)> {
+        self.versions.lock().expect("no holder of the versions panics").get(&id).cloned()
+    }
+
+    pub fn set_version(&self, id: NodeId, version: String, level: u32) {
+        let mut versions = self.versions.lock().expect("no holder of the versions panics");
+        versions.insert(id, (version, level));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
+        self.peers.lock().expect("no holder of the peers panics and goes on")
+    }
+
+    /// Sets the addresses of a member, and replaces those known before.
+    pub fn set(self: &Arc<Peers>, id: NodeId, urls: &[String]) {
+        if id == self.shared.member_id {
+            return;
+        }
+        let mut peers = self.lock();
+        if peers.get(&id).is_some_and(|peer| peer.urls == urls) {
+            return;
+        }
+        let (queue, waiting) = mpsc::channel(QUEUE_MESSAGES);
+        let metrics = &self.shared.metrics;
+        let sent = metrics.peer_sent_bytes_total.with_label_values(&[&hex(id)]);
+        let round_trip = metrics.peer_round_trip_time_seconds.with_label_values(&[&hex(id)]);
+        let awaits = Arc::new(AtomicBool::new(false));
+        let link = Link {
+            id,
+            urls: urls.to_vec(),
+            next_url: 0,
+            sent,
+            peer_awaits: awaits.clone(),
+            peers: self.clone(),
+            question: None,
+            refusals: Rarely::every(REFUSALS_LOG_INTERVAL),
+        };
+        let task = tokio::spawn(link.run(waiting));
+        let now = self.shared.env.clock.now();
+        let mut peer = Peer {
+            urls: urls.to_vec(),
+            queue,
+            task,
+            heard: now,
+            lost: false,
+            gone: false,
+            asked: None,
+            connected_since: None,
+            awaits,
+            round_trip,
+        };
+        if let Some(before) = peers.remove(&id) {
+            before.task.abort();
+            // The member is the same, although its address has changed.
+            (peer.heard, peer.connected_since) = (before.heard, before.connected_since);
+        }
+        peers.insert(id, peer);
+    }
+
+    /// Sets the complete list of members that can be reached.
+    pub fn set_all(self: &Arc<Peers>, members: &[Member]) {
+        let known: Vec<NodeId> = self.lock().keys().copied().collect();
+        for id in known.into_iter().filter(|id| members.iter().all(|member| member.id != *id)) {
+            self.remove(id);
+        }
+        for member in members.iter().filter(|member| !member.peer_urls.is_empty()) {
+            self.set(member.id, &member.peer_urls);
+        }
+    }
+
+    /// A separate connection to a member, for calls that do not belong to the message stream.
+    pub fn client(&self, id: NodeId) -> Option<PeerClient<Channel>> {
+        let urls = self.urls(id);
+        let at = self.shared.draw() as usize % urls.len().max(1);
+        self.dialer.dial(urls.get(at)?, self.shared.election_timeout)
+    }
+
+    /// Removes a member and ends its task.
+    pub fn remove(&self, id: NodeId) {
+        if let Some(peer) = self.lock().remove(&id) {
+            peer.task.abort();
+        }
+    }
+
+    /// Ends the tasks of all peers.
+    pub fn stop(&self) {
+        for (_, peer) in std::mem::take(&mut *self.lock()) {
+            peer.task.abort();
+        }
+    }
+
+    /// Queues a message, and never waits.
+    pub fn send(&self, message: Message) {
+        let to = message.to;
+        let asks = matches!(message.payload, Payload::Heartbeat { .. });
+        let full = match self.lock().get_mut(&to) {
+            Some(peer) => {
+                if asks && peer.asked.is_none() {
+                    peer.asked = Some(self.shared.env.clock.now());
+                }
+                peer.queue.try_send(message).is_err()
+            }
+            // The member has left the cluster, and needs no more messages.
+            None => false,
+        };
+        if full {
+            self.report_unreachable(to);
+        }
+    }
+
+    /// Adds a member that contacts this one before its addition is applied here.
+    pub fn introduce(self: &Arc<Peers>, id: NodeId, urls: &[String]) {
+        if !urls.is_empty() && !self.lock().contains_key(&id) {
+            self.set(id, urls);
+        }
+    }
+
+    /// Notes that a peer was heard from, which heartbeat it answers, and whether it waits for the
+    /// next commit. Returns false if there is no such peer.
+    pub fn heard(&self, id: NodeId, messages: &[Message], awaits: bool) -> bool {
+        let now = self.shared.env.clock.now();
+        let answers = |m: &Message| matches!(m.payload, Payload::HeartbeatResponse { .. });
+        let (was_lost, asked, round_trip) = {
+            let mut peers = self.lock();
+            let Some(peer) = peers.get_mut(&id) else { return false };
+            if now - peer.heard > self.shared.election_timeout {
+                peer.connected_since = None;
+            }
+            peer.connected_since.get_or_insert(now);
+            peer.heard = now;
+            peer.gone = false;
+            peer.awaits.store(awaits, Ordering::Relaxed);
+            let asked = messages.iter().any(answers).then(|| peer.asked.take()).flatten();
+            (std::mem::replace(&mut peer.lost, false), asked, peer.round_trip.clone())
+        };
+        if was_lost {
+            self.shared.env.recorder.record(&recorder::Event::PeerBack { peer: id });
+        }
+        if let Some(asked) = asked {
+            let took = now - asked;
+            round_trip.observe(took.as_secs_f64());
+            self.shared.env.recorder.record(&recorder::Event::RoundTrip { peer: id, took });
+        }
+        true
+    }
+
+    /// Notes that messages to a peer were lost.
+    fn lost(&self, id: NodeId) {
+        let first = match self.lock().get_mut(&id) {
+            Some(peer) => {
+                peer.asked = None;
+                !std::mem::replace(&mut peer.lost, true)
+            }
+            None => false,
+        };
+        if first {
+            self.shared.env.recorder.record(&recorder::Event::PeerLost { peer: id });
+        }
+        self.report_unreachable(id);
+    }
+
+    /// Notes that the peer's address refused the connection. The event is dropped if the inbox is
+    /// full; the election timeout then detects the failure instead.
+    fn gone(&self, id: NodeId) {
+        let (first, was_connected) = match self.lock().get_mut(&id) {
+            Some(peer) => {
+                (!std::mem::replace(&mut peer.gone, true), peer.connected_since.is_some())
+            }
+            None => return,
+        };
+        if first {
+            let name = || self.shared.named(id);
+            match was_connected {
+                true => tracing::warn!(member = name(), "another member refuses connections"),
+                false => tracing::info!(member = name(), "another member is not running yet"),
+            }
+            self.shared.env.recorder.record(&recorder::Event::PeerGone { peer: id });
+        }
+        let _full = self.shared.inbox.try_send(Event::Gone(id));
+    }
+
+    /// Another member says that this one was removed. It repeats this if the inbox is full now.
+    fn told_of_removal(&self) {
+        let _full = self.shared.inbox.try_send(Event::Removed);
+    }
+
+    /// How long a peer has been connected; `None` if it is silent.
+    pub fn connected_for(&self, id: NodeId) -> Option<Duration> {
+        let now = self.shared.env.clock.now();
+        let peers = self.lock();
+        let peer = peers.get(&id)?;
+        let since = peer.connected_since?;
+        (now - peer.heard <= self.shared.election_timeout).then(|| now - since)
+    }
+
+    /// Whether a peer was heard from lately, and has not refused a connection since.
+    pub fn is_in_contact(&self, id: NodeId) -> bool {
+        self.connected_for(id).is_some() && self.lock().get(&id).is_some_and(|peer| !peer.gone)
+    }
+
+    fn last_heard(&self, id: NodeId) -> Option<Mono> {
+        self.lock().get(&id).map(|peer| peer.heard)
+    }
+
+    /// Reports a lost message to the core. If the inbox is full, only the next failure is reported.
+    fn report_unreachable(&self, id: NodeId) {
+        self.shared.metrics.peer_sent_failures_total.with_label_values(&[&hex(id)]).inc();
+        let _full = self.shared.inbox.try_send(Event::Unreachable(id));
+    }
+
+    /// The addresses of a member.
+    pub fn urls(&self, id: NodeId) -> Vec<String> {
+        self.lock().get(&id).map(|peer| peer.urls.clone()).unwrap_or_default()
+    }
+
+    /// The header with which this member identifies itself to another.
+    pub fn header(&self, to: NodeId) -> PeerHeader {
+        PeerHeader {
+            protocol_version: PROTOCOL_VERSION,
+            cluster_id: self.shared.cluster_id,
+            from: self.shared.member_id,
+            to,
+            peer_urls: self.shared.peer_urls.clone(),
+        }
+    }
+}
+
+/// The task that keeps the stream to one peer open.
+struct Link {
+    id: NodeId,
+    urls: Vec<String>,
+    next_url: usize,
+    /// Counts the bytes of messages handed to the transport.
+    sent: IntCounter,
+    peer_awaits: Arc<AtomicBool>,
+    peers: Arc<Peers>,
+    /// The task that asks for the peer's status after its stream ended; there is at most one.
+    question: Option<JoinHandle<()>>,
+    /// Limits the log lines about refusals of the peer.
+    refusals: Rarely,
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        if let Some(question) = self.question.take() {
+            question.abort();
+        }
+    }
+}
+
+impl Link {
+    async fn run(mut self, mut queue: mpsc::Receiver<Message>) {
+        loop {
+            let first = tokio::select! {
+                biased;
+                first = queue.recv() => match first {
+                    Some(first) => Some(first),
+                    None => return,
+                },
+                () = self.peers.shared.env.clock.sleep(self.pause()) => None,
+            };
+            queue = self.stream(first, queue).await;
+            self.ask_after_it();
+            // Messages queued for the broken stream are stale. Raft repeats those that matter.
+            while queue.try_recv().is_ok() {}
+            self.peers.lost(self.id);
+            let pause = self.peers.shared.election_timeout / 10;
+            self.peers.shared.env.clock.sleep(pause).await;
+        }
+    }
+
+    /// The longest silence towards a peer. Members without messages for each other still send a
+    /// sign of life, and learn this way when they are removed.
+    fn pause(&self) -> Duration {
+        self.peers.shared.election_timeout / 2
+    }
+
+    /// Sends until the stream breaks or the peer has been silent for too long. Returns the queue.
+    async fn stream(
+        &mut self,
+        first: Option<Message>,
+        queue: mpsc::Receiver<Message>,
+    ) -> mpsc::Receiver<Message> {
+        let Some(mut client) = self.connect() else { return queue };
+        let header = Some(self.peers.header(self.id));
+        let opening = PeerBatch { header, ..PeerBatch::default() };
+        let (outbox, batches) = Outbox::lend(queue, opening, first, self.ends());
+        {
+            let call = client.messages(batches);
+            let mut call = std::pin::pin!(call);
+            let opened = self.peers.shared.env.clock.now();
+            let mut greets_at = opened + self.pause();
+            loop {
+                let look_at = greets_at.min(self.silent_at(opened));
+                tokio::select! {
+                    biased;
+                    ended = &mut call => {
+                        self.ended(ended.map(|closed| closed.into_inner()));
+                        break;
+                    }
+                    () = self.peers.shared.env.clock.sleep_until(look_at) => {}
+                }
+                let now = self.peers.shared.env.clock.now();
+                if now >= self.silent_at(opened) {
+                    break;
+                }
+                if now >= greets_at {
+                    outbox.greet_if_quiet();
+                    greets_at = now + self.pause();
+                }
+            }
+        }
+        outbox.take_back()
+    }
+
+    fn ends(&self) -> Ends {
+        let shared = self.peers.shared.clone();
+        Ends {
+            clock: shared.env.clock.clone(),
+            peer_awaits: self.peer_awaits.clone(),
+            we_await: Box::new(move || shared.awaits_commit()),
+            sent: self.sent.clone(),
+        }
+    }
+
+    /// Asks why a stream ended. This member may have been removed, and the answer that says so may
+    /// be lost. Or the peer's process has ended, and then a new connection is refused.
+    fn ask_after_it(&mut self) {
+        if self.question.as_ref().is_some_and(|question| !question.is_finished()) {
+            return;
+        }
+        let Some(mut client) = self.connect() else { return };
+        let (id, peers, shared) = (self.id, self.peers.clone(), self.peers.shared.clone());
+        let header = Some(self.peers.header(id));
+        self.question = Some(tokio::spawn(async move {
+            for _ in 0..QUESTIONS_MAX {
+                let answer = tokio::select! {
+                    biased;
+                    answer = client.info(InfoRequest { header: header.clone() }) => answer,
+                    () = shared.env.clock.sleep(shared.election_timeout) => return,
+                };
+                match answer.map(|info| info.into_inner()) {
+                    Ok(info) => {
+                        let ours = info.cluster_id == shared.cluster_id;
+                        if ours && info.removed.contains(&shared.member_id) {
+                            peers.told_of_removal();
+                        }
+                        return;
+                    }
+                    // It runs, although it has nothing to tell.
+                    Err(status) if status.message() == NO_STATE => return,
+                    Err(status) if status.code() == Code::Unavailable => return peers.gone(id),
+                    Err(status) if status.code() == Code::FailedPrecondition => return,
+                    // A process that is stopping may accept a connection and then reset it.
+                    Err(status) => {
+                        let name = || shared.named(id);
+                        tracing::debug!(member = name(), %status, "another member did not answer");
+                    }
+                }
+                shared.env.clock.sleep(shared.election_timeout / 40).await;
+            }
+        }));
+    }
+
+    fn ended(&self, ended: Result<PeerClosed, tonic::Status>) {
+        match ended {
+            Ok(closed) if closed.removed => self.peers.told_of_removal(),
+            Ok(closed) if closed.reason.is_empty() => {}
+            Ok(closed) => {
+                let (name, reason) = (|| self.peers.shared.named(self.id), closed.reason);
+                tracing::warn!(member = name(), reason, "another member closed the connection");
+            }
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                if self.refusals.allows(self.peers.shared.env.clock.now()).is_some() {
+                    let (member, reason) = (self.peers.shared.named(self.id), status.message());
+                    tracing::warn!(member, reason, "another member refuses this one");
+                }
+            }
+            Err(status) => {
+                let name = || self.peers.shared.named(self.id);
+                tracing::debug!(member = name(), %status, "the connection to a member broke");
+            }
+        }
+    }
+
+    /// When to give up a stream because the peer has been silent for an election timeout. A broken
+    /// connection can look alive for as long as the transport retries, so a new one is worth
+    /// trying.
+    fn silent_at(&self, opened: Mono) -> Mono {
+        let heard = self.peers.last_heard(self.id).unwrap_or(opened).max(opened);
+        heard + self.peers.shared.election_timeout
+    }
+
+    /// The next of the peer's addresses.
+    fn connect(&mut self) -> Option<PeerClient<Channel>> {
+        let url = self.urls.get(self.next_url % self.urls.len().max(1))?;
+        self.next_url += 1;
+        self.peers.dialer.dial(url, self.peers.shared.election_timeout)
+    }
+}

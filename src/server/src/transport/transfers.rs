@@ -1,0 +1,236 @@
+//! Tracks the checkpoints in transfer to other members: their files and the log after them are
+//! kept.
+//!
+//! The receiver needs that log once it has loaded the state; without it the whole transfer would be
+//! useless. But the log keeps growing, in memory too, and a receiver may hang or disappear. So a
+//! transfer is given up when its receiver has
+//!
+//! - taken nothing for `PATIENCE_ELECTIONS`, or
+//! - taken fewer bytes than were written to the log since the transfer began, beyond a margin: such
+//!   a receiver can't catch up.
+//!
+//! A slow receiver is fine as long as it is faster than the log grows. If its stream breaks, it
+//! resumes the transfer over a new one. A transfer that was given up must start again.
+
+use detcd_env::clock::Mono;
+use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_raft::message::{Index, NodeId};
+use detcd_storage::checkpoint::Checkpoint;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A receiver must take a piece within this many election timeouts.
+pub const PATIENCE_ELECTIONS: u32 = 15;
+/// After the last piece, the receiver gets this much more time for each record. It has to remove
+/// the compacted ones, and to free its old state.
+const MICROS_PER_RECORD: u64 = 5;
+
+/// The checkpoints that are being sent, at most one to each member.
+#[derive(Default)]
+pub struct Transfers {
+    inner: Mutex<BTreeMap<NodeId, Transfer>>,
+}
+
+struct Transfer {
+    /// The number of the receiver's current stream. Its earlier streams get nothing more.
+    stream: u64,
+    checkpoint: Arc<Checkpoint>,
+    taken_bytes: u64,
+    taken_at: Mono,
+    /// Bytes of all entries that this member had applied when the transfer began.
+    applied_bytes: u64,
+    is_whole: bool,
+}
+
+impl Transfer {
+    /// The time that the receiver may need without taking a piece, because the state is large.
+    fn extra_time(&self) -> Duration {
+        if !self.is_whole {
+            return Duration::ZERO;
+        }
+        let records: u64 = self.checkpoint.manifest.runs.iter().map(|run| run.records).sum();
+        Duration::from_micros(records * MICROS_PER_RECORD)
+    }
+}
+
+/// The current values by which `review` judges a transfer.
+pub struct Moment {
+    pub now: Mono,
+    /// Bytes of all entries that this member has applied.
+    pub applied_bytes: u64,
+    pub patience: Duration,
+    pub margin_bytes: u64,
+}
+
+impl Transfers {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Transfer>> {
+        self.inner.lock().expect("no holder of this lock panics and goes on")
+    }
+
+    /// The runs of these checkpoints, which must not be deleted.
+    pub fn runs(&self) -> BTreeSet<u64> {
+        let inner = self.lock();
+        let runs = inner.values().flat_map(|transfer| &transfer.checkpoint.manifest.runs);
+        runs.map(|run| run.id).collect()
+    }
+
+    /// The oldest checkpoint in transfer. The log after its index must be kept.
+    pub fn oldest_index(&self) -> Option<Index> {
+        self.lock().values().map(|transfer| transfer.checkpoint.manifest.applied_index).min()
+    }
+
+    /// The checkpoint at `index` that a member is receiving; `None` if it was given up.
+    pub fn begun(&self, to: NodeId, index: Index) -> Option<Arc<Checkpoint>> {
+        let inner = self.lock();
+        let transfer = inner.get(&to)?;
+        let is_it = transfer.checkpoint.manifest.applied_index == index;
+        is_it.then(|| transfer.checkpoint.clone())
+    }
+
+    /// Notes that a member starts to receive a checkpoint, or resumes it, over a new stream.
+    /// Returns the number of that stream.
+    pub fn enter(&self, to: NodeId, checkpoint: Arc<Checkpoint>, now: Mono, applied: u64) -> u64 {
+        let mut inner = self.lock();
+        let before = inner.remove(&to);
+        let stream = before.as_ref().map_or(0, |before| before.stream + 1);
+        let goes_on = before.filter(|before| Arc::ptr_eq(&before.checkpoint, &checkpoint));
+        let (taken_bytes, applied_bytes) =
+            goes_on.map_or((0, applied), |before| (before.taken_bytes, before.applied_bytes));
+        let (taken_at, is_whole) = (now, false);
+        let transfer =
+            Transfer { stream, checkpoint, taken_bytes, taken_at, applied_bytes, is_whole };
+        inner.insert(to, transfer);
+        stream
+    }
+
+    /// Notes that the receiver takes the piece at `offset`. `None` if the transfer was given up.
+    pub fn take(&self, to: NodeId, stream: u64, offset: u64, now: Mono) -> Option<Arc<Checkpoint>> {
+        let mut inner = self.lock();
+        let transfer = inner.get_mut(&to).filter(|transfer| transfer.stream == stream)?;
+        (transfer.taken_bytes, transfer.taken_at) = (offset, now);
+        Some(transfer.checkpoint.clone())
+    }
+
+    /// Notes that the receiver has taken the whole checkpoint, and now installs it.
+    pub fn finish(&self, to: NodeId, stream: u64) {
+        let mut inner = self.lock();
+        if let Some(transfer) = inner.get_mut(&to).filter(|transfer| transfer.stream == stream) {
+            transfer.is_whole = true;
+        }
+    }
+
+    /// Ends the transfers that are complete, and gives up those whose receivers hang or are too
+    /// slow. `has_arrived` says whether a member has reached the index of its checkpoint. Returns
+    /// the receivers that were given up, each with the reason.
+    pub fn review(
+        &self,
+        moment: &Moment,
+        has_arrived: impl Fn(NodeId, Index) -> bool,
+    ) -> Vec<(NodeId, &'static str)> {
+        let mut given_up = Vec::new();
+        self.lock().retain(|to, transfer| {
+            let index = transfer.checkpoint.manifest.applied_index;
+            if transfer.is_whole && has_arrived(*to, index) {
+                return false;
+            }
+            let written = moment.applied_bytes.saturating_sub(transfer.applied_bytes);
+            let is_stuck =
+                moment.now - transfer.taken_at >= moment.patience + transfer.extra_time();
+            let is_behind = written > transfer.taken_bytes + moment.margin_bytes;
+            if is_stuck {
+                given_up.push((*to, "it has taken nothing for too long"));
+            } else if is_behind {
+                given_up.push((*to, "it receives less than is written meanwhile"));
+            }
+            !is_stuck && !is_behind
+        });
+        given_up
+    }
+
+    /// The number of transfers.
+    pub fn count(&self) -> usize {
+        self.lock().len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_storage::manifest::Manifest;
+    use detcd_storage::run::RunMeta;
+
+    fn checkpoint(applied_index: Index) -> Arc<Checkpoint> {
+        let manifest = Manifest { applied_index, ..Manifest::default() };
+        Arc::new(Checkpoint { manifest, runs: Vec::new() })
+    }
+
+    fn at(secs: u64) -> Mono {
+        Mono::new(Duration::from_secs(secs))
+    }
+
+    fn moment(secs: u64, applied_bytes: u64) -> Moment {
+        let patience = Duration::from_secs(15);
+        Moment { now: at(secs), applied_bytes, patience, margin_bytes: 100 }
+    }
+
+    #[test]
+    fn a_slow_receiver_that_gains_on_the_log_is_never_given_up() {
+        let transfers = Transfers::default();
+        let begun = checkpoint(7);
+        let mut stream = transfers.enter(1, begun.clone(), at(0), 1_000);
+        for step in 0..1_000 {
+            let secs = 14 * step;
+            // Every other piece comes over a new stream.
+            if step % 2 == 0 {
+                let kept = transfers.begun(1, 7).expect("it goes on");
+                stream = transfers.enter(1, kept, at(secs), 1_000 + 9 * step);
+            }
+            assert!(transfers.take(1, stream, 10 * step, at(secs)).is_some());
+            transfers.review(&moment(secs + 13, 1_000 + 9 * step), |_, _| false);
+            assert_eq!(transfers.oldest_index(), Some(7), "step {step}");
+        }
+        transfers.finish(1, stream);
+        transfers.review(&moment(14_000, 9_900), |_, _| false);
+        assert_eq!(transfers.oldest_index(), Some(7), "it has to load it yet");
+        transfers.review(&moment(14_000, 9_900), |to, index| (to, index) == (1, 7));
+        assert_eq!(transfers.oldest_index(), None);
+    }
+
+    #[test]
+    fn a_large_state_gets_more_time_after_its_last_piece() {
+        let ((first, last), records) = (Default::default(), 10_000_000);
+        let run = RunMeta { id: 1, first, last, records, bytes: 0, live_bytes: 0, fingerprint: 0 };
+        let manifest = Manifest { runs: vec![run], ..Manifest::default() };
+        let large = Arc::new(Checkpoint { manifest, runs: Vec::new() });
+        let transfers = Transfers::default();
+        transfers.enter(1, large.clone(), at(0), 0);
+        transfers.finish(2, transfers.enter(2, large, at(0), 0));
+        for (secs, left) in [(14, 2), (15, 1), (64, 1), (65, 0)] {
+            transfers.review(&moment(secs, 0), |_, _| false);
+            assert_eq!(transfers.count(), left, "after {secs} s");
+        }
+    }
+
+    #[test]
+    fn a_receiver_that_is_stuck_or_falls_behind_holds_nothing_back() {
+        let transfers = Transfers::default();
+        let stuck = transfers.enter(1, checkpoint(7), at(0), 0);
+        let slow = transfers.enter(2, checkpoint(9), at(0), 0);
+        transfers.review(&moment(14, 100), |_, _| true);
+        assert_eq!((transfers.count(), transfers.oldest_index()), (2, Some(7)));
+        assert!(transfers.take(2, slow, 50, at(14)).is_some());
+        transfers.review(&moment(15, 150), |_, _| true);
+        assert_eq!((transfers.count(), transfers.oldest_index()), (1, Some(9)));
+        assert!(transfers.take(1, stuck, 10, at(16)).is_none(), "it begins anew");
+        transfers.review(&moment(15, 151), |_, _| true);
+        assert!(transfers.take(2, slow, 60, at(16)).is_none());
+        // A receiver that opens another stream leaves the old one.
+        let old = transfers.enter(1, checkpoint(11), at(20), 0);
+        let new = transfers.enter(1, checkpoint(12), at(21), 0);
+        assert!(
+            transfers.take(1, old, 0, at(21)).is_none()
+                && transfers.take(1, new, 0, at(21)).is_some()
+        );
+    }
+}

@@ -1,0 +1,434 @@
+//! The checks that a request must pass before it is proposed. They run in etcd's order, so that the
+//! first failure is the same as in etcd (`server/etcdserver/api/v3rpc/key.go`).
+//!
+//! Every request goes through `admit` before it enters the log, whether it comes from a client or
+//! from this program's own locks and elections. Every member can decode and apply an admitted
+//! request, now and after every later restart. Changes of membership have their own check on the
+//! leader, `server/ring/reconfig_check.rs`.
+//!
+//! Two checks are stricter than in etcd, on purpose:
+//! - A range with the end `"\0"` is open-ended also when the deletes and puts of a transaction are
+//!   checked for overlaps. etcd takes this end literally there and misses the overlap.
+//! - A compare with an unknown operator or target is refused. etcd treats an unknown operator as
+//!   satisfied, and an unknown target as equal.
+
+use super::request::Op;
+use crate::auth::ranges::Ranges;
+use detcd_proto::authpb::permission::Type;
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
+use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
+};
+use std::collections::BTreeSet;
+
+/// How deep transactions may be nested, including the outermost one. In a log entry, each
+/// transaction needs two levels of the protobuf decoder, which stops at 100 (prost,
+/// `RECURSION_LIMIT`).
+pub const TXN_DEPTH_MAX: usize = 32;
+/// Limit for the operations and compares in a transaction and all its nested transactions together,
+/// as a multiple of `--max-txn-ops`, which limits a single list.
+pub const TXN_TOTAL_FACTOR: usize = 4;
+
+/// Checks an operation before it becomes a log entry.
+///
+/// # Errors
+/// The error that etcd answers to such a request.
+pub fn admit(op: &Op, max_txn_ops: usize) -> Result<()> {
+    match op {
+        Op::Put(request) => check_put(request),
+        Op::DeleteRange(request) => check_delete_range(request),
+        Op::Txn(request) => check_txn(request, max_txn_ops),
+        Op::Alarm(request) => check_alarm(request),
+        // Apply would take an unknown type for the right to read and write.
+        Op::AuthRoleGrantPermission(request)
+            if request
+                .perm
+                .as_ref()
+                .is_some_and(|perm| Type::try_from(perm.perm_type).is_err()) =>
+        {
+            Err(Error::UnknownEnum("permission type"))
+        }
+        // Apply handles every value of these requests.
+        _ => Ok(()),
+    }
+}
+
+/// Checks a range request.
+pub fn check_range(request: &RangeRequest) -> Result<()> {
+    if request.key.is_empty() {
+        return Err(Error::EmptyKey);
+    }
+    if SortOrder::try_from(request.sort_order).is_err()
+        || SortTarget::try_from(request.sort_target).is_err()
+    {
+        return Err(Error::InvalidSortOption);
+    }
+    Ok(())
+}
+
+/// Why a range can't be streamed: an order or a filter needs the complete answer first.
+pub enum StreamLimit {
+    Order,
+    Filter,
+}
+
+/// Checks a range request that is answered in chunks. Chunks are sent in key order, without
+/// filters.
+pub fn check_range_stream(request: &RangeRequest) -> Result<Option<StreamLimit>> {
+    check_range(request)?;
+    // Without a sort order, the sort target has no effect.
+    let by_key = request.sort_target == SortTarget::Key as i32;
+    let is_sorted = request.sort_order != SortOrder::None as i32;
+    if is_sorted && !(by_key && request.sort_order == SortOrder::Ascend as i32) {
+        return Ok(Some(StreamLimit::Order));
+    }
+    let filters = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
+    Ok(filters.iter().any(|revision| *revision != 0).then_some(StreamLimit::Filter))
+}
+
+/// Checks a write of one key.
+fn check_put(request: &PutRequest) -> Result<()> {
+    if request.key.is_empty() {
+        return Err(Error::EmptyKey);
+    }
+    if request.ignore_value && !request.value.is_empty() {
+        return Err(Error::ValueProvided);
+    }
+    if request.ignore_lease && request.lease != 0 {
+        return Err(Error::LeaseProvided);
+    }
+    Ok(())
+}
+
+/// Checks a deletion.
+fn check_delete_range(request: &DeleteRangeRequest) -> Result<()> {
+    if request.key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
+}
+
+/// Checks an alarm request, so that the log never contains an unknown kind of alarm.
+fn check_alarm(request: &AlarmRequest) -> Result<()> {
+    if AlarmAction::try_from(request.action).is_err() {
+        return Err(Error::UnknownEnum("alarm action"));
+    }
+    if AlarmType::try_from(request.alarm).is_err() {
+        return Err(Error::UnknownEnum("alarm type"));
+    }
+    Ok(())
+}
+
+/// Checks a transaction: first each operation, then whether two operations write the same key.
+pub fn check_txn(request: &TxnRequest, max_ops: usize) -> Result<()> {
+    let mut budget =
+        Budget { levels: TXN_DEPTH_MAX, ops: max_ops.saturating_mul(TXN_TOTAL_FACTOR) };
+    check_ops(request, max_ops, &mut budget)?;
+    Touched::of(&request.success)?;
+    Touched::of(&request.failure)?;
+    Ok(())
+}
+
+/// The remaining limits for a transaction and everything nested in it.
+struct Budget {
+    levels: usize,
+    ops: usize,
+}
+
+/// Checks the compares and operations. As in etcd, the longest of the three lists counts against
+/// `max_ops`, and each nested transaction may use what remains. Because each nested transaction
+/// gets that full remainder, the total could multiply with each level. `budget` therefore limits
+/// the total.
+fn check_ops(request: &TxnRequest, max_ops: usize, budget: &mut Budget) -> Result<()> {
+    let lengths = [request.compare.len(), request.success.len(), request.failure.len()];
+    let longest = lengths.into_iter().fold(0, usize::max);
+    let left = max_ops.checked_sub(longest).ok_or(Error::TooManyOps)?;
+    budget.ops = budget.ops.checked_sub(lengths.iter().sum()).ok_or(Error::TooManyOps)?;
+    budget.levels = budget.levels.checked_sub(1).ok_or(Error::TooManyOps)?;
+    for compare in &request.compare {
+        check_compare(compare)?;
+    }
+    for op in request.success.iter().chain(&request.failure) {
+        check_op(op, left, budget)?;
+    }
+    budget.levels += 1;
+    Ok(())
+}
+
+fn check_compare(compare: &Compare) -> Result<()> {
+    if compare.key.is_empty() {
+        return Err(Error::EmptyKey);
+    }
+    if CompareResult::try_from(compare.result).is_err() {
+        return Err(Error::UnknownEnum("compare result"));
+    }
+    if CompareTarget::try_from(compare.target).is_err() {
+        return Err(Error::UnknownEnum("compare target"));
+    }
+    Ok(())
+}
+
+fn check_op(op: &RequestOp, max_ops: usize, budget: &mut Budget) -> Result<()> {
+    match &op.request {
+        Some(Request::RequestRange(request)) => check_range(request),
+        Some(Request::RequestPut(request)) => check_put(request),
+        Some(Request::RequestDeleteRange(request)) => check_delete_range(request),
+        Some(Request::RequestTxn(request)) => check_ops(request, max_ops, budget),
+        // etcd answers this to an operation without a request.
+        None => Err(Error::KeyNotFound),
+    }
+}
+
+/// The keys that a list of operations may put, and the ranges that it may delete.
+#[derive(Default)]
+struct Touched<'a> {
+    puts: BTreeSet<&'a [u8]>,
+    deletes: Ranges,
+}
+
+impl<'a> Touched<'a> {
+    /// Collects the keys and ranges. Fails if a put writes a key that another put or a delete of
+    /// the same list writes, including nested transactions. Only one branch of a nested transaction
+    /// is executed, so both branches may write the same key. Deletes may overlap, because the
+    /// second one finds nothing.
+    fn of(ops: &'a [RequestOp]) -> Result<Touched<'a>> {
+        let mut touched = Touched::default();
+        for op in ops {
+            if let Some(Request::RequestDeleteRange(delete)) = &op.request {
+                touched.deletes.insert(&delete.key, &delete.range_end);
+            }
+        }
+        for op in ops {
+            if let Some(Request::RequestTxn(txn)) = &op.request {
+                touched.nested(Touched::of(&txn.success)?, Touched::of(&txn.failure)?)?;
+            }
+        }
+        for op in ops {
+            if let Some(Request::RequestPut(put)) = &op.request {
+                touched.put(&put.key)?;
+            }
+        }
+        Ok(touched)
+    }
+
+    fn nested(&mut self, success: Touched<'a>, failure: Touched<'a>) -> Result<()> {
+        for key in &success.puts {
+            self.put(key)?;
+        }
+        for key in failure.puts {
+            if !success.puts.contains(key) {
+                self.put(key)?;
+            }
+        }
+        self.deletes.union(success.deletes);
+        self.deletes.union(failure.deletes);
+        Ok(())
+    }
+
+    fn put(&mut self, key: &'a [u8]) -> Result<()> {
+        if self.deletes.contains(key) || !self.puts.insert(key) {
+            return Err(Error::DuplicateKey);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apply::request;
+    use crate::auth::identity::Identity;
+    use bytes::Bytes;
+    use detcd_proto::raftpb;
+    use prost::Message;
+
+    fn key(text: &str) -> Bytes {
+        Bytes::copy_from_slice(text.as_bytes())
+    }
+
+    fn put(k: &str) -> RequestOp {
+        let put = PutRequest { key: key(k), ..Default::default() };
+        RequestOp { request: Some(Request::RequestPut(put)) }
+    }
+
+    fn delete(k: &str, end: &str) -> RequestOp {
+        let delete = DeleteRangeRequest { key: key(k), range_end: key(end), prev_kv: false };
+        RequestOp { request: Some(Request::RequestDeleteRange(delete)) }
+    }
+
+    fn get(k: &str) -> RequestOp {
+        let range = RangeRequest { key: key(k), ..Default::default() };
+        RequestOp { request: Some(Request::RequestRange(range)) }
+    }
+
+    fn nested(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
+        let txn = TxnRequest { compare: vec![], success, failure };
+        RequestOp { request: Some(Request::RequestTxn(txn)) }
+    }
+
+    fn success(success: Vec<RequestOp>) -> Result<()> {
+        check_txn(&TxnRequest { compare: vec![], success, failure: vec![] }, 128)
+    }
+
+    #[test]
+    fn a_read_needs_a_key_and_known_enums() {
+        let mut range = RangeRequest::default();
+        assert_eq!(check_range(&range), Err(Error::EmptyKey));
+        range.key = key("a");
+        assert_eq!(check_range(&range), Ok(()));
+        // This combination crashes etcd 3.4.23 and 3.5.30.
+        range.sort_order = 1;
+        range.sort_target = 9;
+        assert_eq!(check_range(&range), Err(Error::InvalidSortOption));
+        range.sort_order = 9;
+        range.sort_target = 0;
+        assert_eq!(check_range(&range), Err(Error::InvalidSortOption));
+        range.sort_order = -1;
+        assert_eq!(check_range(&range), Err(Error::InvalidSortOption));
+    }
+
+    #[test]
+    fn chunks_have_key_order_and_no_filter() {
+        let plain = RangeRequest { key: key("a"), ..Default::default() };
+        assert!(matches!(check_range_stream(&plain), Ok(None)));
+        let ascend = RangeRequest { sort_order: 1, ..plain.clone() };
+        assert!(matches!(check_range_stream(&ascend), Ok(None)));
+        let descend = RangeRequest { sort_order: 2, ..plain.clone() };
+        assert!(matches!(check_range_stream(&descend), Ok(Some(StreamLimit::Order))));
+        let by_version = RangeRequest { sort_target: 1, ..ascend };
+        assert!(matches!(check_range_stream(&by_version), Ok(Some(StreamLimit::Order))));
+        let unsorted = RangeRequest { sort_target: 1, ..plain.clone() };
+        assert!(matches!(check_range_stream(&unsorted), Ok(None)));
+        let filter = RangeRequest { max_create_revision: 3, ..plain };
+        assert!(matches!(check_range_stream(&filter), Ok(Some(StreamLimit::Filter))));
+    }
+
+    #[test]
+    fn a_put_says_what_it_keeps_only_once() {
+        let mut request = PutRequest::default();
+        assert_eq!(check_put(&request), Err(Error::EmptyKey));
+        request.key = key("a");
+        request.value = key("v");
+        request.lease = 7;
+        request.ignore_value = true;
+        request.ignore_lease = true;
+        assert_eq!(check_put(&request), Err(Error::ValueProvided));
+        request.value = Bytes::new();
+        assert_eq!(check_put(&request), Err(Error::LeaseProvided));
+        request.lease = 0;
+        assert_eq!(check_put(&request), Ok(()));
+    }
+
+    #[test]
+    fn the_budget_counts_the_longest_list_and_shrinks_inside() {
+        let puts = |n: usize| (0..n).map(|i| put(&format!("{i}"))).collect::<Vec<_>>();
+        assert_eq!(success(puts(128)), Ok(()));
+        assert_eq!(success(puts(129)), Err(Error::TooManyOps));
+        let mut ops = puts(28);
+        ops.push(nested((0..99).map(|i| get(&format!("x{i}"))).collect(), vec![]));
+        assert_eq!(success(ops), Ok(()));
+        let mut ops = puts(28);
+        ops.push(nested(vec![], (0..100).map(|i| get(&format!("x{i}"))).collect()));
+        assert_eq!(success(ops), Err(Error::TooManyOps));
+    }
+
+    #[test]
+    fn all_levels_together_have_a_bound() {
+        let reads = |n: usize| vec![get("a"); n];
+        // Five nested transactions and their operations. Of 4 * 100, the outermost list uses five.
+        let five =
+            |n| TxnRequest { success: vec![nested(reads(n), vec![]); 5], ..Default::default() };
+        assert_eq!(check_txn(&five(79), 100), Ok(()));
+        assert_eq!(check_txn(&five(80), 100), Err(Error::TooManyOps));
+        // The maximum for one list, in all three lists.
+        let compares = vec![Compare { key: key("a"), ..Default::default() }; 100];
+        let full = TxnRequest { compare: compares, success: reads(100), failure: reads(100) };
+        assert_eq!(check_txn(&full, 100), Ok(()));
+        // A tree whose size doubles with each level.
+        let mut tree = get("a");
+        for _ in 0..10 {
+            tree = nested(vec![tree.clone(), tree], vec![]);
+        }
+        assert_eq!(success(vec![tree]), Err(Error::TooManyOps));
+    }
+
+    #[test]
+    fn what_is_admitted_can_be_read_from_the_log() {
+        let deep = |levels: usize| {
+            let inner = (2..levels).fold(put("a"), |op, _| nested(vec![op], vec![]));
+            Op::Txn(TxnRequest { success: vec![nested(vec![inner], vec![])], ..Default::default() })
+        };
+        assert_eq!(admit(&deep(TXN_DEPTH_MAX + 1), 128), Err(Error::TooManyOps));
+        let op = deep(TXN_DEPTH_MAX);
+        assert_eq!(admit(&op, 128), Ok(()));
+        let data = request::encode(1, &Identity::Anonymous, op.clone());
+        // Members of an earlier release decode the entry as one message.
+        let read = raftpb::Request::decode(data).expect("it is not too deep");
+        assert_eq!(read.op, Some(op));
+    }
+
+    #[test]
+    fn failures_come_in_the_order_of_etcd() {
+        let no_key = Compare::default();
+        let empty_op = RequestOp { request: None };
+        let both = TxnRequest {
+            compare: vec![no_key],
+            success: vec![empty_op.clone(), put("a"), put("a")],
+            failure: vec![],
+        };
+        assert_eq!(check_txn(&both, 2), Err(Error::TooManyOps));
+        assert_eq!(check_txn(&both, 3), Err(Error::EmptyKey));
+        let ops = TxnRequest { compare: vec![], ..both };
+        assert_eq!(check_txn(&ops, 3), Err(Error::KeyNotFound));
+        // Duplicates are only looked for if each operation is valid by itself.
+        assert_eq!(success(vec![put("a"), put("a"), put("")]), Err(Error::EmptyKey));
+    }
+
+    #[test]
+    fn comparisons_name_a_known_operator_and_target() {
+        let compare = |result, target| TxnRequest {
+            compare: vec![Compare { result, target, key: key("a"), ..Default::default() }],
+            ..Default::default()
+        };
+        assert_eq!(check_txn(&compare(3, 4), 128), Ok(()));
+        assert_eq!(check_txn(&compare(4, 0), 128), Err(Error::UnknownEnum("compare result")));
+        assert_eq!(check_txn(&compare(0, 5), 128), Err(Error::UnknownEnum("compare target")));
+    }
+
+    #[test]
+    fn puts_meet_neither_puts_nor_deletes() {
+        let duplicate = Err(Error::DuplicateKey);
+        assert_eq!(success(vec![put("a"), put("a")]), duplicate);
+        assert_eq!(success(vec![put("a"), delete("a", "")]), duplicate);
+        assert_eq!(success(vec![put("a"), delete("a", "b")]), duplicate);
+        assert_eq!(success(vec![put("b"), delete("a", "b")]), Ok(()));
+        assert_eq!(success(vec![put("z"), delete("a", "\0")]), duplicate);
+        assert_eq!(success(vec![put("a"), delete("b", "\0")]), Ok(()));
+        assert_eq!(success(vec![put("b"), delete("b", "a")]), Ok(()));
+        assert_eq!(success(vec![put("b"), delete("b", "b")]), Ok(()));
+        assert_eq!(success(vec![put("a"), delete("b", "a")]), Ok(()));
+        assert_eq!(success(vec![delete("a", "c"), delete("b", "d")]), Ok(()));
+        assert_eq!(success(vec![put("a"), get("a")]), Ok(()));
+    }
+
+    #[test]
+    fn branches_of_one_nested_transaction_exclude_each_other() {
+        let duplicate = Err(Error::DuplicateKey);
+        assert_eq!(success(vec![nested(vec![put("a")], vec![put("a")])]), Ok(()));
+        let twice = vec![nested(vec![put("a")], vec![]), nested(vec![], vec![put("a")])];
+        assert_eq!(success(twice), duplicate);
+        assert_eq!(success(vec![nested(vec![put("a")], vec![]), put("a")]), duplicate);
+        assert_eq!(success(vec![nested(vec![delete("a", "")], vec![]), put("a")]), duplicate);
+        assert_eq!(success(vec![nested(vec![put("a")], vec![]), delete("a", "")]), duplicate);
+        assert_eq!(success(vec![nested(vec![put("a")], vec![delete("a", "")])]), Ok(()));
+        let both = TxnRequest { compare: vec![], success: vec![put("a")], failure: vec![put("a")] };
+        assert_eq!(check_txn(&both, 128), Ok(()));
+    }
+}

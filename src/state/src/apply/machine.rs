@@ -1,0 +1,626 @@
+//! `StateMachine`: the replicated state, and how it applies log entries.
+
+use super::operations;
+use super::outcome::{AccessFact, LeaseFact, Outcome, Response, RevisionChanges};
+use super::permission::Judge;
+use super::request::{self, Op};
+use crate::alarm::Alarms;
+use crate::auth::identity::Identity;
+use crate::auth::users::Access;
+use crate::lease::{Grant, Lessor};
+use crate::membership::Members;
+use crate::mvcc::store::Store;
+use crate::mvcc::txn::{Transaction, Written};
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb as api;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
+use detcd_proto::raftpb;
+use detcd_raft::message::{Entry, EntryKind, Index, Term};
+use prost::Message;
+use sha1::{Digest, Sha1};
+use std::time::Duration;
+use std::vec::IntoIter;
+
+/// The last log entry that a state machine has applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    pub index: Index,
+    pub term: Term,
+}
+
+/// An entry that is being applied.
+pub struct Applying {
+    /// The level of its operation (see `operations`).
+    pub level: u32,
+    position: Position,
+    now: Duration,
+    outcome: Outcome,
+    who: Identity,
+    work: Work,
+}
+
+enum Work {
+    Nothing,
+    Op(Op),
+    ConfChange(raftpb::ConfChange),
+    Write(Box<Transaction>),
+    EndLeases(EndLeases),
+}
+
+/// Leases that end one after the other. The keys of each are deleted in a revision of their own.
+struct EndLeases {
+    ids: IntoIter<i64>,
+    /// The lease whose keys are being deleted.
+    ending: Option<(i64, Transaction)>,
+    expired: bool,
+}
+
+/// The replicated state: everything that the log decides.
+///
+/// Invariants:
+/// - Two members at the same `applied` index have equal `state_hash`es.
+/// - A key is attached to a lease exactly if its newest version names that lease.
+pub struct StateMachine {
+    pub store: Store,
+    pub lessor: Lessor,
+    pub members: Members,
+    pub alarms: Alarms,
+    /// Users, roles and permissions.
+    pub access: Access,
+    applied: Position,
+    is_lost: bool,
+    /// An entry is applied partly.
+    is_within_entry: bool,
+    /// The part of the state hash for members and alarms, which change rarely.
+    cluster_hash: u64,
+}
+
+impl StateMachine {
+    pub fn new(store: Store, lessor: Lessor, members: Members, alarms: Alarms) -> StateMachine {
+        StateMachine::at(Position::default(), store, lessor, members, alarms)
+    }
+
+    /// A state machine that has already applied the log up to `applied`.
+    pub fn at(
+        applied: Position,
+        store: Store,
+        lessor: Lessor,
+        members: Members,
+        alarms: Alarms,
+    ) -> StateMachine {
+        let (access, cluster_hash) = (Access::default(), 0);
+        let mut machine = StateMachine {
+            store,
+            lessor,
+            members,
+            alarms,
+            access,
+            applied,
+            is_lost: false,
+            is_within_entry: false,
+            cluster_hash,
+        };
+        machine.hash_cluster();
+        machine
+    }
+
+    /// Creates a placeholder for a lost state. No entry is ever applied to it, and another state
+    /// replaces it later. `members` are the members that are still known.
+    pub fn lost(applied: Position, members: Members, min_ttl_secs: i64) -> StateMachine {
+        let (store, lessor) = (Store::new(), Lessor::new(min_ttl_secs));
+        let machine = StateMachine::at(applied, store, lessor, members, Alarms::default());
+        StateMachine { is_lost: true, ..machine }
+    }
+
+    /// Marks this state as lost: it lacks a value that no other member has either.
+    pub fn lose(&mut self) {
+        self.is_lost = true;
+    }
+
+    /// Whether this is only a placeholder for a lost state.
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    pub fn applied(&self) -> Position {
+        self.applied
+    }
+
+    /// An order-independent hash of everything replicated. Deadlines are not part of it.
+    pub fn state_hash(&self) -> u64 {
+        self.store
+            .state_hash()
+            .wrapping_add(self.lessor.state_hash())
+            .wrapping_add(self.cluster_hash)
+    }
+
+    pub(super) fn hash_cluster(&mut self) {
+        let mut hash = Sha1::new();
+        hash.update(self.members.encode());
+        for alarm in self.alarms.list(AlarmType::None) {
+            hash.update(alarm.member_id.to_be_bytes());
+            hash.update(alarm.alarm.to_be_bytes());
+        }
+        hash.update(self.access.to_kept().encode_to_vec());
+        let digest = hash.finalize();
+        self.cluster_hash =
+            u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 has twenty bytes"));
+    }
+
+    /// The answer with the list of all members.
+    fn member_list(&self) -> Response {
+        Response::Members(self.members.iter().cloned().collect())
+    }
+
+    /// Applies the next entry at once. For tests.
+    pub fn apply(&mut self, entry: &Entry, now: Duration) -> Outcome {
+        let mut applying = self.begin(entry, now).expect("tests apply valid entries");
+        let outcome =
+            self.go_on(&mut applying, &mut usize::MAX.clone()).expect("memory holds every value");
+        outcome.expect("there is no bound")
+    }
+
+    /// Begins to apply the next entry; `go_on` does the work.
+    ///
+    /// `now` is this member's monotonic time. It sets lease deadlines and decides nothing else.
+    ///
+    /// # Errors
+    /// What is wrong with an entry that this program can't have written. Skipping it could make
+    /// this member's state differ from the others'.
+    pub fn begin(&self, entry: &Entry, now: Duration) -> std::result::Result<Applying, String> {
+        assert!(!self.is_lost, "entry {} is applied to a lost state", entry.index);
+        assert_eq!(
+            entry.index,
+            self.applied.index + 1,
+            "entry {} does not follow the applied index {}",
+            entry.index,
+            self.applied.index
+        );
+        if entry.term < self.applied.term {
+            return Err(format!("its term {} follows term {}", entry.term, self.applied.term));
+        }
+        let (id, who, work) = match entry.kind {
+            // The empty entry with which a leader begins its term.
+            EntryKind::Normal if entry.data.is_empty() => (0, Identity::Server, Work::Nothing),
+            EntryKind::Normal => {
+                let request =
+                    request::try_decode(&entry.data).map_err(|error| error.to_string())?;
+                let who = request::who(&request);
+                (request.id, who, Work::Op(request.op.ok_or("its operation is unknown")?))
+            }
+            EntryKind::ConfChange => {
+                // The member that proposed it has checked the permission of its caller.
+                let change = request::try_decode_conf_change(&entry.data);
+                let change = change.ok_or("it is no change of the members")?;
+                (change.id, Identity::Server, Work::ConfChange(change))
+            }
+        };
+        let (mut outcome, mut level) = (Outcome::of(id), 1);
+        if let Work::Op(op) = &work {
+            let operation = operations::of(op);
+            (outcome.op, outcome.touches_data) = (operation.name, operation.touches_data);
+            level = operation.level;
+        }
+        let position = Position { index: entry.index, term: entry.term };
+        Ok(Applying { level, position, now, outcome, who, work })
+    }
+
+    /// Continues to apply an entry. Subtracts the keys that it looks at or changes from `budget`,
+    /// which must not be 0. Returns the outcome once the entry is applied. Until then, readers see
+    /// the revision before it.
+    ///
+    /// # Errors
+    /// Only `Unreadable`: the entry depends on a value that this member can't read now. The next
+    /// call tries again.
+    pub fn go_on(
+        &mut self,
+        applying: &mut Applying,
+        budget: &mut usize,
+    ) -> Result<Option<Outcome>> {
+        let before = std::mem::replace(&mut self.applied, applying.position);
+        let result = match self.work_on(applying, budget).transpose() {
+            Some(Err(Error::Unreadable)) => {
+                self.applied = before;
+                return Err(Error::Unreadable);
+            }
+            None => {
+                self.applied = before;
+                // Compares change nothing, even if they have to wait for a value.
+                self.is_within_entry =
+                    self.store.is_writing() || matches!(applying.work, Work::EndLeases(_));
+                return Ok(None);
+            }
+            Some(result) => result,
+        };
+        if let Err(error) = &result {
+            assert!(error.is_deterministic(), "apply failed with the local failure {error:?}");
+        }
+        self.is_within_entry = false;
+        let outcome = std::mem::replace(&mut applying.outcome, Outcome::of(0));
+        Ok(Some(Outcome { result, ..outcome }))
+    }
+
+    /// Whether an entry is applied partly. Such a state must not be saved or compared.
+    pub fn is_within_entry(&self) -> bool {
+        self.is_within_entry
+    }
+
+    /// Checks whether alarms allow a request, and whether its caller is permitted to send it. Only
+    /// replicated state may decide this: a local setting would make members diverge.
+    fn pass_gates(&self, op: &Op, who: &Identity) -> Result<()> {
+        let operation = operations::of(op);
+        if self.alarms.is_raised(AlarmType::Corrupt) && operation.touches_data {
+            return Err(Error::Corrupt);
+        }
+        if self.alarms.is_raised(AlarmType::Nospace) && operation.cost.bytes() > 0 {
+            return Err(Error::NoSpace);
+        }
+        self.judge(who).check(&operation.needs)
+    }
+
+    /// Decides what a caller may do now.
+    pub fn judge<'a>(&'a self, who: &'a Identity) -> Judge<'a> {
+        Judge { access: &self.access, lessor: &self.lessor, who }
+    }
+
+    /// Refuses reads while the alarm CORRUPT is raised.
+    pub fn check_readable(&self) -> Result<()> {
+        if self.alarms.is_raised(AlarmType::Corrupt) { Err(Error::Corrupt) } else { Ok(()) }
+    }
+
+    /// Executes an entry, or a part of it. Returns None if the entry is not complete.
+    fn work_on(&mut self, applying: &mut Applying, budget: &mut usize) -> Result<Option<Response>> {
+        let Applying { now, outcome, who, work, .. } = applying;
+        if let Work::Op(op) = work {
+            self.pass_gates(op, who)?;
+        }
+        // A put with `ignore_value` may have to wait for the present value, so it stays in `work`.
+        if let Work::Op(Op::Put(request)) = work {
+            let written = self.store.put(request, &|lease| self.lessor.exists(lease))?;
+            return Ok(Some(self.written(written, outcome)));
+        }
+        match std::mem::replace(work, Work::Nothing) {
+            Work::Nothing => return Ok(Some(Response::Done)),
+            Work::ConfChange(change) => return self.apply_conf_change(change, outcome).map(Some),
+            Work::Op(Op::DeleteRange(request)) => {
+                *work = Work::Write(Box::new(Transaction::deletion(request)));
+            }
+            Work::Op(Op::Txn(request)) => *work = Work::Write(Box::new(Transaction::new(request))),
+            Work::Op(Op::LeaseRevoke(request)) => {
+                let ids = Vec::new().into_iter();
+                let ending = Some(self.begin_end(request.id)?);
+                *work = Work::EndLeases(EndLeases { ids, ending, expired: false });
+            }
+            Work::Op(Op::LeaseExpire(expire)) => {
+                let ids = self.expired(expire).into_iter();
+                *work = Work::EndLeases(EndLeases { ids, ending: None, expired: true });
+            }
+            Work::Op(op) => return self.apply_op(op, *now, outcome).map(Some),
+            under_way @ (Work::Write(_) | Work::EndLeases(_)) => *work = under_way,
+        }
+        match work {
+            Work::Write(transaction) => {
+                let lease_exists = &|lease| self.lessor.exists(lease);
+                let written = self.store.write_on(transaction, lease_exists, budget)?;
+                Ok(written.map(|written| self.written(written, outcome)))
+            }
+            Work::EndLeases(leases) => Ok(self.end_leases(leases, outcome, budget)),
+            Work::Nothing | Work::Op(_) | Work::ConfChange(_) => unreachable!("done above"),
+        }
+    }
+
+    fn apply_op(&mut self, op: Op, now: Duration, outcome: &mut Outcome) -> Result<Response> {
+        match op {
+            Op::Compaction(request) => {
+                self.store.compact(request.revision)?;
+                outcome.compacted = true;
+                Ok(Response::Compaction(api::CompactionResponse { header: self.header() }))
+            }
+            Op::LeaseGrant(request) => {
+                let grant = Grant { id: request.id, index: self.applied.index };
+                let ttl = self.lessor.grant(grant, request.ttl, now)?;
+                outcome.leases.push(LeaseFact::Granted { id: request.id, ttl });
+                let (header, id) = (self.header(), request.id);
+                let granted = api::LeaseGrantResponse { header, id, ttl, ..Default::default() };
+                Ok(Response::LeaseGrant(granted))
+            }
+            Op::LeaseCheckpoint(checkpoint) => Ok(self.checkpoint_leases(checkpoint)),
+            Op::Alarm(request) => Ok(self.alarm(&request)),
+            Op::MemberAttributes(attributes) => {
+                self.members.set_attributes(&attributes);
+                self.hash_cluster();
+                Ok(Response::Done)
+            }
+            Op::ClusterVersion(version) => {
+                if !version.version.is_empty() {
+                    self.members.set_cluster_version(&version.version);
+                }
+                self.members.raise_level(version.level);
+                self.hash_cluster();
+                Ok(Response::Done)
+            }
+            Op::Downgrade(downgrade) => {
+                let target = if downgrade.enabled { &*downgrade.target_version } else { "" };
+                self.members.set_downgrade_target(target);
+                self.hash_cluster();
+                Ok(Response::Done)
+            }
+            Op::MemberUpdate(change) => self.apply_conf_change(change, outcome),
+            Op::AuthToken(asked) => self.sign_in(asked, outcome),
+            op => self.change_access(op, outcome),
+        }
+    }
+
+    /// Gives a user a token. It ends with the index of its entry, so that a member which lags
+    /// behind knows that the token may be valid.
+    fn sign_in(&mut self, asked: raftpb::AuthToken, outcome: &mut Outcome) -> Result<Response> {
+        self.access.password_of(&asked.username)?;
+        let token = format!("{}.{}", asked.token, self.applied.index);
+        let (user, issued_at_ms) = (asked.username, asked.issued_at_ms);
+        outcome.access = Some(AccessFact::SignedIn { user, token: token.clone(), issued_at_ms });
+        Ok(Response::Token(token))
+    }
+
+    /// Changes users, roles or permissions.
+    fn change_access(&mut self, op: Op, outcome: &mut Outcome) -> Result<Response> {
+        let access = &mut self.access;
+        let mut fact = AccessFact::Changed;
+        match op {
+            Op::AuthEnable(_) => access.enable()?,
+            Op::AuthDisable(_) => {
+                access.disable();
+                fact = AccessFact::Disabled;
+            }
+            Op::AuthUserAdd(user) => {
+                access.add_user(&user.name, user.hashed_password.into(), user.options)?;
+            }
+            Op::AuthUserDelete(user) => {
+                access.delete_user(&user.name)?;
+                fact = AccessFact::SignedOut(user.name);
+            }
+            Op::AuthUserChangePassword(user) => {
+                access.change_password(&user.name, user.hashed_password.into())?;
+                fact = AccessFact::SignedOut(user.name);
+            }
+            Op::AuthUserGrantRole(grant) => access.grant_role(&grant.user, &grant.role)?,
+            Op::AuthUserRevokeRole(revoke) => access.revoke_role(&revoke.name, &revoke.role)?,
+            Op::AuthRoleAdd(role) => access.add_role(&role.name)?,
+            Op::AuthRoleDelete(role) => access.delete_role(&role.role)?,
+            Op::AuthRoleGrantPermission(grant) => {
+                access.grant_permission(&grant.name, grant.perm.as_ref())?;
+            }
+            Op::AuthRoleRevokePermission(revoke) => {
+                access.revoke_permission(&revoke.role, &revoke.key, &revoke.range_end)?;
+            }
+            op => unreachable!("{} changes no users", operations::of(&op).name),
+        }
+        outcome.access = Some(fact);
+        self.hash_cluster();
+        Ok(Response::Done)
+    }
+
+    /// The answer's header, with the revision only. The member that the client asked adds the rest.
+    fn header(&self) -> Option<api::ResponseHeader> {
+        Some(api::ResponseHeader { revision: self.store.revision(), ..Default::default() })
+    }
+
+    /// Handles changed keys: updates the keys of leases, and keeps the changes for watchers.
+    fn written(&mut self, written: Written, outcome: &mut Outcome) -> Response {
+        let Written { changes, concerns_leases, answer } = written;
+        for change in changes.iter().filter(|_| concerns_leases) {
+            let before = change.prev.as_ref().map_or(0, |kv| kv.lease);
+            let after = if change.deleted { 0 } else { change.kv.lease };
+            if before != after {
+                self.lessor.detach(&change.kv.key, before);
+                self.lessor.attach(&change.kv.key, after);
+            }
+        }
+        if !changes.is_empty() {
+            let revision = self.store.revision();
+            outcome.revisions.push(RevisionChanges { revision, changes });
+        }
+        Response::Written(Box::new(answer))
+    }
+
+    /// Ends a lease. Returns the deletion of its keys.
+    fn begin_end(&mut self, id: i64) -> Result<(i64, Transaction)> {
+        Ok((id, Transaction::deletion_of(self.lessor.revoke(id)?)))
+    }
+
+    /// Ends leases, and deletes the keys of each in one revision. A lease without keys makes no
+    /// revision.
+    fn end_leases(
+        &mut self,
+        leases: &mut EndLeases,
+        outcome: &mut Outcome,
+        budget: &mut usize,
+    ) -> Option<Response> {
+        let EndLeases { ids, ending, expired } = leases;
+        loop {
+            if let Some((id, deletion)) = ending {
+                let written = self.store.write_on(deletion, &|_| false, budget);
+                let written = written.expect("a deletion is never refused")?;
+                let (id, keys, expired) = (*id, written.changes.len(), *expired);
+                self.written(written, outcome);
+                let revision = self.store.revision();
+                outcome.leases.push(LeaseFact::Ended { id, keys, revision, expired });
+            }
+            let Some(id) = ids.next() else {
+                *ending = None;
+                let revoked = api::LeaseRevokeResponse { header: self.header() };
+                return Some(match expired {
+                    true => Response::Done,
+                    false => Response::LeaseRevoke(revoked),
+                });
+            };
+            *ending = self.begin_end(id).ok();
+            if *budget == 0 {
+                return None;
+            }
+            *budget -= 1;
+        }
+    }
+
+    /// The leases to end, which had expired on the leader of a term. If the entry was committed in
+    /// a later term, it ends no lease: the leader of that term may have renewed them (etcd issues
+    /// 12528 and 15247).
+    fn expired(&mut self, expire: raftpb::LeaseExpire) -> Vec<i64> {
+        let named = expire.ids.into_iter().zip(expire.granted_at);
+        let mut due: Vec<Grant> = named.map(|(id, index)| Grant { id, index }).collect();
+        if expire.term != self.applied.term {
+            self.lessor.not_expired(&due);
+            return Vec::new();
+        }
+        // While the proposal was in flight, a client may have revoked a lease and granted another
+        // one with the same id.
+        due.retain(|grant| self.lessor.holds(*grant));
+        due.into_iter().map(|grant| grant.id).collect()
+    }
+
+    fn checkpoint_leases(&mut self, checkpoint: raftpb::LeaseCheckpoint) -> Response {
+        if checkpoint.term == self.applied.term {
+            for lease in checkpoint.leases {
+                let grant = Grant { id: lease.id, index: lease.granted_at };
+                self.lessor.checkpoint(grant, lease.remaining_ttl);
+            }
+        }
+        Response::Done
+    }
+
+    /// Raises or clears alarms. Returns the alarms that the request was about.
+    fn alarm(&mut self, request: &api::AlarmRequest) -> Response {
+        let (member_id, kind) = (request.member_id, request.alarm());
+        let about = vec![AlarmMember { member_id, alarm: kind.into() }];
+        let alarms = match request.action() {
+            AlarmAction::Get => self.alarms.list(kind),
+            AlarmAction::Activate => {
+                self.alarms.activate(member_id, kind);
+                about
+            }
+            AlarmAction::Deactivate => match self.alarms.deactivate(member_id, kind) {
+                true => about,
+                false => Vec::new(),
+            },
+        };
+        self.hash_cluster();
+        Response::Alarms(api::AlarmResponse { header: self.header(), alarms })
+    }
+
+    fn apply_conf_change(
+        &mut self,
+        change: raftpb::ConfChange,
+        outcome: &mut Outcome,
+    ) -> Result<Response> {
+        self.members.validate(&change, usize::MAX)?;
+        self.members.apply(&change);
+        outcome.conf_change = Some(change);
+        self.hash_cluster();
+        Ok(self.member_list())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use detcd_proto::etcdserverpb::compare::CompareResult;
+
+    /// A state machine that applies each request as the next entry of term 1.
+    struct Log {
+        machine: StateMachine,
+    }
+
+    impl Log {
+        fn new() -> Log {
+            let founders = [("a".to_string(), vec!["http://a:1".to_string()])];
+            let members = Members::bootstrap(&founders, "t");
+            let (store, lessor) = (Store::new(), Lessor::new(1));
+            Log { machine: StateMachine::new(store, lessor, members, Alarms::default()) }
+        }
+
+        fn apply(&mut self, term: Term, op: Op) -> Outcome {
+            let index = self.machine.applied().index + 1;
+            let data = request::encode(index, &Identity::Anonymous, op);
+            self.machine
+                .apply(&Entry { index, term, kind: EntryKind::Normal, data }, Duration::ZERO)
+        }
+
+        fn grant(&mut self, id: i64) -> u64 {
+            let op = Op::LeaseGrant(api::LeaseGrantRequest { id, ttl: 60 });
+            self.apply(1, op).result.expect("a free id");
+            self.machine.applied().index
+        }
+
+        fn put(&mut self, key: &'static str, lease: i64) -> Outcome {
+            let key = Bytes::from_static(key.as_bytes());
+            self.apply(1, Op::Put(api::PutRequest { key, lease, ..Default::default() }))
+        }
+    }
+
+    fn expiry(term: Term, id: i64, granted_at: u64) -> Op {
+        Op::LeaseExpire(raftpb::LeaseExpire { term, ids: vec![id], granted_at: vec![granted_at] })
+    }
+
+    #[test]
+    fn a_late_expiry_spares_a_new_lease_under_the_same_id() {
+        let mut log = Log::new();
+        let first = log.grant(7);
+        log.apply(1, Op::LeaseRevoke(api::LeaseRevokeRequest { id: 7 })).result.expect("granted");
+        let second = log.grant(7);
+        log.put("a", 7).result.expect("the lease is there");
+        assert_eq!(log.apply(1, expiry(1, 7, first)).leases, []);
+        assert_eq!(log.apply(1, expiry(2, 7, second)).leases, [], "decided in another term");
+        assert!(log.machine.lessor.exists(7));
+        let ended = LeaseFact::Ended { id: 7, keys: 1, revision: 3, expired: true };
+        assert_eq!(log.apply(1, expiry(1, 7, second)).leases, [ended]);
+    }
+
+    #[test]
+    fn a_state_is_whole_until_the_first_write_of_an_entry() {
+        let mut log = Log::new();
+        for key in ["a", "b", "c"] {
+            log.put(key, 0).result.expect("a sound put");
+        }
+        let (key, range_end) = (Bytes::from("a"), Bytes::from("z"));
+        let delete = api::DeleteRangeRequest { key: key.clone(), range_end, prev_kv: false };
+        let compare =
+            api::Compare { key, range_end: delete.range_end.clone(), ..Default::default() };
+        // No key has version 0.
+        let compare = api::Compare { result: CompareResult::NotEqual as i32, ..compare };
+        let op = Some(api::request_op::Request::RequestDeleteRange(delete));
+        let success = vec![api::RequestOp { request: op }];
+        let txn = api::TxnRequest { compare: vec![compare], success, failure: vec![] };
+        let index = log.machine.applied().index + 1;
+        let data = request::encode(index, &Identity::Anonymous, Op::Txn(txn));
+        let entry = Entry { index, term: 1, kind: EntryKind::Normal, data };
+        let mut applying = log.machine.begin(&entry, Duration::ZERO).expect("a valid entry");
+        let mut seen = Vec::new();
+        while log.machine.go_on(&mut applying, &mut 1).expect("in memory").is_none() {
+            seen.push((log.machine.is_within_entry(), log.machine.applied().index));
+        }
+        let whole = seen.iter().filter(|(is_within, _)| !is_within).count();
+        assert!(whole >= 3 && seen.len() > whole && seen.is_sorted(), "{seen:?}");
+        assert!(seen.iter().all(|(_, applied)| *applied == index - 1), "{seen:?}");
+        assert!(!log.machine.is_within_entry());
+        assert_eq!(log.machine.store.key_count(), 0);
+    }
+
+    #[test]
+    fn the_end_of_a_lease_takes_a_revision_only_with_keys() {
+        let mut log = Log::new();
+        log.grant(7);
+        log.grant(8);
+        log.put("a", 7).result.expect("the lease is there");
+        log.put("b", 7).result.expect("the lease is there");
+        log.put("b", 8).result.expect("a key moves to another lease");
+        let ended = log.apply(1, Op::LeaseRevoke(api::LeaseRevokeRequest { id: 7 }));
+        let gone: Vec<_> = ended.revisions[0].changes.iter().map(|c| c.kv.key.clone()).collect();
+        assert_eq!((ended.revisions[0].revision, gone), (5, vec![Bytes::from("a")]));
+        log.grant(9);
+        let ended = log.apply(1, Op::LeaseRevoke(api::LeaseRevokeRequest { id: 9 }));
+        assert!(ended.revisions.is_empty());
+        assert_eq!(log.machine.store.revision(), 5);
+        assert_eq!(log.put("c", 9).result.unwrap_err(), Error::LeaseNotFound);
+    }
+}

@@ -1,0 +1,116 @@
+//! The table of operations: for each request in the log its name, its cost, which alarms stop it,
+//! what its caller must be permitted to do, and since when members know it.
+//!
+//! A new operation without an answer to each of these questions does not compile.
+
+use super::request::Op;
+use crate::alarm::{LEASE_COST_BYTES, put_cost_bytes, txn_cost_bytes};
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+
+/// The newest level that this build knows. It grows when operations are added, when an old one gets
+/// another effect, or when members treat each other's messages or files in a new way. Nothing of a
+/// level is used before every member has it.
+pub const LEVEL: u32 = 4;
+/// The level at which checkpoints may be compressed.
+pub const COMPRESSED_CHECKPOINTS: u32 = 3;
+/// The level at which a leader ignores a proposal that was sent to it in an earlier term.
+pub const PROPOSALS_OF_ONE_TERM: u32 = 4;
+
+/// One row of the table.
+pub struct Operation<'a> {
+    /// The name in etcd's metrics.
+    pub name: &'static str,
+    /// It reads or writes data. So the alarm CORRUPT stops it, and a member whose state is doubtful
+    /// can't answer it.
+    pub touches_data: bool,
+    pub cost: Cost<'a>,
+    pub needs: Needs<'a>,
+    pub level: u32,
+}
+
+/// What an operation counts against the quota. One that costs nothing is still allowed while
+/// NOSPACE is raised (etcd, `etcdserver/apply`, `quotaApplier`).
+pub enum Cost<'a> {
+    Nothing,
+    Lease,
+    Put(&'a PutRequest),
+    Txn(&'a TxnRequest),
+}
+
+/// What the caller of an operation must be permitted to do.
+pub enum Needs<'a> {
+    /// Anybody may do it.
+    Nothing,
+    /// Only members do it by themselves.
+    Server,
+    /// Any user.
+    User,
+    /// A user with the role `root`.
+    Admin,
+    Put(&'a PutRequest),
+    Delete(&'a DeleteRangeRequest),
+    Txn(&'a TxnRequest),
+    /// To write all keys of a lease.
+    Lease(i64),
+}
+
+impl Cost<'_> {
+    pub fn bytes(&self) -> u64 {
+        match self {
+            Cost::Nothing => 0,
+            Cost::Lease => LEASE_COST_BYTES,
+            Cost::Put(put) => put_cost_bytes(put),
+            Cost::Txn(txn) => txn_cost_bytes(txn),
+        }
+    }
+}
+
+/// The row of an operation.
+pub fn of(op: &Op) -> Operation<'_> {
+    match op {
+        Op::Put(put) => data("Put", Cost::Put(put), Needs::Put(put)),
+        Op::DeleteRange(delete) => data("DeleteRange", Cost::Nothing, Needs::Delete(delete)),
+        Op::Txn(txn) => data("Txn", Cost::Txn(txn), Needs::Txn(txn)),
+        Op::Compaction(_) => data("Compaction", Cost::Nothing, Needs::Admin),
+        Op::LeaseGrant(_) => data("LeaseGrant", Cost::Lease, Needs::User),
+        Op::LeaseRevoke(lease) => data("LeaseRevoke", Cost::Nothing, Needs::Lease(lease.id)),
+        Op::LeaseExpire(_) => cluster("LeaseExpire", Needs::Server),
+        Op::LeaseCheckpoint(_) => cluster("LeaseCheckpoint", Needs::Server),
+        Op::Alarm(alarm) => match alarm.action() {
+            AlarmAction::Get => cluster("Alarm", Needs::User),
+            AlarmAction::Activate | AlarmAction::Deactivate => cluster("Alarm", Needs::Admin),
+        },
+        Op::MemberAttributes(_) => cluster("ClusterMemberAttrSet", Needs::Server),
+        Op::ClusterVersion(_) => cluster("ClusterVersionSet", Needs::Server),
+        Op::Downgrade(_) => cluster("DowngradeInfoSet", Needs::Admin),
+        Op::MemberUpdate(_) => cluster("MemberUpdate", Needs::Admin),
+        Op::AuthEnable(_) => access("AuthEnable", Needs::Admin),
+        Op::AuthDisable(_) => access("AuthDisable", Needs::Admin),
+        Op::AuthUserAdd(_) => access("AuthUserAdd", Needs::Admin),
+        Op::AuthUserDelete(_) => access("AuthUserDelete", Needs::Admin),
+        Op::AuthUserChangePassword(_) => access("AuthUserChangePassword", Needs::Admin),
+        Op::AuthUserGrantRole(_) => access("AuthUserGrantRole", Needs::Admin),
+        Op::AuthUserRevokeRole(_) => access("AuthUserRevokeRole", Needs::Admin),
+        Op::AuthRoleAdd(_) => access("AuthRoleAdd", Needs::Admin),
+        Op::AuthRoleDelete(_) => access("AuthRoleDelete", Needs::Admin),
+        Op::AuthRoleGrantPermission(_) => access("AuthRoleGrantPermission", Needs::Admin),
+        Op::AuthRoleRevokePermission(_) => access("AuthRoleRevokePermission", Needs::Admin),
+        // The member that proposes it has checked the password.
+        Op::AuthToken(_) => access("Authenticate", Needs::Nothing),
+    }
+}
+
+fn data<'a>(name: &'static str, cost: Cost<'a>, needs: Needs<'a>) -> Operation<'a> {
+    Operation { name, touches_data: true, cost, needs, level: 1 }
+}
+
+/// An operation on the cluster itself.
+fn cluster<'a>(name: &'static str, needs: Needs<'a>) -> Operation<'a> {
+    Operation { name, touches_data: false, cost: Cost::Nothing, needs, level: 1 }
+}
+
+/// An operation on users and roles.
+fn access<'a>(name: &'static str, needs: Needs<'a>) -> Operation<'a> {
+    Operation { level: 2, ..cluster(name, needs) }
+}

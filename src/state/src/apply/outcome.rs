@@ -1,0 +1,102 @@
+//! `Outcome`: the result of applying one entry.
+
+use crate::mvcc::answer::Answer;
+use crate::mvcc::change::Change;
+use detcd_proto::error::Result;
+use detcd_proto::{etcdserverpb as api, raftpb};
+use std::sync::Arc;
+
+/// The answer to a request. Its header has the revision at which the request was applied; the
+/// member that the client asked adds the rest.
+#[derive(Debug)]
+pub enum Response {
+    /// Keys were put or deleted. The member that the client asked reads the rest of the answer.
+    Written(Box<Answer>),
+    Compaction(api::CompactionResponse),
+    LeaseGrant(api::LeaseGrantResponse),
+    LeaseRevoke(api::LeaseRevokeResponse),
+    Alarms(api::AlarmResponse),
+    Members(Vec<raftpb::Member>),
+    /// The token of a user who has shown their password.
+    Token(String),
+    /// The entry was applied, and there is nothing to return.
+    Done,
+}
+
+/// The changes of one revision, shared by all watchers that get them.
+#[derive(Clone, Debug)]
+pub struct RevisionChanges {
+    pub revision: i64,
+    pub changes: Arc<Vec<Change>>,
+}
+
+/// The grant or the end of a lease, for the recorder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseFact {
+    Granted {
+        id: i64,
+        ttl: i64,
+    },
+    /// `keys` keys were deleted with it, in `revision` if there were any.
+    Ended {
+        id: i64,
+        keys: usize,
+        revision: i64,
+        expired: bool,
+    },
+}
+
+/// A change of what callers may do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccessFact {
+    /// Users, roles or permissions have changed.
+    Changed,
+    /// Permissions are no longer checked, and all tokens end.
+    Disabled,
+    SignedIn {
+        user: String,
+        token: String,
+        /// Milliseconds since 1970; 0 if that is not known.
+        issued_at_ms: u64,
+    },
+    /// A user is gone or has another password, and their tokens end.
+    SignedOut(String),
+}
+
+/// The outcome of one entry.
+#[derive(Debug)]
+pub struct Outcome {
+    /// The request's id; 0 for an entry without a waiting caller.
+    pub request_id: u64,
+    /// The name of the operation as in etcd; empty for the first entry of a term.
+    pub op: &'static str,
+    /// The request read or wrote keys or leases, so its answer depends on them.
+    pub touches_data: bool,
+    pub result: Result<Response>,
+    /// The changes for watchers, one element for each new revision, in order.
+    pub revisions: Vec<RevisionChanges>,
+    /// The leases that were granted or ended, in order.
+    pub leases: Vec<LeaseFact>,
+    pub access: Option<AccessFact>,
+    /// The compact revision has changed, so physical removal has work to do.
+    pub compacted: bool,
+    /// An accepted change of membership, for the consensus core and the transport.
+    pub conf_change: Option<raftpb::ConfChange>,
+}
+
+impl Outcome {
+    /// The outcome of an entry that changes nothing.
+    pub fn of(request_id: u64) -> Outcome {
+        Outcome {
+            request_id,
+            op: "",
+            touches_data: false,
+            result: Ok(Response::Done),
+            revisions: Vec::new(),
+            leases: Vec::new(),
+            access: None,
+            compacted: false,
+            conf_change: None,
+        }
+    }
+}

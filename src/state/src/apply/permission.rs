@@ -1,0 +1,179 @@
+//! Decides whether the caller of an operation is permitted to do it. Apply asks for each entry, and
+//! the calls that only read ask while they hold the state.
+
+use super::operations::Needs;
+use crate::auth::identity::Identity;
+use crate::auth::users::Access;
+use crate::lease::Lessor;
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+
+/// What the decision depends on.
+pub struct Judge<'a> {
+    pub access: &'a Access,
+    pub lessor: &'a Lessor,
+    pub who: &'a Identity,
+}
+
+impl Judge<'_> {
+    /// # Errors
+    /// Why the caller may not do it.
+    pub fn check(&self, needs: &Needs) -> Result<()> {
+        if !self.access.is_enabled() {
+            return Ok(());
+        }
+        // A wrong token is never taken for none.
+        if *self.who == Identity::BadToken {
+            return Err(Error::InvalidAuthToken);
+        }
+        match needs {
+            Needs::Nothing => Ok(()),
+            Needs::Server => match self.who {
+                Identity::Server => Ok(()),
+                _ => Err(Error::PermissionDenied),
+            },
+            Needs::User => self.access.is_user(self.who),
+            Needs::Admin => self.access.is_admin(self.who),
+            Needs::Put(put) => self.check_put(put),
+            Needs::Delete(delete) => self.check_delete(delete),
+            Needs::Txn(txn) => self.check_txn(txn),
+            Needs::Lease(id) => self.check_lease(*id),
+        }
+    }
+
+    fn check_put(&self, put: &PutRequest) -> Result<()> {
+        self.access.may_write(self.who, &put.key, &[])?;
+        // Whoever can't revoke a lease may not attach a key to it either.
+        if put.lease != 0 {
+            self.check_lease(put.lease)?;
+        }
+        if put.prev_kv { self.access.may_read(self.who, &put.key, &[]) } else { Ok(()) }
+    }
+
+    fn check_delete(&self, delete: &DeleteRangeRequest) -> Result<()> {
+        if delete.prev_kv {
+            self.access.may_read(self.who, &delete.key, &delete.range_end)?;
+        }
+        self.access.may_write(self.who, &delete.key, &delete.range_end)
+    }
+
+    /// A transaction needs what each of its compares and operations needs, in both branches.
+    fn check_txn(&self, txn: &TxnRequest) -> Result<()> {
+        for compare in &txn.compare {
+            self.access.may_read(self.who, &compare.key, &compare.range_end)?;
+        }
+        txn.success.iter().chain(&txn.failure).try_for_each(|op| self.check_op(op))
+    }
+
+    fn check_op(&self, op: &RequestOp) -> Result<()> {
+        match &op.request {
+            Some(Request::RequestRange(range)) => {
+                self.access.may_read(self.who, &range.key, &range.range_end)
+            }
+            Some(Request::RequestPut(put)) => self.check_put(put),
+            Some(Request::RequestDeleteRange(delete)) => self.check_delete(delete),
+            Some(Request::RequestTxn(txn)) => self.check_txn(txn),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the caller may write all keys that are attached to a lease.
+    fn check_lease(&self, id: i64) -> Result<()> {
+        self.access.is_user(self.who)?;
+        self.each_key(id, |key| self.access.may_write(self.who, key, &[]))
+    }
+
+    /// Whether the caller may read all keys that are attached to a lease.
+    pub fn check_lease_keys(&self, id: i64) -> Result<()> {
+        self.access.is_user(self.who)?;
+        self.each_key(id, |key| self.access.may_read(self.who, key, &[]))
+    }
+
+    fn each_key(&self, id: i64, check: impl Fn(&[u8]) -> Result<()>) -> Result<()> {
+        if self.access.is_admin(self.who).is_ok() {
+            return Ok(());
+        }
+        self.lessor.keys(id).try_for_each(|key| check(key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::users::ROOT;
+    use crate::lease::Grant;
+    use bytes::Bytes;
+    use detcd_proto::authpb::Permission;
+    use detcd_proto::authpb::permission::Type;
+    use detcd_proto::etcdserverpb::{Compare, RangeRequest};
+    use std::time::Duration;
+
+    const MINE: Bytes = Bytes::from_static(b"mine");
+    const OTHER: Bytes = Bytes::from_static(b"other");
+
+    /// `ann` may read and write `mine`, and read nothing else. Lease 1 holds both keys.
+    fn world() -> (Access, Lessor) {
+        let mut access = Access::default();
+        for name in [ROOT, "ann"] {
+            access.add_user(name, Bytes::new(), None).expect("a new user");
+        }
+        access.grant_role(ROOT, ROOT).expect("root exists");
+        access.add_role("own").expect("a new role");
+        let all = Permission { perm_type: Type::Readwrite.into(), key: MINE, ..Default::default() };
+        access.grant_permission("own", Some(&all)).expect("a range");
+        access.grant_role("ann", "own").expect("both exist");
+        access.enable().expect("root is there");
+        let mut lessor = Lessor::new(1);
+        for id in [1, 2] {
+            lessor.grant(Grant { id, index: 1 }, 60, Duration::ZERO).expect("a new lease");
+        }
+        lessor.attach(&MINE, 1);
+        lessor.attach(&OTHER, 1);
+        (access, lessor)
+    }
+
+    fn refused(needs: &Needs) -> bool {
+        let (access, lessor) = world();
+        let user = |name| Identity::user(name, access.revision());
+        let check = |who| Judge { access: &access, lessor: &lessor, who: &who }.check(needs);
+        assert_eq!(check(user(ROOT)), Ok(()));
+        assert_eq!(check(Identity::Anonymous), Err(Error::UserEmpty));
+        assert_eq!(check(Identity::BadToken), Err(Error::InvalidAuthToken));
+        match check(user("ann")) {
+            Ok(()) => false,
+            Err(error) => {
+                assert_eq!(error, Error::PermissionDenied);
+                true
+            }
+        }
+    }
+
+    fn op(request: Request) -> RequestOp {
+        RequestOp { request: Some(request) }
+    }
+
+    #[test]
+    fn a_put_needs_its_key_and_all_keys_of_its_lease() {
+        let put = |key, lease| PutRequest { key, lease, prev_kv: true, ..Default::default() };
+        assert!(!refused(&Needs::Put(&put(MINE, 0))));
+        assert!(refused(&Needs::Put(&put(OTHER, 0))));
+        assert!(!refused(&Needs::Put(&put(MINE, 2))));
+        assert!(refused(&Needs::Put(&put(MINE, 1))), "the lease holds a key of somebody else");
+        assert!(refused(&Needs::Lease(1)));
+        assert!(!refused(&Needs::Lease(2)));
+    }
+
+    #[test]
+    fn a_transaction_needs_all_that_is_in_it_however_deep() {
+        let read = |key| Request::RequestRange(RangeRequest { key, ..Default::default() });
+        let nest = |request| {
+            let inner = TxnRequest { failure: vec![op(request)], ..Default::default() };
+            TxnRequest { success: vec![op(Request::RequestTxn(inner))], ..Default::default() }
+        };
+        assert!(!refused(&Needs::Txn(&nest(read(MINE)))));
+        assert!(refused(&Needs::Txn(&nest(read(OTHER)))));
+        let compare = vec![Compare { key: OTHER, ..Default::default() }];
+        assert!(refused(&Needs::Txn(&TxnRequest { compare, ..Default::default() })));
+    }
+}

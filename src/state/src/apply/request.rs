@@ -1,0 +1,137 @@
+//! Encodes requests as log entries, and decodes them.
+
+use crate::auth::identity::Identity;
+use bytes::Bytes;
+use detcd_proto::etcdserverpb::TxnRequest;
+use detcd_proto::raftpb::{self, ConfChangeKind};
+use detcd_raft::message::ConfChange;
+use prost::{DecodeError, Message};
+
+pub use detcd_proto::raftpb::request::Op;
+
+/// Builds the bytes of a log entry of kind Normal.
+pub fn encode(id: u64, who: &Identity, op: Op) -> Bytes {
+    let mut request = raftpb::Request { id, op: Some(op), ..Default::default() };
+    match who {
+        Identity::Anonymous | Identity::Unchecked(_) | Identity::BadToken => {}
+        Identity::User(user) => {
+            (request.username, request.auth_revision) = (user.name.to_string(), user.revision);
+        }
+        Identity::Member(_) | Identity::Server => request.by_server = true,
+    }
+    Bytes::from(request.encode_to_vec())
+}
+
+/// Who has sent a request.
+pub fn who(request: &raftpb::Request) -> Identity {
+    match request {
+        raftpb::Request { by_server: true, .. } => Identity::Server,
+        raftpb::Request { auth_revision: 0, .. } => Identity::Anonymous,
+        request => Identity::user(&request.username, request.auth_revision),
+    }
+}
+
+/// Reads a log entry of kind Normal that is known to be valid. For tests.
+///
+/// # Panics
+/// When the bytes are invalid.
+pub fn decode(data: &Bytes) -> raftpb::Request {
+    try_decode(data).unwrap_or_else(|error| {
+        panic!("a log entry of {} bytes does not decode: {error}", data.len())
+    })
+}
+
+/// A request in the log, with its transaction left encoded.
+#[derive(Clone, PartialEq, Message)]
+struct Envelope {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(string, tag = "2")]
+    username: String,
+    #[prost(uint64, tag = "3")]
+    auth_revision: u64,
+    #[prost(bool, tag = "4")]
+    by_server: bool,
+    #[prost(bytes = "bytes", optional, tag = "12")]
+    txn: Option<Bytes>,
+}
+
+/// Decodes any bytes that may be a log entry of kind Normal.
+///
+/// The protobuf decoder limits how deep messages may be nested. A transaction that is too deep
+/// is decoded on its own. It may then use all levels, as it could when the client sent it.
+///
+/// # Errors
+/// A description of what is invalid in the bytes.
+pub fn try_decode(data: &Bytes) -> Result<raftpb::Request, DecodeError> {
+    raftpb::Request::decode(data.clone()).or_else(|error| {
+        let Envelope { id, username, auth_revision, by_server, txn } =
+            Envelope::decode(data.clone())?;
+        let op = Some(Op::Txn(TxnRequest::decode(txn.ok_or(error)?)?));
+        Ok(raftpb::Request { id, username, auth_revision, by_server, op })
+    })
+}
+
+/// Builds the bytes of a log entry of kind ConfChange.
+pub fn encode_conf_change(change: &raftpb::ConfChange) -> Bytes {
+    Bytes::from(change.encode_to_vec())
+}
+
+/// Reads a log entry of kind ConfChange; `None` if the bytes are invalid.
+pub fn try_decode_conf_change(data: &Bytes) -> Option<raftpb::ConfChange> {
+    raftpb::ConfChange::decode(data.clone()).ok()
+}
+
+/// The change of the consensus core's configuration that belongs to a change of membership. None
+/// for a change of addresses, or if no member is given.
+pub fn core_change(change: &raftpb::ConfChange) -> Option<ConfChange> {
+    let id = change.member.as_ref()?.id;
+    match ConfChangeKind::try_from(change.kind).ok()? {
+        ConfChangeKind::AddVoter => Some(ConfChange::AddVoter(id)),
+        ConfChangeKind::AddLearner => Some(ConfChange::AddLearner(id)),
+        ConfChangeKind::Promote => Some(ConfChange::Promote(id)),
+        ConfChangeKind::Remove => Some(ConfChange::Remove(id)),
+        ConfChangeKind::Update => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_proto::etcdserverpb::request_op::Request;
+    use detcd_proto::etcdserverpb::{PutRequest, RequestOp};
+
+    fn nested(depth: usize) -> TxnRequest {
+        let mut txn = TxnRequest::default();
+        for _ in 1..depth {
+            let op = RequestOp { request: Some(Request::RequestTxn(txn)) };
+            txn = TxnRequest { success: vec![op], ..Default::default() };
+        }
+        txn
+    }
+
+    #[test]
+    fn the_log_reads_every_transaction_that_the_client_port_reads() {
+        let readable = |depth| TxnRequest::decode(&nested(depth).encode_to_vec()[..]).is_ok();
+        let deepest = (1..100).take_while(|depth| readable(*depth)).last().expect("a flat one is");
+        let op = Op::Txn(nested(deepest));
+        let data = encode(7, &Identity::Anonymous, op.clone());
+        assert!(raftpb::Request::decode(data.clone()).is_err(), "as one message it is too deep");
+        assert_eq!(decode(&data), raftpb::Request { id: 7, op: Some(op), ..Default::default() });
+    }
+
+    #[test]
+    fn requests_without_a_transaction_keep_all_their_fields() {
+        let put = PutRequest { key: "a".into(), value: "b".into(), ..Default::default() };
+        let request = raftpb::Request {
+            id: 7,
+            username: "u".into(),
+            auth_revision: 3,
+            by_server: true,
+            op: Some(Op::Put(put)),
+        };
+        assert_eq!(decode(&request.encode_to_vec().into()), request);
+        let txn = raftpb::Request { op: Some(Op::Txn(nested(2))), ..request };
+        assert_eq!(decode(&txn.encode_to_vec().into()), txn);
+    }
+}

@@ -1,0 +1,601 @@
+//! Users, their roles, and what these permit.
+//!
+//! The rules, the order of the checks and the errors are those of etcd (`server/auth/store.go`).
+
+use super::identity::{ANY_REVISION, Fingerprint, Identity, User as Asker};
+use super::kept::{KeptAuth, KeptItem};
+use super::ranges::Ranges;
+use bytes::Bytes;
+use detcd_proto::authpb::permission::Type;
+use detcd_proto::authpb::{Permission, Role, User, UserAddOptions};
+use detcd_proto::error::{Error, Result};
+use prost::Message;
+use std::collections::BTreeMap;
+
+/// The user and the role that may do everything. Both have this name.
+pub const ROOT: &str = "root";
+/// The revision before the first change.
+const FIRST_REVISION: u64 = 1;
+
+/// The names of the settings in etcd's database.
+const ENABLED: &[u8] = b"authEnabled";
+const REVISION: &[u8] = b"authRevision";
+
+/// Users and roles, and whether they are checked at all.
+///
+/// Invariants:
+/// - `allowed` has exactly the users, each with what their roles permit now;
+/// - the revision grows with every change.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    /// Not set until it is changed for the first time.
+    enabled: Option<bool>,
+    revision: Option<u64>,
+    users: BTreeMap<String, User>,
+    roles: BTreeMap<String, Role>,
+    allowed: BTreeMap<String, Allowed>,
+    /// For each user, a revision since which their password was not set. The same hash may be set
+    /// again, so its fingerprint does not tell. This is not stored: after a load it is the loaded
+    /// revision. Members differ in it, and so apply must not depend on it.
+    password_since: BTreeMap<String, u64>,
+}
+
+impl PartialEq for Access {
+    /// Compares what all members agree on.
+    fn eq(&self, other: &Access) -> bool {
+        let Access { enabled, revision, users, roles, allowed, password_since: _ } = self;
+        (enabled, revision, users, roles, allowed)
+            == (&other.enabled, &other.revision, &other.users, &other.roles, &other.allowed)
+    }
+}
+
+/// What one user may do with keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Allowed {
+    password: Fingerprint,
+    everything: bool,
+    read: Ranges,
+    write: Ranges,
+}
+
+impl Access {
+    pub fn is_enabled(&self) -> bool {
+        self.enabled == Some(true)
+    }
+
+    /// Counts the changes of users and roles.
+    pub fn revision(&self) -> u64 {
+        self.revision.unwrap_or(FIRST_REVISION)
+    }
+
+    // --- permissions ---
+
+    /// Checks whether somebody may read a range of keys.
+    pub fn may_read(&self, who: &Identity, key: &[u8], range_end: &[u8]) -> Result<()> {
+        self.may(who, |allowed| allowed.read.covers(key, range_end))
+    }
+
+    /// Checks whether somebody may change or delete a range of keys.
+    pub fn may_write(&self, who: &Identity, key: &[u8], range_end: &[u8]) -> Result<()> {
+        self.may(who, |allowed| allowed.write.covers(key, range_end))
+    }
+
+    fn may(&self, who: &Identity, is_covered: impl Fn(&Allowed) -> bool) -> Result<()> {
+        let Some(user) = self.checked(who)? else { return Ok(()) };
+        self.check_revision(user)?;
+        match self.allowed.get(&*user.name) {
+            Some(allowed) if allowed.everything || is_covered(allowed) => Ok(()),
+            _ => Err(Error::PermissionDenied),
+        }
+    }
+
+    /// Checks that users and roles are as they were when this caller was identified. So whatever
+    /// was permitted then is permitted now.
+    pub fn is_unchanged(&self, who: &Identity) -> Result<()> {
+        self.checked(who)?.map_or(Ok(()), |user| self.check_revision(user))
+    }
+
+    fn check_revision(&self, user: &Asker) -> Result<()> {
+        if user.revision < self.revision() { Err(Error::AuthOldRevision) } else { Ok(()) }
+    }
+
+    /// Checks that somebody is a user, whatever their permissions.
+    pub fn is_user(&self, who: &Identity) -> Result<()> {
+        self.checked(who).map(|_| ())
+    }
+
+    /// Checks that somebody has the role `root`.
+    pub fn is_admin(&self, who: &Identity) -> Result<()> {
+        let Some(user) = self.checked(who)? else { return Ok(()) };
+        match self.allowed.get(&*user.name) {
+            Some(allowed) if allowed.everything => Ok(()),
+            Some(_) => Err(Error::PermissionDenied),
+            None => Err(Error::UserNotFound),
+        }
+    }
+
+    /// The user whose permissions count; `None` if this caller may do everything.
+    fn checked<'a>(&self, who: &'a Identity) -> Result<Option<&'a Asker>> {
+        match who {
+            _ if !self.is_enabled() => Ok(None),
+            Identity::Anonymous | Identity::Unchecked(_) => Err(Error::UserEmpty),
+            Identity::BadToken => Err(Error::InvalidAuthToken),
+            Identity::User(user) => self.check_password(user).map(|()| Some(user)),
+            Identity::Member(_) | Identity::Server => Ok(None),
+        }
+    }
+
+    /// Refuses a token whose user is gone, or whose password may have been set since.
+    fn check_password(&self, user: &Asker) -> Result<()> {
+        let Some(shown) = user.password else { return Ok(()) };
+        let is_recent = self.password_since.get(&*user.name).is_some_and(|at| *at <= user.revision);
+        match self.fingerprint_of(&user.name) {
+            Some(present) if present == shown && is_recent => Ok(()),
+            _ if user.revision != ANY_REVISION => Err(Error::AuthOldRevision),
+            Some(_) => Err(Error::InvalidAuthToken),
+            None => Err(Error::PermissionDenied),
+        }
+    }
+
+    // --- queries ---
+
+    pub fn users(&self) -> Vec<String> {
+        self.users.keys().cloned().collect()
+    }
+
+    pub fn roles(&self) -> Vec<String> {
+        self.roles.keys().cloned().collect()
+    }
+
+    /// The fingerprint of a user's present password; `None` if there is no such user.
+    pub fn fingerprint_of(&self, name: &str) -> Option<Fingerprint> {
+        self.allowed.get(name).map(|allowed| allowed.password)
+    }
+
+    /// The roles of a user. A user may ask for their own.
+    pub fn roles_of(&self, who: &Identity, name: &str) -> Result<Vec<String>> {
+        self.is_user(who)?;
+        if !matches!(who, Identity::User(user) if *user.name == *name) {
+            self.is_admin(who)?;
+        }
+        Ok(self.user(name)?.roles.clone())
+    }
+
+    /// The permissions of a role. Those who have the role may ask, too.
+    pub fn permissions_of(&self, who: &Identity, name: &str) -> Result<Vec<Permission>> {
+        self.is_user(who)?;
+        let has_role = |user: &Asker| {
+            self.users.get(&*user.name).is_some_and(|user| user.roles.iter().any(|r| r == name))
+        };
+        if !matches!(who, Identity::User(user) if has_role(user)) {
+            self.is_admin(who)?;
+        }
+        let role = self.role(name)?;
+        let everything = Permission {
+            perm_type: Type::Readwrite.into(),
+            key: Bytes::new(),
+            range_end: Bytes::from_static(&[0]),
+        };
+        Ok(if name == ROOT { vec![everything] } else { role.key_permission.clone() })
+    }
+
+    /// The hash of a user's password.
+    ///
+    /// # Errors
+    /// When nobody needs a password, and when this user can't have a token for one.
+    pub fn password_of(&self, name: &str) -> Result<Bytes> {
+        if !self.is_enabled() {
+            return Err(Error::AuthNotEnabled);
+        }
+        let user = self.users.get(name).ok_or(Error::AuthFailed)?;
+        if has_no_password(user) { Err(Error::NoPasswordUser) } else { Ok(user.password.clone()) }
+    }
+
+    fn user(&self, name: &str) -> Result<&User> {
+        self.users.get(name).ok_or(Error::UserNotFound)
+    }
+
+    fn role(&self, name: &str) -> Result<&Role> {
+        self.roles.get(name).ok_or(Error::RoleNotFound)
+    }
+
+    // --- changes ---
+
+    /// Begins to check permissions.
+    pub fn enable(&mut self) -> Result<()> {
+        if self.is_enabled() {
+            return Ok(());
+        }
+        let root = self.users.get(ROOT).ok_or(Error::RootUserNotExist)?;
+        if !root.roles.iter().any(|role| role == ROOT) {
+            return Err(Error::RootRoleNotExist);
+        }
+        self.enabled = Some(true);
+        Ok(())
+    }
+
+    pub fn disable(&mut self) {
+        if self.is_enabled() {
+            self.enabled = Some(false);
+            self.count_change();
+        }
+    }
+
+    /// Adds a user with the hash of a password, or one without a password.
+    pub fn add_user(
+        &mut self,
+        name: &str,
+        password: Bytes,
+        options: Option<UserAddOptions>,
+    ) -> Result<()> {
+        if name.is_empty() {
+            return Err(Error::UserEmpty);
+        }
+        if self.users.contains_key(name) {
+            return Err(Error::UserExists);
+        }
+        let options = options.unwrap_or_default();
+        let password = if options.no_password { Bytes::new() } else { password };
+        let user = User {
+            name: Bytes::copy_from_slice(name.as_bytes()),
+            password,
+            roles: Vec::new(),
+            options: Some(options),
+        };
+        self.put_password(name, user);
+        Ok(())
+    }
+
+    pub fn delete_user(&mut self, name: &str) -> Result<()> {
+        if self.is_enabled() && name == ROOT {
+            return Err(Error::InvalidAuthManagement);
+        }
+        self.user(name)?;
+        self.users.remove(name);
+        self.allowed.remove(name);
+        self.password_since.remove(name);
+        self.count_change();
+        Ok(())
+    }
+
+    /// Changes the hash of a user's password.
+    pub fn change_password(&mut self, name: &str, password: Bytes) -> Result<()> {
+        let user = self.user(name)?.clone();
+        let password = if has_no_password(&user) { Bytes::new() } else { password };
+        self.put_password(name, User { password, ..user });
+        Ok(())
+    }
+
+    pub fn grant_role(&mut self, name: &str, role: &str) -> Result<()> {
+        let mut user = self.user(name)?.clone();
+        if role != ROOT {
+            self.role(role)?;
+        }
+        if let Err(at) = user.roles.binary_search_by(|known| known.as_str().cmp(role)) {
+            user.roles.insert(at, role.to_string());
+            self.put_user(name, user);
+            self.count_change();
+        }
+        Ok(())
+    }
+
+    pub fn revoke_role(&mut self, name: &str, role: &str) -> Result<()> {
+        if self.is_enabled() && name == ROOT && role == ROOT {
+            return Err(Error::InvalidAuthManagement);
+        }
+        let mut user = self.user(name)?.clone();
+        let before = user.roles.len();
+        user.roles.retain(|known| known != role);
+        if user.roles.len() == before {
+            return Err(Error::RoleNotGranted);
+        }
+        self.put_user(name, user);
+        self.count_change();
+        Ok(())
+    }
+
+    pub fn add_role(&mut self, name: &str) -> Result<()> {
+        if name.is_empty() {
+            return Err(Error::RoleEmpty);
+        }
+        if self.roles.contains_key(name) {
+            return Err(Error::RoleExists);
+        }
+        let role = Role { name: Bytes::copy_from_slice(name.as_bytes()), key_permission: vec![] };
+        self.put_role(name, role);
+        Ok(())
+    }
+
+    pub fn delete_role(&mut self, name: &str) -> Result<()> {
+        if self.is_enabled() && name == ROOT {
+            return Err(Error::InvalidAuthManagement);
+        }
+        self.role(name)?;
+        self.roles.remove(name);
+        for user in self.users.values_mut() {
+            user.roles.retain(|role| role != name);
+        }
+        self.allow_all();
+        self.count_change();
+        Ok(())
+    }
+
+    /// Adds a permission to a role, or changes the one with the same keys.
+    pub fn grant_permission(&mut self, name: &str, granted: Option<&Permission>) -> Result<()> {
+        let granted = granted.ok_or(Error::PermissionNotGiven)?;
+        if !is_range(&granted.key, &granted.range_end) {
+            return Err(Error::InvalidAuthManagement);
+        }
+        let mut role = self.role(name)?.clone();
+        let keys = |permission: &Permission| (permission.key.clone(), permission.range_end.clone());
+        let known = &mut role.key_permission;
+        match known.binary_search_by_key(&keys(granted), keys) {
+            Ok(at) => known[at].perm_type = granted.perm_type,
+            Err(at) => known.insert(at, granted.clone()),
+        }
+        self.put_role(name, role);
+        Ok(())
+    }
+
+    pub fn revoke_permission(&mut self, name: &str, key: &[u8], range_end: &[u8]) -> Result<()> {
+        let mut role = self.role(name)?.clone();
+        let before = role.key_permission.len();
+        role.key_permission.retain(|known| known.key != key || known.range_end != range_end);
+        if role.key_permission.len() == before {
+            return Err(Error::PermissionNotGranted);
+        }
+        self.put_role(name, role);
+        Ok(())
+    }
+
+    fn count_change(&mut self) {
+        self.revision = Some(self.revision() + 1);
+    }
+
+    fn put_password(&mut self, name: &str, user: User) {
+        self.put_user(name, user);
+        self.count_change();
+        self.password_since.insert(name.to_string(), self.revision());
+    }
+
+    fn put_user(&mut self, name: &str, user: User) {
+        self.allowed.insert(name.to_string(), self.allow(&user));
+        self.users.insert(name.to_string(), user);
+    }
+
+    fn put_role(&mut self, name: &str, role: Role) {
+        self.roles.insert(name.to_string(), role);
+        self.allow_all();
+        self.count_change();
+    }
+
+    fn allow_all(&mut self) {
+        let allowed = self.users.iter().map(|(name, user)| (name.clone(), self.allow(user)));
+        self.allowed = allowed.collect();
+    }
+
+    /// The union of what a user's roles permit.
+    fn allow(&self, user: &User) -> Allowed {
+        let mut allowed =
+            Allowed { password: Fingerprint::of(&user.password), ..Allowed::default() };
+        for role in &user.roles {
+            allowed.everything |= role == ROOT;
+            let permissions = self.roles.get(role).map_or(&[][..], |role| &role.key_permission);
+            for permission in permissions {
+                let (key, range_end) = (&permission.key, &permission.range_end);
+                if permission.perm_type != i32::from(Type::Write) {
+                    allowed.read.insert(key, range_end);
+                }
+                if permission.perm_type != i32::from(Type::Read) {
+                    allowed.write.insert(key, range_end);
+                }
+            }
+        }
+        allowed
+    }
+
+    // --- the form of etcd's database ---
+
+    /// All of it, as etcd's database has it. Checkpoints and backups contain this form.
+    pub fn to_kept(&self) -> KeptAuth {
+        let item = |key: &[u8], value: Vec<u8>| KeptItem {
+            key: Bytes::copy_from_slice(key),
+            value: value.into(),
+        };
+        let enabled = self.enabled.map(|enabled| item(ENABLED, vec![u8::from(enabled)]));
+        let revision = self.revision.map(|n| item(REVISION, n.to_be_bytes().to_vec()));
+        KeptAuth {
+            auth: enabled.into_iter().chain(revision).collect(),
+            users: self.users.values().map(|u| item(&u.name, u.encode_to_vec())).collect(),
+            roles: self.roles.values().map(|r| item(&r.name, r.encode_to_vec())).collect(),
+        }
+    }
+
+    /// # Errors
+    /// A description of the item that can't be read.
+    pub fn from_kept(kept: &KeptAuth) -> std::result::Result<Access, String> {
+        let mut access = Access::default();
+        for item in &kept.auth {
+            match &item.key[..] {
+                ENABLED => access.enabled = Some(item.value[..] == [1]),
+                REVISION => {
+                    let value = item.value[..].try_into();
+                    let value = value.map_err(|_| "the auth revision has not eight bytes")?;
+                    access.revision = Some(u64::from_be_bytes(value));
+                }
+                _ => {}
+            }
+        }
+        let name = |item: &KeptItem| {
+            String::from_utf8(item.key.to_vec()).map_err(|_| format!("{:?} is no name", item.key))
+        };
+        for item in &kept.roles {
+            let name = name(item)?;
+            let mut role = Role::decode(item.value.clone())
+                .map_err(|error| format!("role {name}: {error}"))?;
+            // etcd sorts by the first key alone.
+            role.key_permission.sort_by(|a, b| (&a.key, &a.range_end).cmp(&(&b.key, &b.range_end)));
+            access.roles.insert(name, role);
+        }
+        for item in &kept.users {
+            let name = name(item)?;
+            let user = User::decode(item.value.clone())
+                .map_err(|error| format!("user {name}: {error}"))?;
+            access.password_since.insert(name.clone(), access.revision());
+            access.users.insert(name, user);
+        }
+        access.allow_all();
+        Ok(access)
+    }
+}
+
+fn has_no_password(user: &User) -> bool {
+    user.options.is_some_and(|options| options.no_password)
+}
+
+/// Whether a permission can be given for these keys.
+fn is_range(key: &[u8], range_end: &[u8]) -> bool {
+    !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn permission(kind: Type, key: &str, range_end: &str) -> Permission {
+        Permission {
+            perm_type: kind.into(),
+            key: Bytes::copy_from_slice(key.as_bytes()),
+            range_end: Bytes::copy_from_slice(range_end.as_bytes()),
+        }
+    }
+
+    /// Users `root` and `ann`; `ann` has the role `reader`, which may read `a` to `c` and write
+    /// `b`.
+    fn enabled() -> Access {
+        let mut access = Access::default();
+        let password = || Bytes::from_static(b"hash");
+        access.add_user(ROOT, password(), None).expect("a new user");
+        assert_eq!(access.enable(), Err(Error::RootRoleNotExist));
+        access.grant_role(ROOT, ROOT).expect("this role needs not exist");
+        access.add_user("ann", password(), None).expect("a new user");
+        access.add_role("reader").expect("a new role");
+        access.grant_permission("reader", Some(&permission(Type::Read, "a", "c"))).expect("given");
+        access.grant_permission("reader", Some(&permission(Type::Write, "b", ""))).expect("given");
+        access.grant_role("ann", "reader").expect("both exist");
+        access.enable().expect("root has the role root");
+        access
+    }
+
+    #[test]
+    fn a_user_may_do_what_their_roles_permit_and_root_everything() {
+        let access = enabled();
+        let now = access.revision();
+        let (ann, root) = (Identity::user("ann", now), Identity::user(ROOT, now));
+        assert_eq!(access.may_read(&ann, b"a", b""), Ok(()));
+        assert_eq!(access.may_read(&ann, b"a", b"c"), Ok(()));
+        assert_eq!(access.may_read(&ann, b"a", b"d"), Err(Error::PermissionDenied));
+        assert_eq!(access.may_read(&ann, b"a", &[0]), Err(Error::PermissionDenied));
+        assert_eq!(access.may_write(&ann, b"a", b""), Err(Error::PermissionDenied));
+        assert_eq!(access.may_write(&ann, b"b", b""), Ok(()));
+        assert_eq!(access.may_write(&ann, b"b", &[0]), Err(Error::PermissionDenied));
+        assert_eq!(access.may_write(&root, b"a", &[0]), Ok(()));
+        assert_eq!(access.is_admin(&ann), Err(Error::PermissionDenied));
+        assert_eq!(access.is_admin(&root), Ok(()));
+        assert_eq!(access.may_read(&Identity::Anonymous, b"a", b""), Err(Error::UserEmpty));
+        assert_eq!(access.may_read(&Identity::BadToken, b"a", b""), Err(Error::InvalidAuthToken));
+        assert_eq!(access.may_read(&Identity::Server, b"a", b""), Ok(()));
+        let nobody = Identity::user("bob", now);
+        assert_eq!(access.may_read(&nobody, b"a", b""), Err(Error::PermissionDenied));
+        assert_eq!(access.is_admin(&nobody), Err(Error::UserNotFound));
+    }
+
+    #[test]
+    fn what_is_taken_away_is_gone_for_those_who_were_identified_before() {
+        let mut access = enabled();
+        let ann = Identity::user("ann", access.revision());
+        access.revoke_permission("reader", b"a", b"c").expect("it was given");
+        assert_eq!(access.may_read(&ann, b"a", b""), Err(Error::AuthOldRevision));
+        assert_eq!(access.is_unchanged(&ann), Err(Error::AuthOldRevision));
+        assert_eq!(access.may_read(&ann.for_long(), b"a", b""), Err(Error::PermissionDenied));
+        assert_eq!(access.may_write(&ann.for_long(), b"b", b""), Ok(()));
+        access.delete_role("reader").expect("it exists");
+        assert_eq!(access.may_write(&ann.for_long(), b"b", b""), Err(Error::PermissionDenied));
+    }
+
+    #[test]
+    fn a_token_stays_ended_when_the_same_hash_is_set_again() {
+        let hash = || Bytes::from_static(b"hash");
+        let token = |access: &Access| {
+            let (revision, password) = (access.revision(), access.fingerprint_of("ann"));
+            Identity::User(Asker { name: "ann".into(), revision, password })
+        };
+        for is_deleted in [false, true] {
+            let mut access = enabled();
+            let old = token(&access);
+            access.grant_role("ann", ROOT).expect("she exists");
+            assert_eq!(access.is_admin(&old), Ok(()), "other changes do not end it");
+            if is_deleted {
+                access.delete_user("ann").expect("she exists");
+                access.add_user("ann", hash(), None).expect("a new user");
+                access.grant_role("ann", ROOT).expect("she exists");
+            } else {
+                access.change_password("ann", hash()).expect("she exists");
+            }
+            for access in [Access::from_kept(&access.to_kept()).expect("it is read"), access] {
+                assert_eq!(access.is_admin(&old), Err(Error::AuthOldRevision));
+                assert_eq!(access.is_user(&old), Err(Error::AuthOldRevision));
+                assert_eq!(access.is_admin(&token(&access)), Ok(()));
+            }
+        }
+    }
+
+    #[test]
+    fn two_permissions_with_one_first_key_are_two() {
+        let mut access = enabled();
+        access.grant_permission("reader", Some(&permission(Type::Read, "b", "c"))).expect("given");
+        access
+            .grant_permission("reader", Some(&permission(Type::Readwrite, "b", "d")))
+            .expect("it");
+        // A change of one must not change the other.
+        access.grant_permission("reader", Some(&permission(Type::Read, "b", "d"))).expect("given");
+        let ann = Identity::user("ann", access.revision());
+        assert_eq!(access.may_write(&ann, b"b", b""), Ok(()), "this one was not changed");
+        assert_eq!(access.may_write(&ann, b"b", b"d"), Err(Error::PermissionDenied));
+        assert_eq!(access.may_read(&ann, b"a", b"d"), Ok(()));
+    }
+
+    #[test]
+    fn root_cannot_be_taken_away_while_permissions_are_checked() {
+        let mut access = enabled();
+        assert_eq!(access.delete_user(ROOT), Err(Error::InvalidAuthManagement));
+        assert_eq!(access.delete_role(ROOT), Err(Error::InvalidAuthManagement));
+        assert_eq!(access.revoke_role(ROOT, ROOT), Err(Error::InvalidAuthManagement));
+        access.disable();
+        assert_eq!(access.may_read(&Identity::Anonymous, b"a", &[0]), Ok(()));
+        assert_eq!(access.delete_user(ROOT), Ok(()));
+        assert_eq!(access.enable(), Err(Error::RootUserNotExist));
+    }
+
+    #[test]
+    fn users_see_themselves_and_their_roles() {
+        let access = enabled();
+        let ann = Identity::user("ann", access.revision());
+        assert_eq!(access.roles_of(&ann, "ann"), Ok(vec!["reader".to_string()]));
+        assert_eq!(access.roles_of(&ann, ROOT), Err(Error::PermissionDenied));
+        assert_eq!(access.permissions_of(&ann, "reader").map(|found| found.len()), Ok(2));
+        assert_eq!(access.permissions_of(&ann, ROOT), Err(Error::PermissionDenied));
+    }
+
+    #[test]
+    fn the_form_of_etcd_comes_back_unchanged() {
+        let access = enabled();
+        let kept = access.to_kept();
+        assert_eq!(Access::from_kept(&kept), Ok(access));
+        assert_eq!(Access::from_kept(&KeptAuth::default()), Ok(Access::default()));
+        assert!(Access::default().to_kept().is_empty());
+        let broken = KeptItem { key: Bytes::from_static(b"x"), value: Bytes::from_static(&[7]) };
+        let broken = KeptAuth { users: vec![broken], ..KeptAuth::default() };
+        assert!(Access::from_kept(&broken).is_err_and(|text| text.starts_with("user x")));
+    }
+}

@@ -1,0 +1,9 @@
+//! The replicated state machine, and the watchers of its keys. It does no input or output.
+
+pub mod alarm;
+pub mod apply;
+pub mod auth;
+pub mod lease;
+pub mod membership;
+pub mod mvcc;
+pub mod watch;

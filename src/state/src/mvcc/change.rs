@@ -1,0 +1,46 @@
+//! Results of the store: the changes of a write, parts of the history, and the keys of a range.
+
+use detcd_proto::mvccpb::KeyValue;
+
+/// One put or delete, as watchers and leases need it.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Change {
+    /// The version that was written; a delete has only `key` and `mod_revision`.
+    pub kv: KeyValue,
+    /// The version that this change ended, if there was one.
+    pub prev: Option<KeyValue>,
+    /// The value of `prev` is not in memory and is empty here. A caller that needs it calls
+    /// `Store::fill_prev`. So a write never reads the disk for a value that may not be needed.
+    pub prev_is_cold: bool,
+    pub deleted: bool,
+    /// The position of this change among those of its revision.
+    pub sub: i64,
+}
+
+impl Change {
+    /// The lease that the key was attached to before this change; 0 for none.
+    pub fn prev_lease(&self) -> i64 {
+        self.prev.as_ref().map_or(0, |prev| prev.lease)
+    }
+}
+
+/// A part of the history: complete revisions, oldest first.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct HistoryChunk {
+    /// Each revision with all its changes in `sub` order.
+    pub revisions: Vec<(i64, Vec<Change>)>,
+    /// The revision from which to continue.
+    pub next: i64,
+    /// No later revision exists after `revisions`.
+    pub done: bool,
+}
+
+/// The result of a range request.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct RangeResult {
+    pub kvs: Vec<KeyValue>,
+    /// The limit cut the result.
+    pub more: bool,
+    /// The number of keys in the range at that revision, before limit and filters.
+    pub count: i64,
+}

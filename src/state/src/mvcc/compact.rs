@@ -1,0 +1,122 @@
+//! Compaction: takes effect for readers at once, and frees memory in bounded steps (the sweep).
+//!
+//! A compaction at C keeps the newest version of each key that is not after C, unless it is a
+//! tombstone before C. (A tombstone exactly at C stays, so that a watch from C sees the delete, as
+//! in etcd since 3.5.16.) Every record that this compaction kills was ended by a change since the
+//! last compaction. So the sweep visits only the revisions between the two, and its cost depends on
+//! how much was changed, not on how much is stored. Before it, the records are hashed for HashKV;
+//! this visits all of them, in steps like the sweep.
+
+use crate::mvcc::record::Swept;
+use crate::mvcc::revision::{Point, Revision};
+use crate::mvcc::store::Store;
+use detcd_proto::error::{Error, Result};
+
+impl Store {
+    /// Compacts the store: revisions below `revision` can no longer be read. `compact_step` removes
+    /// the records afterwards.
+    pub fn compact(&mut self, revision: i64) -> Result<()> {
+        if revision <= self.compacted {
+            return Err(Error::Compacted);
+        }
+        if revision > self.revision {
+            return Err(Error::FutureRevision);
+        }
+        self.plan_compaction_hash(revision);
+        self.killed = self.killed_totals.compact(revision);
+        self.compacted = revision;
+        Ok(())
+    }
+
+    /// Hashes the records for HashKV, then removes the dead ones, and visits about `max_records` of
+    /// them at most. Returns true if there is more to do. The rest may have to wait for a reader;
+    /// see `is_sweep_held`.
+    ///
+    /// Answers, `live_bytes` and `state_hash` do not depend on how far the sweep has come.
+    pub fn compact_step(&mut self, max_records: usize) -> bool {
+        if self.hash_compaction(max_records) {
+            return true;
+        }
+        let mut budget = max_records.max(1);
+        while self.swept < self.compacted && budget > 0 && !self.is_sweep_held() {
+            match self.next_main() {
+                Some(main) if main <= self.compacted => {
+                    budget = budget.saturating_sub(self.sweep(main, budget));
+                }
+                _ => {
+                    // The next sweep begins with this revision again, because its tombstones stay
+                    // only until the next compaction.
+                    self.sweep_next = Point { main: self.compacted, sub: 0 };
+                    self.swept = self.compacted;
+                }
+            }
+        }
+        self.swept < self.compacted
+    }
+
+    /// Whether a reader at an earlier revision still sees the next records to remove. (A reader at
+    /// the revision that ended them, or later, does not.)
+    pub fn is_sweep_held(&self) -> bool {
+        if self.compaction_hashes.pending.is_some() {
+            return false;
+        }
+        let Some(oldest) = self.pins.oldest().filter(|oldest| *oldest < self.compacted) else {
+            return false;
+        };
+        let next = self.next_main();
+        next.is_some_and(|main| oldest < main && main <= self.compacted)
+    }
+
+    /// The revision of the next record that the sweep looks at.
+    fn next_main(&self) -> Option<i64> {
+        let Point { main, sub } = self.sweep_next;
+        self.log.from(main, sub).next().map(|record| record.main)
+    }
+
+    /// Looks at up to `max` changes of revision `main`, from the place where the sweep is: removes
+    /// the records that they ended, and their tombstones if `main` is below the compact revision.
+    /// Returns the number of records looked at.
+    fn sweep(&mut self, main: i64, max: usize) -> usize {
+        let records: Vec<_> = self
+            .log
+            .from(self.sweep_next.main, self.sweep_next.sub)
+            .take_while(|record| record.main == main)
+            .take(max)
+            .map(|record| (record.sub, record.key, record.tombstone()))
+            .collect();
+        if let Some((sub, ..)) = records.last() {
+            self.sweep_next = Point { main, sub: sub + 1 };
+        }
+        let mut work = records.len();
+        for (sub, id, tombstone) in records {
+            loop {
+                let oldest = self.keys.entry(id).oldest();
+                if (oldest.main, oldest.sub) >= (main, sub) {
+                    break;
+                }
+                self.forget(oldest.main, oldest.sub);
+                assert!(self.keys.entry_mut(id).pop_oldest(), "a revision after the oldest");
+                work += 1;
+            }
+            if tombstone && main < self.compacted {
+                self.forget(main, sub);
+                if !self.keys.entry_mut(id).pop_oldest() {
+                    self.index.remove(&self.keys, id);
+                    self.keys.remove(id);
+                }
+            }
+        }
+        work
+    }
+
+    fn forget(&mut self, main: i64, sub: u32) {
+        let record = self.log.find(main, sub).expect("every revision of a key has its record");
+        self.resident_bytes -= record.value.resident_bytes();
+        let bytes = self.keys.key(record.key).len() + record.value.len();
+        let bytes = u32::try_from(bytes).expect("a record is shorter than 4 GiB");
+        let tombstone = record.tombstone().then(|| self.keys.bytes(record.key));
+        let revision = Revision::new(main, i64::from(sub));
+        self.swept_out.push(Swept { revision, tombstone, bytes });
+        self.log.remove(main, sub);
+    }
+}

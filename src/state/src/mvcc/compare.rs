@@ -1,0 +1,212 @@
+//! The compares of a transaction.
+
+use crate::mvcc::index::Walk;
+use crate::mvcc::log::Version;
+use crate::mvcc::revision::{KeyRange, Point};
+use crate::mvcc::store::Store;
+use bytes::Bytes;
+use detcd_proto::error::Result;
+use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
+use std::cmp::Ordering;
+use std::ops::Bound;
+
+/// The progress of a transaction's compares, including those of nested transactions.
+#[derive(Debug, Default)]
+pub(super) struct Compares {
+    /// The outcome of each transaction whose compares are complete. The outermost comes first, then
+    /// those nested in the branch that it chose, in order.
+    pub(super) path: Vec<bool>,
+    /// The position of the current compare in the next transaction.
+    next: usize,
+    /// If the current compare has a range: the last key that it looked at.
+    after: Option<Bytes>,
+    /// The range has at least one live key.
+    found: bool,
+}
+
+impl Store {
+    /// Continues the compares of a transaction, with the keys as a reader at `point` sees them.
+    /// Looks at about `budget` keys of ranges. Returns true once all outcomes are known.
+    ///
+    /// # Errors
+    /// `Unreadable` when a value can't be read now. The next call tries again.
+    pub(super) fn compare(
+        &self,
+        request: &TxnRequest,
+        point: Point,
+        compares: &mut Compares,
+        budget: &mut usize,
+    ) -> Result<bool> {
+        let mut known = 0;
+        self.compare_below(request, point, compares, &mut known, budget)
+    }
+
+    /// The number of keys that the compares of a transaction may have to look at, without those of
+    /// the largest range: looking at all keys once is always allowed.
+    pub fn compared_keys(&self, request: &TxnRequest) -> u64 {
+        let (sum, largest) = self.compared_below(request);
+        sum - largest
+    }
+
+    /// The number of keys in the ranges of all compares, and in the largest of these ranges.
+    fn compared_below(&self, request: &TxnRequest) -> (u64, u64) {
+        let ranges = request.compare.iter().filter(|compare| !compare.range_end.is_empty());
+        let sizes = ranges.map(|compare| {
+            let range = KeyRange::new(&compare.key, &compare.range_end);
+            let keys = self.index.live_within(&self.keys, range.bounds());
+            (keys, keys)
+        });
+        let ops = request.success.iter().chain(&request.failure);
+        let nested = ops.filter_map(|op| match &op.request {
+            Some(Request::RequestTxn(nested)) => Some(self.compared_below(nested)),
+            _ => None,
+        });
+        let add = |(sum, most): (u64, u64), (keys, largest)| (sum + keys, most.max(largest));
+        sizes.chain(nested).fold((0, 0), add)
+    }
+
+    /// `known` is the number of transactions before this one.
+    fn compare_below(
+        &self,
+        request: &TxnRequest,
+        point: Point,
+        compares: &mut Compares,
+        known: &mut usize,
+        budget: &mut usize,
+    ) -> Result<bool> {
+        if *known == compares.path.len() {
+            let mut succeeded = true;
+            while let Some(compare) = request.compare.get(compares.next).filter(|_| succeeded) {
+                let Some(holds) = self.holds(compare, point, compares, budget)? else {
+                    return Ok(false);
+                };
+                (compares.next, compares.after, compares.found) = (compares.next + 1, None, false);
+                succeeded = holds;
+            }
+            compares.next = 0;
+            compares.path.push(succeeded);
+        }
+        let succeeded = compares.path[*known];
+        *known += 1;
+        for op in side(request, succeeded) {
+            if let Some(Request::RequestTxn(nested)) = &op.request
+                && !self.compare_below(nested, point, compares, known, budget)?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether all keys of the range satisfy the compare; None if the budget ended before. If the
+    /// range has no key, the compare sees an absent key, with version, revisions and lease 0. A
+    /// compare of its value is never satisfied, not even by NOT_EQUAL.
+    fn holds(
+        &self,
+        compare: &Compare,
+        point: Point,
+        compares: &mut Compares,
+        budget: &mut usize,
+    ) -> Result<Option<bool>> {
+        let range = KeyRange::new(&compare.key, &compare.range_end);
+        if let KeyRange::One(key) = &range {
+            let id = self.index.get(&self.keys, key);
+            return match id.and_then(|id| self.visible_at(id, point)) {
+                Some(record) => holds_for(self, compare, record).map(Some),
+                None => Ok(Some(holds_for_absent(compare))),
+            };
+        }
+        let (mut lower, upper) = range.bounds();
+        if let Some(after) = &compares.after {
+            lower = Bound::Excluded(after);
+        }
+        let (mut last, mut found) = (None, compares.found);
+        let mut outcome = Ok(Some(true));
+        let walk = if point == self.tip() { Walk::Live } else { Walk::Ascending };
+        self.index.visit(&self.keys, (lower, upper), walk, &mut |id| {
+            if *budget == 0 {
+                outcome = Ok(None);
+                return false;
+            }
+            *budget -= 1;
+            if let Some(record) = self.visible_at(id, point) {
+                outcome = holds_for(self, compare, record).map(Some);
+                found |= outcome.is_ok();
+            }
+            if outcome.is_ok() {
+                last = Some(id);
+            }
+            outcome == Ok(Some(true))
+        });
+        let last = last.map(|id| self.keys.bytes(id));
+        (compares.after, compares.found) = (last.or(compares.after.take()), found);
+        match outcome {
+            Ok(Some(true)) if !found => Ok(Some(holds_for_absent(compare))),
+            outcome => outcome,
+        }
+    }
+}
+
+/// The operations that the outcome of the compares selects.
+pub(super) fn side(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
+    if succeeded { &request.success } else { &request.failure }
+}
+
+fn holds_for_absent(compare: &Compare) -> bool {
+    let ordering = match CompareTarget::try_from(compare.target) {
+        Ok(CompareTarget::Value) => return false,
+        Ok(target) => 0.cmp(&operand(compare, target)),
+        Err(_) => Ordering::Equal,
+    };
+    satisfies(compare, ordering)
+}
+
+fn holds_for(store: &Store, compare: &Compare, record: &Version) -> Result<bool> {
+    let ordering = match CompareTarget::try_from(compare.target) {
+        Ok(CompareTarget::Value) => {
+            let expected = match &compare.target_union {
+                Some(TargetUnion::Value(value)) => value.clone(),
+                _ => Bytes::new(),
+            };
+            store.value(&record.value)?.cmp(&expected)
+        }
+        Ok(target) => {
+            let numbers = store.log.numbers(record);
+            let actual = match target {
+                CompareTarget::Version => numbers.version,
+                CompareTarget::Create => numbers.create_revision,
+                CompareTarget::Mod => record.main,
+                CompareTarget::Lease => numbers.lease,
+                CompareTarget::Value => unreachable!("matched above"),
+            };
+            actual.cmp(&operand(compare, target))
+        }
+        // etcd treats an unknown target as equal.
+        Err(_) => Ordering::Equal,
+    };
+    Ok(satisfies(compare, ordering))
+}
+
+/// The number to compare with. It is 0 if the request has no operand for this target.
+fn operand(compare: &Compare, target: CompareTarget) -> i64 {
+    match (target, &compare.target_union) {
+        (CompareTarget::Version, Some(TargetUnion::Version(number)))
+        | (CompareTarget::Create, Some(TargetUnion::CreateRevision(number)))
+        | (CompareTarget::Mod, Some(TargetUnion::ModRevision(number)))
+        | (CompareTarget::Lease, Some(TargetUnion::Lease(number))) => *number,
+        _ => 0,
+    }
+}
+
+fn satisfies(compare: &Compare, ordering: Ordering) -> bool {
+    match CompareResult::try_from(compare.result) {
+        Ok(CompareResult::Equal) => ordering.is_eq(),
+        Ok(CompareResult::NotEqual) => ordering.is_ne(),
+        Ok(CompareResult::Greater) => ordering.is_gt(),
+        Ok(CompareResult::Less) => ordering.is_lt(),
+        // etcd treats an unknown result as satisfied.
+        Err(_) => true,
+    }
+}

@@ -1,0 +1,75 @@
+//! History: what changed since a revision, for watchers that catch up.
+
+use crate::mvcc::change::{Change, HistoryChunk};
+use crate::mvcc::log::Version;
+use crate::mvcc::store::Store;
+use detcd_proto::error::Result;
+use detcd_proto::mvccpb::KeyValue;
+
+impl Store {
+    /// The changes from revision `from` on. Returns complete revisions, at least one, until about
+    /// `max_records` or `max_bytes` are reached.
+    ///
+    /// History begins at the compact revision, with all changes of that revision, tombstones too.
+    /// Older records that compaction has kept are not part of it. Values of `prev` that are not in
+    /// memory are left out, as in a new change.
+    ///
+    /// # Errors
+    /// `Unreadable` when a value of the first revision can't be read. If a value of a later
+    /// revision can't be read, the result ends before that revision.
+    pub fn history(&self, from: i64, max_records: usize, max_bytes: usize) -> Result<HistoryChunk> {
+        let from = from.max(self.compacted).max(0);
+        let mut chunk = HistoryChunk { next: from, ..HistoryChunk::default() };
+        let (mut count, mut bytes) = (0_usize, 0_usize);
+        let finished = self.log.from(from, 0).take_while(|record| record.main <= self.revision);
+        for record in finished.filter(|record| self.survives(record)) {
+            let begins = chunk.revisions.last().is_none_or(|(main, _)| *main != record.main);
+            if begins && count > 0 && (count >= max_records || bytes >= max_bytes) {
+                chunk.next = record.main;
+                return Ok(chunk);
+            }
+            let change = match self.change(record) {
+                Ok(change) => change,
+                Err(error) => {
+                    chunk.revisions.pop_if(|_| !begins);
+                    chunk.next = record.main;
+                    return if chunk.revisions.is_empty() { Err(error) } else { Ok(chunk) };
+                }
+            };
+            match chunk.revisions.last_mut() {
+                Some((_, changes)) if !begins => changes.push(change),
+                _ => chunk.revisions.push((record.main, vec![change])),
+            }
+            count += 1;
+            bytes = bytes.saturating_add(self.keys.key(record.key).len() + record.value.len());
+        }
+        chunk.next = from.max(self.revision + 1);
+        chunk.done = true;
+        Ok(chunk)
+    }
+
+    fn change(&self, record: &Version) -> Result<Change> {
+        let (prev, prev_is_cold) = self.before(record);
+        let kv = if record.tombstone() {
+            let key = self.keys.bytes(record.key);
+            KeyValue { key, mod_revision: record.main, ..KeyValue::default() }
+        } else {
+            self.key_value(record)?
+        };
+        let sub = i64::from(record.sub);
+        Ok(Change { kv, prev, prev_is_cold, deleted: record.tombstone(), sub })
+    }
+
+    /// The version that a record ended, if compaction still allows to see it.
+    fn before(&self, record: &Version) -> (Option<KeyValue>, bool) {
+        // The version before belongs to the revision before, which is compacted. The result must
+        // not depend on whether the sweep has removed the record.
+        if record.main <= self.compacted {
+            return (None, false);
+        }
+        let Some(mark) = self.keys.entry(record.key).before(record.main, record.sub) else {
+            return (None, false);
+        };
+        self.ended(self.record(mark))
+    }
+}

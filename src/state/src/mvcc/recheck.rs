@@ -1,0 +1,163 @@
+//! Recheck: compares the records in memory with the state hash, to find damaged memory.
+//!
+//! The state hash contains each record as it was written. If the memory changes later, for example
+//! by a flipped bit, only hashing the record again shows it.
+
+use crate::mvcc::log::Version;
+use crate::mvcc::record::Value;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::store::Store;
+use bytes::Bytes;
+
+/// The result of one step of a recheck.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rechecked {
+    /// The revision at which to continue; None at the end.
+    pub next: Option<Revision>,
+    /// The difference between the state hash and the hash of these records; 0 if they are
+    /// undamaged.
+    pub damage: u64,
+}
+
+impl Store {
+    /// Hashes up to `max_records` records from `from` on again. Values that are not in memory are
+    /// skipped.
+    pub fn recheck(&self, from: Revision, max_records: usize) -> Rechecked {
+        let mut damage = 0_u64;
+        let next = self.step(from, i64::MAX, max_records, |record| {
+            damage = damage.wrapping_add(self.damage_of(record));
+        });
+        Rechecked { next, damage }
+    }
+
+    /// Whether the records from `from` to `last` are as they were written.
+    pub fn is_intact(&self, from: Revision, last: Revision) -> bool {
+        let sub = u32::try_from(from.sub.max(0)).unwrap_or(u32::MAX);
+        let place = |record: &Version| Revision::new(record.main, i64::from(record.sub));
+        let mut records = self.log.from(from.main, sub).take_while(|record| place(record) <= last);
+        records.all(|record| self.damage_of(record) == 0)
+    }
+
+    fn damage_of(&self, record: &Version) -> u64 {
+        match &record.value {
+            Value::Resident(value) if self.survives(record) => {
+                self.digest(record, value).wrapping_sub(record.digest)
+            }
+            Value::Resident(_) | Value::Cold(_) => 0,
+        }
+    }
+
+    /// The first value on disk that differs from the value that was written, although its block
+    /// verifies: it was already damaged when the run was written. Reads all values on disk; for
+    /// simulations and tests.
+    pub fn damaged_on_disk(&self) -> Option<Revision> {
+        let is_damaged = |record: &&Version| match &record.value {
+            Value::Cold(place) if self.survives(record) => {
+                let value = self.cold.as_ref().and_then(|cold| cold.read(*place).ok());
+                value.is_some_and(|value| self.digest(record, &value) != record.digest)
+            }
+            Value::Resident(_) | Value::Cold(_) => false,
+        };
+        let found = self.log.from(0, 0).find(is_damaged)?;
+        Some(Revision::new(found.main, i64::from(found.sub)))
+    }
+
+    /// Includes the result of a complete recheck in the state hash, so that other members see it.
+    pub fn set_damage(&mut self, damage: u64) {
+        self.damage = damage;
+    }
+
+    /// Whether the last recheck found damage.
+    pub fn is_damaged(&self) -> bool {
+        self.damage != 0
+    }
+
+    /// Flips a bit of a value in memory, as bad memory does. Takes the `nth` value in memory from a
+    /// revision on, modulo their number. Returns the revision of its record. For simulations and
+    /// tests.
+    pub fn flip_bit(&mut self, from: i64, nth: usize) -> Option<Revision> {
+        let is_open = |record: &&Version| match &record.value {
+            Value::Resident(value) => !value.is_empty() && self.survives(record),
+            Value::Cold(_) => false,
+        };
+        let candidates = || self.log.from(from, 0).filter(is_open);
+        let count = candidates().count();
+        let chosen = candidates().nth(nth.checked_rem(count)?)?;
+        let (main, sub) = (chosen.main, chosen.sub);
+        let record = self.log.find_mut(main, sub).expect("it was just found");
+        let Value::Resident(value) = &record.value else { unreachable!("it was chosen for that") };
+        let mut flipped = value.to_vec();
+        flipped[0] ^= 1;
+        record.value = Value::Resident(Bytes::from(flipped));
+        Some(Revision::new(main, i64::from(sub)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::record::Location;
+    use detcd_proto::etcdserverpb::PutRequest;
+
+    fn put(store: &mut Store, key: &'static str, value: &'static str) {
+        let request = PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+        store.put(&request, &|_| true).expect("a put without a lease");
+    }
+
+    fn damage(store: &Store) -> u64 {
+        let (mut next, mut damage) = (Some(Revision::default()), 0_u64);
+        while let Some(from) = next {
+            let step = store.recheck(from, 2);
+            (next, damage) = (step.next, damage.wrapping_add(step.damage));
+        }
+        damage
+    }
+
+    #[test]
+    fn a_flipped_bit_shows_when_the_record_is_hashed_again() {
+        let mut store = Store::new();
+        assert_eq!(store.flip_bit(0, 3), None);
+        ["a", "b", "c", "d", "e"].into_iter().for_each(|key| put(&mut store, key, "some value"));
+        let before = store.state_hash();
+        assert_eq!(damage(&store), 0);
+        let at = store.flip_bit(0, 7).expect("there are values");
+        assert_eq!(at, Revision::new(4, 0));
+        assert_eq!(store.value_at(b"c", 4).expect("it is there").value, "rome value");
+        assert_eq!(store.state_hash(), before);
+        let found = damage(&store);
+        assert_ne!(found, 0);
+        assert_eq!(store.damaged_on_disk(), None, "nothing is on a disk");
+        store.set_damage(found);
+        assert!(store.is_damaged());
+        assert_ne!(store.state_hash(), before);
+    }
+
+    #[test]
+    fn a_value_that_leaves_damaged_memory_is_hashed_as_it_was_written() {
+        let mut store = Store::new();
+        put(&mut store, "a", "some value");
+        let before = store.hash_kv(0);
+        let at = store.flip_bit(0, 0).expect("there is a value");
+        assert_ne!(store.hash_kv(0), before);
+        let crc = crc32c::crc32c(b"some value");
+        assert!(store.relocate(at, Location { run: 1, offset: 0, len: 10, crc }));
+        assert_eq!(store.hash_kv(0), before);
+    }
+
+    #[test]
+    fn the_damage_is_what_a_restored_store_differs_by() {
+        let mut store = Store::new();
+        ["a", "b", "c"].into_iter().for_each(|key| put(&mut store, key, "some value"));
+        store.flip_bit(0, 1);
+        let restored = crate::mvcc::restore::Restored {
+            revision: store.revision(),
+            compact_revision: store.compact_revision(),
+        };
+        let records: Vec<_> = store.records(Revision::default()).collect();
+        let again = Store::restore(records.into_iter(), restored);
+        assert_ne!(again.state_hash(), store.state_hash());
+        store.set_damage(damage(&store));
+        assert_eq!(again.state_hash(), store.state_hash());
+        assert_eq!(damage(&again), 0);
+    }
+}

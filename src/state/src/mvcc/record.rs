@@ -1,0 +1,97 @@
+//! One change as it is stored, and the interface that reads values from disk.
+
+use crate::mvcc::revision::Revision;
+use bytes::Bytes;
+use detcd_proto::error::Result;
+
+/// The position on disk of a value that is not in memory: a byte range in a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Location {
+    pub run: u64,
+    pub offset: u64,
+    pub len: u32,
+    /// The CRC-32C of the value as it is on disk, so that HashKV need not read it. (The copy in
+    /// memory may have been damaged since it was written.)
+    pub crc: u32,
+}
+
+/// The memory that a value takes besides its bytes: the reference count, and what the allocator
+/// rounds up.
+const ALLOCATION_BYTES: u64 = 32;
+
+/// A value in memory, or its position on disk.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Value {
+    Resident(Bytes),
+    Cold(Location),
+}
+
+impl Value {
+    /// The length of the value, in memory or on disk.
+    pub fn len(&self) -> usize {
+        match self {
+            Value::Resident(bytes) => bytes.len(),
+            Value::Cold(location) => location.len as usize,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The approximate memory that the value takes.
+    pub fn resident_bytes(&self) -> u64 {
+        match self {
+            Value::Resident(bytes) if !bytes.is_empty() => bytes.len() as u64 + ALLOCATION_BYTES,
+            Value::Resident(_) | Value::Cold(_) => 0,
+        }
+    }
+}
+
+/// Reads the values that are not in memory.
+///
+/// An implementation verifies what it reads, and never waits for the disk.
+pub trait ColdValues {
+    /// # Errors
+    /// `Unreadable` when the value can't be read now: it must be fetched from disk first, or its
+    /// part of the disk is damaged. The caller of the read takes care of both, and then reads
+    /// again.
+    fn read(&self, location: Location) -> Result<Bytes>;
+}
+
+/// A record as it is in the store, with its key.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordRef<'a> {
+    pub revision: Revision,
+    pub tombstone: bool,
+    pub key: &'a [u8],
+    pub create_revision: i64,
+    pub version: i64,
+    pub lease: i64,
+    pub value: &'a Value,
+}
+
+/// A record that was physically removed after a compaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Swept {
+    pub revision: Revision,
+    /// The key, if the record is a tombstone: runs need it while they still hold the versions
+    /// before it.
+    pub tombstone: Option<Bytes>,
+    /// The length of the key and the value together.
+    pub bytes: u32,
+}
+
+/// One change, as checkpoints store it and as a store is restored from it.
+///
+/// Invariant: a tombstone has only its revision and its key; everything else is zero or empty.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Record {
+    pub revision: Revision,
+    pub tombstone: bool,
+    pub key: Bytes,
+    pub create_revision: i64,
+    pub version: i64,
+    pub lease: i64,
+    pub value: Value,
+}

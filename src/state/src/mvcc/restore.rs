@@ -1,0 +1,411 @@
+//! Copies records out of a store and into one: for checkpoints, snapshots and values that move to
+//! disk.
+
+use crate::mvcc::digest::of_record;
+use crate::mvcc::hash_cursor::CompactionHashes;
+use crate::mvcc::index::finger::Finger;
+use crate::mvcc::key_index::Mark;
+use crate::mvcc::log::Version;
+use crate::mvcc::numbers::Numbers;
+use crate::mvcc::owned::owned;
+use crate::mvcc::record::{Location, Record, RecordRef, Swept, Value};
+use crate::mvcc::revision::Revision;
+use crate::mvcc::store::{SharedColdValues, Store};
+use bytes::Bytes;
+
+/// The values in memory that one step may look at, in bytes. Some steps hash them.
+const STEP_BYTES: usize = 256 << 10;
+
+/// The revisions of a restored store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Restored {
+    /// The current revision, as it was stored. The restored store is never below its newest record
+    /// or its compact revision, even if this number is.
+    pub revision: i64,
+    /// The compact revision, or -1. For an etcd snapshot taken during a compaction, it is the
+    /// revision of that compaction.
+    pub compact_revision: i64,
+}
+
+/// A record to restore. It borrows key and value, because most of them are only looked at.
+#[derive(Clone, Copy, Debug)]
+pub struct Lent<'a> {
+    pub revision: Revision,
+    pub tombstone: bool,
+    pub key: &'a [u8],
+    pub create_revision: i64,
+    pub version: i64,
+    pub lease: i64,
+    pub value: &'a [u8],
+}
+
+impl Lent<'_> {
+    /// The record's part of the state hash. Long to compute if the value is large, so the caller
+    /// may do it on another thread.
+    pub fn digest(&self) -> u64 {
+        let revision = (self.revision.main, small(self.revision.sub));
+        of_record(revision, self.numbers(), self.key, self.value)
+    }
+
+    fn numbers(&self) -> Numbers {
+        let Lent { create_revision, version, lease, .. } = *self;
+        if self.tombstone {
+            Numbers::default()
+        } else {
+            Numbers { create_revision, version, lease }
+        }
+    }
+
+    /// Whether this is the record that etcd writes to raise the revision after a restore with
+    /// `--bump-revision`: neither a put nor a tombstone. The empty key alone does not prove it: an
+    /// earlier release may have written a real key with that name.
+    fn only_raises_revision(&self) -> bool {
+        self.key.is_empty() && self.version == 0 && !self.tombstone
+    }
+}
+
+fn small(sub: i64) -> u32 {
+    u32::try_from(sub).expect("a transaction fits into memory")
+}
+
+/// Builds a store from records in ascending order of revision.
+pub struct Restore {
+    store: Store,
+    finger: Finger,
+}
+
+impl Restore {
+    pub fn new(cold: Option<SharedColdValues>) -> Restore {
+        let mut store = Store::new();
+        store.cold = cold;
+        Restore { store, finger: Finger::default() }
+    }
+
+    /// Adds the next record, with its value in memory or on disk.
+    pub fn push(&mut self, record: Record, location: Option<Location>) {
+        let value = self.store.value(&record.value).expect("a restored value can be read");
+        let Record { revision, tombstone, create_revision, version, lease, .. } = record;
+        let (key, value) = (&record.key[..], &value[..]);
+        let lent = Lent { revision, tombstone, key, create_revision, version, lease, value };
+        self.take(lent, lent.digest(), location);
+    }
+
+    /// Adds the next record, with its digest. With a location, the value stays on disk.
+    pub fn take(&mut self, record: Lent, digest: u64, location: Option<Location>) {
+        let store = &mut self.store;
+        let main = record.revision.main;
+        assert!(main >= store.revision, "record {main} after revision {}", store.revision);
+        store.revision = main;
+        if record.only_raises_revision() {
+            return;
+        }
+        let sub = small(record.revision.sub);
+        let mark = Mark { main, sub, tombstone: record.tombstone };
+        let id = match store.index.find_near(&mut self.finger, &store.keys, record.key) {
+            Ok(id) => {
+                let newest = store.keys.entry(id).newest();
+                if newest.tombstone && !record.tombstone {
+                    store.spare_no_more(main, newest);
+                }
+                if newest.tombstone != record.tombstone {
+                    store.index.set_live(&store.keys, id, !record.tombstone);
+                }
+                if !newest.tombstone {
+                    let sum = store.sum(store.record(newest));
+                    store.doom(main, sum);
+                }
+                store.keys.entry_mut(id).push(mark);
+                id
+            }
+            Err(place) => {
+                let id = store.keys.add(record.key, mark);
+                let entry = (id, !record.tombstone);
+                store.index.insert_near(&mut self.finger, &store.keys, place, entry);
+                id
+            }
+        };
+        assert!(record.tombstone || record.version > 0, "a put has a version: {record:?}");
+        let value = match location {
+            _ if record.tombstone => Value::Resident(Bytes::new()),
+            Some(place) => Value::Cold(place),
+            None => Value::Resident(owned(record.value)),
+        };
+        store.enter(Version::new((main, sub), id, value, digest), record.numbers());
+    }
+
+    pub fn finish(mut self, restored: Restored) -> Store {
+        let store = &mut self.store;
+        store.revision = store.revision.max(restored.revision).max(restored.compact_revision);
+        if restored.compact_revision > store.compacted {
+            store.compact(restored.compact_revision).expect("the revision was raised to it");
+            store.compaction_hashes = CompactionHashes::default();
+            while store.compact_step(usize::MAX) {}
+        }
+        self.store
+    }
+}
+
+impl Store {
+    /// Builds a store from records in ascending order of revision.
+    pub fn restore(records: impl Iterator<Item = Record>, restored: Restored) -> Store {
+        let mut restore = Restore::new(None);
+        for record in records {
+            restore.push(record, None);
+        }
+        restore.finish(restored)
+    }
+
+    /// The records from `from` on, oldest first, without those that compaction has killed.
+    pub fn records(&self, from: Revision) -> impl Iterator<Item = Record> + '_ {
+        let sub = u32::try_from(from.sub.max(0)).unwrap_or(u32::MAX);
+        // A write that is under way has records of the next revision.
+        let written = self.log.from(from.main, sub).take_while(|r| r.main <= self.revision);
+        let alive = written.filter(|record| self.survives(record));
+        alive.map(|record| self.as_record(record))
+    }
+
+    /// Looks at up to `max_records` records from `from` on and not after revision `up_to`. Returns
+    /// those that a compaction at `compacted` keeps, and the revision at which to continue; None at
+    /// the end. With this, the state at `up_to` is read in steps while writes go on. The caller
+    /// must prevent physical removal meanwhile.
+    pub fn records_at(
+        &self,
+        from: Revision,
+        up_to: i64,
+        compacted: i64,
+        max_records: usize,
+    ) -> (Vec<Record>, Option<Revision>) {
+        let is_alive = |record: &Version| self.survives_at(record, compacted);
+        self.collect(from, up_to, max_records, is_alive)
+    }
+
+    fn collect(
+        &self,
+        from: Revision,
+        up_to: i64,
+        max_records: usize,
+        is_wanted: impl Fn(&Version) -> bool,
+    ) -> (Vec<Record>, Option<Revision>) {
+        let mut records = Vec::new();
+        let next = self.step(from, up_to, max_records, |record| {
+            records.extend(is_wanted(record).then(|| self.as_record(record)));
+        });
+        (records, next)
+    }
+
+    /// Like `records_at`, but calls `each` with references to the records.
+    pub fn each_record_at(
+        &self,
+        from: Revision,
+        up_to: i64,
+        compacted: i64,
+        max_records: usize,
+        mut each: impl FnMut(RecordRef),
+    ) -> Option<Revision> {
+        self.step(from, up_to, max_records, |record| {
+            if self.survives_at(record, compacted) {
+                let Numbers { create_revision, version, lease } = self.log.numbers(record);
+                each(RecordRef {
+                    revision: Revision::new(record.main, i64::from(record.sub)),
+                    tombstone: record.tombstone(),
+                    key: self.keys.key(record.key),
+                    create_revision,
+                    version,
+                    lease,
+                    value: &record.value,
+                });
+            }
+        })
+    }
+
+    /// Like `records_at`, but includes the tombstones that the compaction kills. Records of earlier
+    /// revisions that are already on disk may contain the deleted versions; without the tombstones,
+    /// a restore would bring them back.
+    pub fn records_behind(
+        &self,
+        from: Revision,
+        up_to: i64,
+        compacted: i64,
+        max_records: usize,
+    ) -> (Vec<Record>, Option<Revision>) {
+        let is_wanted =
+            |record: &Version| record.tombstone() || self.survives_at(record, compacted);
+        self.collect(from, up_to, max_records, is_wanted)
+    }
+
+    /// Passes the next records to `each`, from `from` on and not after revision `up_to`. Returns
+    /// the revision at which to continue; None at the end.
+    ///
+    /// A step ends after `max_records`, wanted or not, because other tasks have to wait for it. It
+    /// also ends after `STEP_BYTES`.
+    pub(super) fn step(
+        &self,
+        from: Revision,
+        up_to: i64,
+        max_records: usize,
+        mut each: impl FnMut(&Version),
+    ) -> Option<Revision> {
+        let (mut records, mut bytes) = (0, 0);
+        let sub = u32::try_from(from.sub.max(0)).unwrap_or(u32::MAX);
+        let all = self.log.with_removed(from.main, sub);
+        for record in all.take_while(|record| record.main <= up_to) {
+            if records == max_records || bytes >= STEP_BYTES {
+                return Some(Revision::new(record.main, i64::from(record.sub)));
+            }
+            records += 1;
+            if let Value::Resident(value) = &record.value {
+                bytes += value.len();
+            }
+            if !record.is_removed() {
+                each(record);
+            }
+        }
+        None
+    }
+
+    fn as_record(&self, record: &Version) -> Record {
+        let Numbers { create_revision, version, lease } = self.log.numbers(record);
+        Record {
+            revision: Revision::new(record.main, i64::from(record.sub)),
+            tombstone: record.tombstone(),
+            key: self.keys.bytes(record.key),
+            create_revision,
+            version,
+            lease,
+            value: record.value.clone(),
+        }
+    }
+
+    /// Whether the log has this record: it is live, or the sweep has not removed it yet.
+    pub fn knows(&self, revision: Revision) -> bool {
+        let Ok(sub) = u32::try_from(revision.sub) else { return false };
+        self.log.find(revision.main, sub).is_some()
+    }
+
+    /// Whether this record has survived the last compaction.
+    pub fn is_live(&self, revision: Revision) -> bool {
+        let Ok(sub) = u32::try_from(revision.sub) else { return false };
+        self.log.find(revision.main, sub).is_some_and(|record| self.survives(record))
+    }
+
+    pub(super) fn survives(&self, record: &Version) -> bool {
+        self.survives_at(record, self.compacted)
+    }
+
+    fn survives_at(&self, record: &Version, compacted: i64) -> bool {
+        if record.main > compacted {
+            return true;
+        }
+        let newest = self.keys.entry(record.key).at(compacted);
+        newest.is_some_and(|mark| (mark.main, mark.sub) == (record.main, record.sub))
+            && (!record.tombstone() || record.main == compacted)
+    }
+
+    /// Sets the reader for values that are not in memory.
+    pub fn set_cold(&mut self, cold: SharedColdValues) {
+        self.cold = Some(cold);
+    }
+
+    /// The approximate memory that values take.
+    pub fn resident_bytes(&self) -> u64 {
+        self.resident_bytes
+    }
+
+    /// Looks for values in memory, among up to `max_records` records from `from` on. Returns the
+    /// revision of the first, and the revision at which to continue; None at the end.
+    pub fn find_resident(
+        &self,
+        from: Revision,
+        max_records: usize,
+    ) -> (Option<Revision>, Option<Revision>) {
+        let mut first = None;
+        let next = self.step(from, i64::MAX, max_records, |record| {
+            if first.is_none() && record.value.resident_bytes() > 0 {
+                first = Some(Revision::new(record.main, i64::from(record.sub)));
+            }
+        });
+        (first, next)
+    }
+
+    /// Notes that the value of a record is at `location`, and removes it from memory. Used when
+    /// values leave memory and when a run is rewritten. Returns false if the record does not exist.
+    pub fn relocate(&mut self, revision: Revision, location: Location) -> bool {
+        let Ok(sub) = u32::try_from(revision.sub) else { return false };
+        let Some(record) = self.log.find_mut(revision.main, sub) else { return false };
+        self.resident_bytes -= record.value.resident_bytes();
+        record.value = Value::Cold(location);
+        true
+    }
+
+    /// Notes a new location for a value that is not in memory. Returns false if there is no such
+    /// value.
+    pub fn moved(&mut self, revision: Revision, location: Location) -> bool {
+        let Ok(sub) = u32::try_from(revision.sub) else { return false };
+        let Some(record) = self.log.find_mut(revision.main, sub) else { return false };
+        let is_cold = matches!(record.value, Value::Cold(_));
+        if is_cold {
+            assert_eq!(location.len as usize, record.value.len(), "value of {revision:?}");
+            record.value = Value::Cold(location);
+        }
+        is_cold
+    }
+
+    /// Takes a value back into memory that can't be read from disk. The value comes from another
+    /// member, and is accepted only if it matches the record's digest.
+    pub fn heal(&mut self, revision: Revision, value: &[u8]) -> bool {
+        let Ok(sub) = u32::try_from(revision.sub) else { return false };
+        let Some(record) = self.log.find(revision.main, sub) else { return false };
+        if record.tombstone() || self.digest(record, value) != record.digest {
+            return false;
+        }
+        let record = self.log.find_mut(revision.main, sub).expect("it was just found");
+        if let Value::Cold(_) = record.value {
+            record.value = Value::Resident(owned(value));
+            self.resident_bytes += record.value.resident_bytes();
+        }
+        true
+    }
+
+    /// The records that were physically removed since the last call. The owner of the runs that
+    /// contain them needs the list.
+    pub fn take_swept(&mut self) -> Vec<Swept> {
+        std::mem::take(&mut self.swept_out)
+    }
+
+    /// The value of the record at `revision`, from memory or disk; None if the record does not
+    /// exist.
+    pub fn value_of(&self, revision: Revision) -> Option<detcd_proto::error::Result<Bytes>> {
+        let sub = u32::try_from(revision.sub).ok()?;
+        let record = self.log.find(revision.main, sub)?;
+        Some(self.value(&record.value))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_proto::etcdserverpb::PutRequest;
+
+    #[test]
+    fn a_step_ends_even_if_a_compaction_keeps_none_of_its_records() {
+        let mut store = Store::new();
+        let mut put = |value: &[u8]| {
+            let value = Bytes::copy_from_slice(value);
+            let request = PutRequest { key: "a".into(), value, ..Default::default() };
+            store.put(&request, &|_| true).expect("a put without a lease");
+        };
+        (0..500).for_each(|_| put(b"old"));
+        (0..2).for_each(|_| put(&[7; STEP_BYTES]));
+        let (mut found, mut next, mut steps) = (Vec::new(), Some(Revision::default()), 0);
+        while let Some(from) = next {
+            store.take_work();
+            let records;
+            (records, next) = store.records_at(from, store.revision(), store.revision(), 100);
+            assert!(store.take_work() < 500, "it looked at too many records");
+            found.extend(records.into_iter().map(|record| record.revision.main));
+            steps += 1;
+        }
+        // Five steps of a hundred records, and one for each of the large values.
+        assert_eq!((found, steps), (vec![store.revision()], 7));
+    }
+}

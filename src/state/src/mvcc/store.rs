@@ -1,0 +1,386 @@
+//! `Store`: every version of every key since the last compaction. Values are in memory or on disk.
+
+use crate::mvcc::change::Change;
+use crate::mvcc::digest::{Digest, of_record};
+use crate::mvcc::hash_cursor::CompactionHashes;
+use crate::mvcc::index::Index;
+use crate::mvcc::key_index::{KeyId, Keys, Mark};
+use crate::mvcc::log::{RevisionLog, Version};
+use crate::mvcc::numbers::Numbers;
+use crate::mvcc::pins::Pins;
+use crate::mvcc::queue::Queues;
+use crate::mvcc::record::{ColdValues, Swept, Value};
+use crate::mvcc::revision::Point;
+use crate::mvcc::sums::{KilledTotals, Sum};
+use bytes::Bytes;
+use detcd_proto::error::Result;
+use detcd_proto::mvccpb::KeyValue;
+use std::sync::Arc;
+
+/// The bytes that the quota counts for a record besides its key and its value. All members must use
+/// the same number, because the result is part of the replicated state.
+pub const RECORD_OVERHEAD_BYTES: u64 = 96;
+
+/// The version of the computation behind `state_hash`. Hashes of different versions can't be
+/// compared.
+pub const STATE_HASH_VERSION: u32 = 1;
+
+/// Reads the values that are not in memory.
+pub type SharedColdValues = Arc<dyn ColdValues + Send + Sync>;
+
+/// The multi-version store.
+///
+/// Invariants:
+/// - Every key in `index` has at least one record in `log`; `keys` lists exactly the records of
+///   each key that `log` holds.
+/// - Answers at a revision not below `compacted` do not depend on how far the physical removal
+///   of records (`swept`) has come, and neither do `live_bytes` and `state_hash`.
+/// - `revision` never goes back.
+/// - While a transaction is under way, its changes have a revision after `revision`: readers at a
+///   revision, `live_bytes` and `state_hash` do not see them.
+pub struct Store {
+    pub(super) log: RevisionLog,
+    pub(super) keys: Keys,
+    pub(super) index: Index,
+    pub(super) queues: Queues,
+    pub(super) revision: i64,
+    /// The number of changes that the transaction under way has made so far.
+    pub(super) unfinished: u32,
+    /// The value of `live()` before the first of these changes.
+    pub(super) live_before: Sum,
+    /// One of these changes attaches a key to a lease or detaches it from one.
+    pub(super) concerns_leases: bool,
+    /// Revisions that are being read: physical removal (the sweep) keeps what their readers see.
+    pub(super) pins: Pins,
+    pub(super) compacted: i64,
+    /// Physical removal is complete for a compaction at this revision.
+    pub(super) swept: i64,
+    /// The place at which the sweep continues.
+    pub(super) sweep_next: Point,
+    /// The sum of all records ever written, including removed ones.
+    pub(super) added: Sum,
+    /// The sum of all records that compaction has killed, physically removed or not.
+    pub(super) killed: Sum,
+    pub(super) killed_totals: KilledTotals,
+    pub(super) compaction_hashes: CompactionHashes,
+    pub(super) cold: Option<SharedColdValues>,
+    pub(super) resident_bytes: u64,
+    /// Records that were physically removed since the last call of `take_swept`.
+    pub(super) swept_out: Vec<Swept>,
+    /// The result of the last recheck: the difference between the hash of the records in memory and
+    /// the hash that they should have.
+    pub(super) damage: u64,
+}
+
+impl std::fmt::Debug for Store {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Store")
+            .field("revision", &self.revision)
+            .field("compacted", &self.compacted)
+            .field("keys", &self.key_count())
+            .field("records", &self.record_count())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Default for Store {
+    fn default() -> Store {
+        Store::new()
+    }
+}
+
+impl Store {
+    /// An empty store, at revision 1 and, as in etcd, with compact revision -1 until the first
+    /// compaction.
+    pub fn new() -> Store {
+        Store {
+            log: RevisionLog::default(),
+            keys: Keys::default(),
+            index: Index::default(),
+            queues: Queues::default(),
+            revision: 1,
+            unfinished: 0,
+            live_before: Sum::default(),
+            concerns_leases: false,
+            pins: Pins::default(),
+            compacted: -1,
+            swept: -1,
+            sweep_next: Point { main: 0, sub: 0 },
+            added: Sum::default(),
+            killed: Sum::default(),
+            killed_totals: KilledTotals::default(),
+            compaction_hashes: CompactionHashes::default(),
+            cold: None,
+            resident_bytes: 0,
+            swept_out: Vec::new(),
+            damage: 0,
+        }
+    }
+
+    /// The revision of the last transaction that changed something.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Whether a transaction has made changes and is not complete.
+    pub fn is_writing(&self) -> bool {
+        self.unfinished > 0
+    }
+
+    /// The approximate number of records and keys that were looked at or changed since the last
+    /// call.
+    pub fn take_work(&self) -> u64 {
+        self.log.work.take() + self.index.work.take()
+    }
+
+    /// The revision of the last compaction; -1 if there was none.
+    pub fn compact_revision(&self) -> i64 {
+        self.compacted
+    }
+
+    /// The size that the quota is compared with: key, value and overhead of every record that
+    /// compaction has not killed. It depends on the applied state only.
+    pub fn live_bytes(&self) -> u64 {
+        self.live().bytes
+    }
+
+    /// The sum of the records that compaction has not killed, without the changes of a transaction
+    /// that is under way.
+    pub(super) fn live(&self) -> Sum {
+        if self.unfinished > 0 {
+            return self.live_before;
+        }
+        let mut live = self.added;
+        live.sub(self.killed);
+        live
+    }
+
+    /// A hash of all replicated data in the store: the records that compaction has not killed,
+    /// independent of their order, with the revision and the compact revision.
+    pub fn state_hash(&self) -> u64 {
+        let mut digest = Digest::new();
+        digest.word(self.live().hash.wrapping_add(self.damage));
+        digest.word(self.revision as u64);
+        digest.word(self.compacted as u64);
+        digest.finish()
+    }
+
+    /// The number of live keys.
+    pub fn key_count(&self) -> u64 {
+        self.index.live()
+    }
+
+    /// The number of records in the log, including those that compaction has killed and the sweep
+    /// has not yet removed.
+    pub fn record_count(&self) -> usize {
+        self.log.len()
+    }
+
+    /// The version of `key` that a reader at `revision` sees; none if the revision is compacted.
+    ///
+    /// The version before a change is `value_at(key, mod_revision - 1)`.
+    pub fn value_at(&self, key: &[u8], revision: i64) -> Option<KeyValue> {
+        if revision < self.compacted {
+            return None;
+        }
+        let id = self.index.get(&self.keys, key)?;
+        let record = self.visible_at(id, Point::after(revision))?;
+        let broken = |error| panic!("the value of revision {} of a key: {error}", record.main);
+        Some(self.key_value(record).unwrap_or_else(broken))
+    }
+
+    /// Reads the value of `change.prev` if it was not in memory when the change was made. If a
+    /// compaction has removed that version since then, `change.prev` becomes None.
+    ///
+    /// # Errors
+    /// `Unreadable` when the value lies in a damaged part of the disk.
+    pub fn fill_prev(&self, change: &mut Change) -> Result<()> {
+        if change.prev_is_cold {
+            let is_compacted = change.kv.mod_revision <= self.compacted;
+            change.prev = if is_compacted { None } else { self.read_prev(change)? };
+            change.prev_is_cold = false;
+        }
+        Ok(())
+    }
+
+    /// Reads the version that a change ended, with its value. The revision before the change must
+    /// not be compacted, or the caller must have pinned it.
+    pub(super) fn read_prev(&self, change: &Change) -> Result<Option<KeyValue>> {
+        let sub = u32::try_from(change.sub).expect("a transaction fits into memory");
+        let point = Point { main: change.kv.mod_revision, sub };
+        let id = self.index.get(&self.keys, &change.kv.key);
+        let record = id.and_then(|id| self.visible_at(id, point));
+        record.map(|record| self.key_value(record)).transpose()
+    }
+
+    /// The record of key `id` that a reader at `point` sees.
+    pub(super) fn visible_at(&self, id: KeyId, point: Point) -> Option<&Version> {
+        let mark = self.keys.entry(id).before(point.main, point.sub)?;
+        if mark.tombstone {
+            return None;
+        }
+        Some(self.record(mark))
+    }
+
+    pub(super) fn record(&self, mark: Mark) -> &Version {
+        self.log.find(mark.main, mark.sub).expect("every revision of a key has its record")
+    }
+
+    /// The record as the API shows it, but without its value.
+    pub(super) fn bare(&self, record: &Version) -> KeyValue {
+        let Numbers { create_revision, version, lease } = self.log.numbers(record);
+        KeyValue {
+            key: self.keys.bytes(record.key),
+            create_revision,
+            mod_revision: record.main,
+            version,
+            value: Bytes::new(),
+            lease,
+        }
+    }
+
+    pub(super) fn key_value(&self, record: &Version) -> Result<KeyValue> {
+        let mut kv = self.bare(record);
+        kv.value = self.value(&record.value)?;
+        Ok(kv)
+    }
+
+    pub(super) fn value(&self, value: &Value) -> Result<Bytes> {
+        match value {
+            Value::Resident(bytes) => Ok(bytes.clone()),
+            Value::Cold(location) => {
+                let cold = self.cold.as_ref().expect("a store with cold values can read them");
+                let bytes = cold.read(*location)?;
+                assert_eq!(bytes.len(), location.len as usize, "value at {location:?}");
+                Ok(bytes)
+            }
+        }
+    }
+
+    /// The version that a record ended. Its value is included if it is in memory; otherwise the
+    /// second result is true.
+    pub(super) fn ended(&self, record: &Version) -> (Option<KeyValue>, bool) {
+        if record.tombstone() {
+            return (None, false);
+        }
+        let mut kv = self.bare(record);
+        match &record.value {
+            Value::Resident(bytes) => {
+                kv.value = bytes.clone();
+                (Some(kv), false)
+            }
+            Value::Cold(_) => (Some(kv), true),
+        }
+    }
+
+    /// Writes a put as change `sub` of transaction `main`.
+    pub(super) fn write_put(
+        &mut self,
+        (main, sub): (i64, u32),
+        key: &[u8],
+        value: Bytes,
+        lease: i64,
+    ) -> Change {
+        let mark = Mark { main, sub, tombstone: false };
+        let found = self.index.get(&self.keys, key);
+        let mut prev = None;
+        let mut prev_is_cold = false;
+        let mut create_revision = main;
+        let mut version = 1;
+        let id = match found {
+            Some(id) => {
+                let newest = self.keys.entry(id).newest();
+                if newest.tombstone {
+                    self.spare_no_more(main, newest);
+                    self.index.set_live(&self.keys, id, true);
+                    self.queues.created(key, main, id);
+                } else {
+                    let record = self.record(newest);
+                    (prev, prev_is_cold) = self.ended(record);
+                    let before = self.log.numbers(record);
+                    create_revision = before.create_revision;
+                    version = before.version + 1;
+                    let sum = self.sum(record);
+                    self.doom(main, sum);
+                }
+                self.keys.entry_mut(id).push(mark);
+                id
+            }
+            None => {
+                let id = self.keys.add(key, mark);
+                self.index.insert(&self.keys, id, true);
+                self.queues.created(key, main, id);
+                id
+            }
+        };
+        self.append((main, sub), id, Numbers { create_revision, version, lease }, value.clone());
+        let key = self.keys.bytes(id);
+        let kv = KeyValue { key, create_revision, mod_revision: main, version, value, lease };
+        Change { kv, prev, prev_is_cold, deleted: false, sub: i64::from(sub) }
+    }
+
+    /// Writes a tombstone on a live key as change `sub` of transaction `main`.
+    pub(super) fn write_delete(&mut self, (main, sub): (i64, u32), id: KeyId) -> Change {
+        let ended = self.record(self.keys.entry(id).newest());
+        assert!(!ended.tombstone(), "a delete at {main}.{sub} of a key that is deleted");
+        let (prev, prev_is_cold) = self.ended(ended);
+        let (sum, created) = (self.sum(ended), self.log.numbers(ended).create_revision);
+        self.doom(main, sum);
+        let mark = Mark { main, sub, tombstone: true };
+        self.keys.entry_mut(id).push(mark);
+        self.index.set_live(&self.keys, id, false);
+        self.queues.deleted(self.keys.key(id), created, id);
+        self.append((main, sub), id, Numbers::default(), Bytes::new());
+        let kv = KeyValue { key: self.keys.bytes(id), mod_revision: main, ..KeyValue::default() };
+        Change { kv, prev, prev_is_cold, deleted: true, sub: i64::from(sub) }
+    }
+
+    /// Adds a new record to the log and to the sums.
+    fn append(&mut self, (main, sub): (i64, u32), id: KeyId, numbers: Numbers, value: Bytes) {
+        let digest = of_record((main, sub), numbers, self.keys.key(id), &value);
+        self.enter(Version::new((main, sub), id, Value::Resident(value), digest), numbers);
+    }
+
+    /// Like `append`, for a record that already has its digest.
+    pub(super) fn enter(&mut self, record: Version, numbers: Numbers) {
+        self.resident_bytes += record.value.resident_bytes();
+        let sum = self.sum(&record);
+        self.added.add(sum);
+        if numbers.version == 0 {
+            self.doom_tombstone(record.main, sum);
+        }
+        self.log.push(record, numbers);
+    }
+
+    /// A record's digest: the record's part of the state hash, if its value is `value`.
+    pub(super) fn digest(&self, record: &Version, value: &[u8]) -> u64 {
+        let key = self.keys.key(record.key);
+        of_record((record.main, record.sub), self.log.numbers(record), key, value)
+    }
+
+    /// A record's part of `live_bytes` and of the state hash.
+    pub(super) fn sum(&self, record: &Version) -> Sum {
+        let payload = self.keys.key(record.key).len() + record.value.len();
+        Sum { bytes: payload as u64 + RECORD_OVERHEAD_BYTES, hash: record.digest }
+    }
+
+    /// Notes that a compaction later than `main` kills a tombstone of `main` with this sum.
+    fn doom_tombstone(&mut self, main: i64, sum: Sum) {
+        self.doom(main, sum);
+        self.killed_totals.at(main).spared.add(sum);
+    }
+
+    /// The transaction `main` puts a key whose newest mark is a tombstone. If it deleted the key
+    /// itself, that tombstone is no longer the newest version at `main`.
+    pub(super) fn spare_no_more(&mut self, main: i64, tombstone: Mark) {
+        if tombstone.main == main {
+            let sum = self.sum(self.record(tombstone));
+            self.killed_totals.at(main).spared.sub(sum);
+        }
+    }
+
+    /// Notes that a compaction at `main` or later kills a record with this sum.
+    pub(super) fn doom(&mut self, main: i64, sum: Sum) {
+        self.killed_totals.at(main).sum.add(sum);
+    }
+}

@@ -1,0 +1,304 @@
+//! Small tests of the store that need no script.
+
+use crate::mvcc::record::{ColdValues, Location};
+use crate::mvcc::revision::Revision;
+use crate::mvcc::store::Store;
+use crate::mvcc::txn::Transaction;
+use bytes::Bytes;
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::response_op::Response;
+use detcd_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+#[test]
+fn the_first_write_is_revision_two() {
+    let mut store = Store::new();
+    assert_eq!(store.revision(), 1);
+    let request = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+    let outcome = store.put(&request, &|_| false).unwrap();
+    assert_eq!(store.revision(), 2);
+    assert_eq!(outcome.changes[0].kv.create_revision, 2);
+    let request = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+    let found = store.range(&request).unwrap();
+    assert_eq!((found.count, found.kvs[0].value.clone()), (1, Bytes::from("v")));
+}
+
+fn delete(store: &mut Store, key: &'static str) {
+    store.write_whole(Transaction::deletion_of(vec![key.into()]), &|_| false).unwrap();
+}
+
+/// Applies a transaction at once. Returns whether its compares held.
+fn apply(store: &mut Store, request: &TxnRequest) -> Result<bool> {
+    let (_, answer) = store.write_whole(Transaction::new(request.clone()), &|_| true)?;
+    let Response::ResponseTxn(answer) = answer else { panic!("answered with {answer:?}") };
+    Ok(answer.succeeded)
+}
+
+#[test]
+fn a_delete_and_a_compaction_leave_nothing() {
+    let mut store = Store::new();
+    let request = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+    store.put(&request, &|_| false).unwrap();
+    delete(&mut store, "k");
+    store.put(&PutRequest { key: "l".into(), ..PutRequest::default() }, &|_| false).unwrap();
+    store.compact(3).unwrap();
+    while store.compact_step(1) {}
+    assert_eq!(store.record_count(), 2);
+    assert_eq!(store.history(3, 10, 1000).expect("in memory").revisions[0].1[0].prev, None);
+    assert!(store.history(3, 10, 1000).expect("in memory").revisions[0].1[0].deleted);
+    store.compact(4).unwrap();
+    while store.compact_step(1) {}
+    assert_eq!((store.record_count(), store.key_count()), (1, 1));
+}
+
+/// The answer to a range that is read one key at a time, and the number of steps.
+fn in_steps(store: &mut Store, request: &RangeRequest) -> (Vec<Bytes>, bool, usize) {
+    let mut cursor = store.open_range(request).unwrap();
+    let (mut keys, mut steps) = (Vec::new(), 0);
+    while let Some(chunk) = store.next_chunk(&mut cursor, 1, usize::MAX).unwrap() {
+        keys.extend(chunk.into_iter().map(|kv| kv.key));
+        steps += 1;
+    }
+    if let Some(found) = cursor.take_creations() {
+        store.keep_queue(found);
+    }
+    (keys, cursor.more, steps)
+}
+
+#[test]
+fn the_ends_of_a_queue_are_found_without_a_visit_to_all_of_it() {
+    let mut store = Store::new();
+    // The keys are not created in key order: 7 and 100 have no common divisor.
+    for n in 0..100 {
+        let key = Bytes::from(format!("lock/{:02}", n * 7 % 100));
+        store.put(&PutRequest { key, ..PutRequest::default() }, &|_| false).unwrap();
+    }
+    let first = RangeRequest {
+        key: "lock/".into(),
+        range_end: "lock0".into(),
+        limit: 1,
+        sort_order: SortOrder::Ascend as i32,
+        sort_target: SortTarget::Create as i32,
+        ..RangeRequest::default()
+    };
+    let order = SortOrder::Descend as i32;
+    let before = RangeRequest { sort_order: order, max_create_revision: 50, ..first.clone() };
+    let (keys, more, steps) = in_steps(&mut store, &first);
+    assert_eq!((keys, more), (vec![Bytes::from("lock/00")], true));
+    assert!(steps > 100, "nobody had asked before");
+    let front = in_steps(&mut store, &first);
+    assert_eq!(front, (vec![Bytes::from("lock/00")], true, 1));
+    let neighbour = Bytes::from(format!("lock/{:02}", 48 * 7 % 100));
+    assert_eq!(in_steps(&mut store, &before), (vec![neighbour], true, 1));
+    delete(&mut store, "lock/00");
+    let front = in_steps(&mut store, &first);
+    assert_eq!(front, (vec![Bytes::from("lock/07")], true, 1));
+}
+
+#[test]
+fn a_limit_without_an_order_cuts_by_key_before_the_sort() {
+    let mut store = Store::new();
+    for key in ["d", "c", "b", "a"] {
+        let put = PutRequest { key: key.into(), ..PutRequest::default() };
+        store.put(&put, &|_| false).unwrap();
+    }
+    let unordered = RangeRequest {
+        key: "a".into(),
+        range_end: "z".into(),
+        limit: 1,
+        sort_order: SortOrder::None as i32,
+        sort_target: SortTarget::Create as i32,
+        ..RangeRequest::default()
+    };
+    // The limit leaves the first two by key, a and b. Of these, b is older; d is older than both.
+    let found = store.range(&unordered).unwrap();
+    assert_eq!((found.kvs[0].key.as_ref(), found.more, found.count), (&b"b"[..], true, 4));
+    let filtered = RangeRequest { min_create_revision: 1, ..unordered.clone() };
+    assert_eq!(store.range(&filtered).unwrap().kvs[0].key, "d");
+    let all = RangeRequest { limit: 4, ..unordered };
+    let keys = store.range(&all).unwrap().kvs.into_iter().map(|kv| kv.key);
+    assert_eq!(keys.collect::<Vec<_>>(), ["d", "c", "b", "a"]);
+}
+
+/// A disk on which some values can be made unreadable.
+#[derive(Default)]
+struct Shelf {
+    values: Mutex<Vec<Bytes>>,
+    damaged: AtomicBool,
+}
+
+impl ColdValues for Shelf {
+    fn read(&self, location: Location) -> Result<Bytes> {
+        if self.damaged.load(Ordering::Relaxed) {
+            return Err(Error::Unreadable);
+        }
+        Ok(self.values.lock().unwrap()[location.offset as usize].clone())
+    }
+}
+
+/// A store whose value at revision 2, of key "a", is on disk.
+fn store_with_a_cold_value() -> (Store, Arc<Shelf>) {
+    let shelf = Arc::new(Shelf::default());
+    let mut store = Store::new();
+    store.set_cold(shelf.clone());
+    store.put(&put("a", "old"), &|_| false).unwrap();
+    shelf.values.lock().unwrap().push(Bytes::from("old"));
+    let place = Location { run: 1, offset: 0, len: 3, crc: crc32c::crc32c(b"old") };
+    assert!(store.relocate(Revision::new(2, 0), place));
+    (store, shelf)
+}
+
+fn put(key: &'static str, value: &'static str) -> PutRequest {
+    PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
+}
+
+fn op(request: Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+/// A value that one member can't read does not change what that member writes.
+#[test]
+fn a_damaged_value_decides_nothing_and_only_the_answer_waits() {
+    let (mut whole, _) = store_with_a_cold_value();
+    let (mut damaged, shelf) = store_with_a_cold_value();
+    shelf.damaged.store(true, Ordering::Relaxed);
+    let with_prev = PutRequest { prev_kv: true, ..put("a", "new") };
+    let range = RangeRequest { key: "a".into(), revision: 2, ..RangeRequest::default() };
+    let txn = TxnRequest {
+        success: vec![
+            op(Request::RequestRange(range.clone())),
+            op(Request::RequestPut(put("b", "1"))),
+        ],
+        ..TxnRequest::default()
+    };
+    let mut answers = Vec::new();
+    for store in [&mut whole, &mut damaged] {
+        answers.push(store.put(&with_prev, &|_| false).unwrap().answer);
+        let mut txn = Transaction::new(txn.clone());
+        let written = store.write_on(&mut txn, &|_| false, &mut 10).unwrap();
+        answers.push(written.expect("it is short").answer);
+    }
+    assert_eq!(whole.revision(), damaged.revision());
+    assert_eq!(whole.state_hash(), damaged.state_hash());
+    assert_eq!(damaged.range(&range), Err(Error::Unreadable));
+    assert!(damaged.history(2, 10, 1000).is_err(), "the first revision can't be read");
+    let mut late = answers.split_off(2);
+    for answer in &mut late {
+        assert_eq!(answer.read_on(&damaged, &mut 10), Err(Error::Unreadable));
+    }
+    shelf.damaged.store(false, Ordering::Relaxed);
+    for (mut answer, mut late) in answers.into_iter().zip(late) {
+        assert_eq!(answer.read_on(&whole, &mut 10), Ok(true));
+        assert_eq!(late.read_on(&damaged, &mut 10), Ok(true));
+        assert_eq!(answer.finish(), late.finish());
+    }
+}
+
+#[test]
+fn what_depends_on_a_damaged_value_waits_and_writes_nothing() {
+    let (mut store, shelf) = store_with_a_cold_value();
+    shelf.damaged.store(true, Ordering::Relaxed);
+    let hash = store.state_hash();
+    let keeps = PutRequest { ignore_value: true, lease: 1, ..put("a", "") };
+    assert_eq!(store.put(&keeps, &|_| true).unwrap_err(), Error::Unreadable);
+    let nested = TxnRequest {
+        success: vec![op(Request::RequestPut(put("b", "1"))), op(Request::RequestPut(keeps))],
+        ..TxnRequest::default()
+    };
+    assert_eq!(apply(&mut store, &nested), Err(Error::Unreadable));
+    let compare = Compare {
+        key: "a".into(),
+        target: CompareTarget::Value.into(),
+        target_union: Some(TargetUnion::Value("old".into())),
+        ..Compare::default()
+    };
+    let swap = TxnRequest {
+        compare: vec![compare],
+        success: vec![op(Request::RequestPut(put("b", "1")))],
+        ..TxnRequest::default()
+    };
+    assert_eq!(apply(&mut store, &swap), Err(Error::Unreadable));
+    assert_eq!((store.revision(), store.state_hash()), (2, hash));
+    // A value from another member is accepted only if it is the value that was written.
+    assert!(!store.heal(Revision::new(2, 0), b"odd"));
+    assert!(!store.heal(Revision::new(3, 0), b"old"), "there is no such record");
+    assert!(store.heal(Revision::new(2, 0), b"old"));
+    let value = crate::mvcc::record::Value::Resident("old".into());
+    assert_eq!(store.resident_bytes(), value.resident_bytes());
+    assert_eq!(apply(&mut store, &swap), Ok(true));
+}
+
+/// A reader can finish its range after a compaction.
+#[test]
+fn a_range_outlives_a_compaction() {
+    let mut store = Store::new();
+    for round in ["old", "new"] {
+        for key in ["a", "b", "c"] {
+            store.put(&put(key, round), &|_| false).unwrap();
+        }
+        if round == "old" {
+            delete(&mut store, "b");
+        }
+    }
+    let at = |revision| RangeRequest {
+        key: "a".into(),
+        range_end: "z".into(),
+        revision,
+        ..RangeRequest::default()
+    };
+    let mut cursor = store.open_range(&at(5)).unwrap();
+    let mut unpinned = store.open_range(&at(5)).unwrap();
+    unpinned.unpin();
+    let mut values = store.next_chunk(&mut cursor, 1, usize::MAX).unwrap().unwrap();
+    store.compact(8).unwrap();
+    // The first step hashes for HashKV.
+    assert!(store.compact_step(usize::MAX) && !store.is_sweep_held());
+    assert!(store.compact_step(usize::MAX) && store.is_sweep_held());
+    assert_eq!(store.next_chunk(&mut unpinned, 1, usize::MAX), Err(Error::Compacted));
+    assert_eq!(store.open_range(&at(5)).unwrap_err(), Error::Compacted);
+    while let Some(chunk) = store.next_chunk(&mut cursor, 1, usize::MAX).unwrap() {
+        values.extend(chunk);
+    }
+    let values: Vec<_> = values.into_iter().map(|kv| (kv.key, kv.value)).collect();
+    assert_eq!(values, [("a".into(), "old".into()), ("c".into(), Bytes::from("old"))]);
+    drop(cursor);
+    assert!(!store.compact_step(usize::MAX));
+    assert_eq!(store.record_count(), 3);
+}
+
+/// A range whose store was replaced continues in the new store, and leaves no key number there.
+#[test]
+fn a_range_outlives_its_store() {
+    let (mut before, mut behind) = (Store::new(), Store::new());
+    for n in 0..100 {
+        let key = |n: i32| Bytes::from(format!("lock/{n:02}"));
+        before.put(&PutRequest { key: key(n), ..PutRequest::default() }, &|_| false).unwrap();
+        behind.put(&PutRequest { key: key(99 - n), ..PutRequest::default() }, &|_| false).unwrap();
+    }
+    let first = RangeRequest {
+        key: "lock/".into(),
+        range_end: "lock0".into(),
+        limit: 1,
+        sort_order: SortOrder::Ascend as i32,
+        sort_target: SortTarget::Create as i32,
+        ..RangeRequest::default()
+    };
+    let mut cursor = before.open_range(&first).unwrap();
+    before.next_chunk(&mut cursor, 50, usize::MAX).unwrap();
+    let mut whole = before.open_range(&first).unwrap();
+    while before.next_chunk(&mut whole, 50, usize::MAX).unwrap().is_some() {}
+    behind.keep_queue(whole.take_creations().expect("all was visited"));
+    while behind.next_chunk(&mut cursor, 50, usize::MAX).unwrap().is_some() {}
+    assert!(cursor.take_creations().is_none());
+    let (keys, ..) = in_steps(&mut behind, &first);
+    assert_eq!(keys, ["lock/99"]);
+    behind.compact(101).unwrap();
+    let mut late = before.open_range(&first).unwrap();
+    behind.put(&put("x", "1"), &|_| false).unwrap();
+    behind.compact(102).unwrap();
+    assert_eq!(behind.next_chunk(&mut late, 50, usize::MAX), Err(Error::Compacted));
+}

@@ -1,0 +1,387 @@
+//! Transactions: their compares, the checks of everything that may fail, and the writes.
+//!
+//! A transaction may touch a million keys, and other tasks must not wait for as long as that takes.
+//! So it is executed in bounded steps; between them, readers see the revision before it. Its ranges
+//! are read afterwards, and only by the member that the client asked (`answer`).
+
+use crate::mvcc::answer::{Answer, Part};
+use crate::mvcc::change::Change;
+use crate::mvcc::compare::{Compares, side};
+use crate::mvcc::index::Walk;
+use crate::mvcc::key_index::KeyId;
+use crate::mvcc::log::Version;
+use crate::mvcc::owned::owned;
+use crate::mvcc::range::point_named;
+use crate::mvcc::revision::KeyRange;
+use crate::mvcc::store::Store;
+use bytes::Bytes;
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::response_op::Response;
+use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use std::slice::Iter;
+use std::sync::Arc;
+use std::vec::IntoIter;
+
+/// Whether a lease exists.
+pub type LeaseExists<'a> = &'a dyn Fn(i64) -> bool;
+
+/// The result of a write.
+#[derive(Debug)]
+pub struct Written {
+    /// The changes in order, all at one revision.
+    pub changes: Arc<Vec<Change>>,
+    /// One of the changes attaches a key to a lease or detaches it from one.
+    pub concerns_leases: bool,
+    pub answer: Answer,
+}
+
+/// A write that is executed in steps.
+///
+/// All its changes have one main revision; a write without changes makes no revision. Nothing can
+/// be undone, so everything that may fail is checked before the first change.
+#[derive(Debug)]
+pub struct Transaction {
+    stage: Stage,
+    changes: Vec<Change>,
+    parts: Vec<Part>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The compares are evaluated; nothing is written yet.
+    Compare(TxnRequest, Compares),
+    /// The operations that the compares chose are executed in order.
+    Write(IntoIter<Step>),
+}
+
+/// One operation.
+#[derive(Debug)]
+enum Step {
+    /// Begins a transaction. The next `operations` steps, with those nested in them, belong to it.
+    Begin {
+        succeeded: bool,
+        operations: usize,
+    },
+    /// A put. With `ignore_value`, it comes with the value before the transaction.
+    Put(PutRequest, Option<Bytes>),
+    /// A deletion, with the number of keys deleted so far.
+    Delete(DeleteRangeRequest, usize),
+    /// Deletes those of the given keys that exist, beginning with the last of the list.
+    DeleteKeys(Vec<Bytes>),
+    Range(RangeRequest),
+}
+
+impl Transaction {
+    pub fn new(request: TxnRequest) -> Transaction {
+        Transaction::at(Stage::Compare(request, Compares::default()))
+    }
+
+    /// Deletes the existing keys of a range.
+    pub fn deletion(request: DeleteRangeRequest) -> Transaction {
+        Transaction::at(Stage::Write(vec![Step::Delete(request, 0)].into_iter()))
+    }
+
+    /// Deletes those of `keys` that exist, in key order. Used when a lease ends.
+    pub fn deletion_of(mut keys: Vec<Bytes>) -> Transaction {
+        keys.sort_unstable_by(|a, b| b.cmp(a));
+        keys.dedup();
+        Transaction::at(Stage::Write(vec![Step::DeleteKeys(keys)].into_iter()))
+    }
+
+    fn at(stage: Stage) -> Transaction {
+        Transaction { stage, changes: Vec::new(), parts: Vec::new() }
+    }
+}
+
+impl Store {
+    /// Continues a write. Subtracts the keys that it looks at or changes from `budget`. Returns the
+    /// result once the write is complete; the store is then at the revision of the write.
+    ///
+    /// The checks look at the logical state alone, so that members agree even if their physical
+    /// removal after compactions is at different points.
+    ///
+    /// # Errors
+    /// A refusal. Or `Unreadable`, when the write depends on a value that can't be read now; the
+    /// next call then tries again. In both cases nothing is written.
+    pub fn write_on(
+        &mut self,
+        transaction: &mut Transaction,
+        lease_exists: LeaseExists,
+        budget: &mut usize,
+    ) -> Result<Option<Written>> {
+        let Transaction { stage, changes, parts } = transaction;
+        if let Stage::Compare(request, compares) = stage {
+            if !self.compare(request, self.present(), compares, budget)? {
+                return Ok(None);
+            }
+            let path = &compares.path;
+            let kept = Check::puts_of(self, lease_exists, request, path)?;
+            self.check_ranges(request, &mut path.iter())?;
+            let mut steps = Vec::new();
+            choose(std::mem::take(request), &mut path.iter(), &mut kept.into_iter(), &mut steps);
+            *stage = Stage::Write(steps.into_iter());
+        }
+        let Stage::Write(steps) = stage else { unreachable!("the compares are done") };
+        while let Some(step) = steps.as_mut_slice().first_mut() {
+            if *budget == 0 {
+                return Ok(None);
+            }
+            if let Some(part) = self.execute(step, changes, budget) {
+                *budget = budget.saturating_sub(1);
+                parts.push(part);
+                steps.next();
+            }
+        }
+        Ok(Some(self.end(std::mem::take(changes), std::mem::take(parts))))
+    }
+
+    /// Applies one put as a transaction of its own.
+    ///
+    /// # Errors
+    /// As for `write_on`.
+    pub fn put(&mut self, request: &PutRequest, lease_exists: LeaseExists) -> Result<Written> {
+        // etcd looks at the lease before the key (apply.go, Put).
+        if request.lease != 0 && !lease_exists(request.lease) {
+            return Err(Error::LeaseNotFound);
+        }
+        let mut kept = None;
+        if request.ignore_value || request.ignore_lease {
+            let prev = self.newest(&request.key).ok_or(Error::KeyNotFound)?;
+            kept = request.ignore_value.then(|| self.value(&prev.value)).transpose()?;
+        }
+        let mut changes = Vec::with_capacity(1);
+        let part = self.execute_put(request, kept, &mut changes);
+        Ok(self.end(changes, vec![part]))
+    }
+
+    /// Executes the whole write and reads the answer. For simulations and tests.
+    ///
+    /// # Errors
+    /// As for `write_on`.
+    pub fn write_whole(
+        &mut self,
+        mut transaction: Transaction,
+        lease_exists: LeaseExists,
+    ) -> Result<(Arc<Vec<Change>>, Response)> {
+        let written = self.write_on(&mut transaction, lease_exists, &mut usize::MAX.clone())?;
+        let Written { changes, mut answer, .. } = written.expect("there is no bound");
+        answer.read_on(self, &mut usize::MAX.clone())?;
+        Ok((changes, answer.finish()))
+    }
+
+    /// Ends a write: its revision becomes the revision of the store.
+    fn end(&mut self, changes: Vec<Change>, parts: Vec<Part>) -> Written {
+        self.revision += i64::from(self.unfinished > 0);
+        self.unfinished = 0;
+        let changes = Arc::new(changes);
+        let answer = Answer::new(self.revision, parts, Arc::clone(&changes));
+        Written { changes, concerns_leases: std::mem::take(&mut self.concerns_leases), answer }
+    }
+
+    /// Executes a step, or a part of it. Returns None if the step is not complete. The caller makes
+    /// sure that `budget` is not 0.
+    fn execute(
+        &mut self,
+        step: &mut Step,
+        changes: &mut Vec<Change>,
+        budget: &mut usize,
+    ) -> Option<Part> {
+        match step {
+            &mut Step::Begin { succeeded, operations } => {
+                Some(Part::Begin { succeeded, operations })
+            }
+            Step::Put(request, kept) => Some(self.execute_put(request, kept.take(), changes)),
+            Step::Delete(request, deleted) => {
+                let range = KeyRange::new(&request.key, &request.range_end);
+                let mut found = Vec::new();
+                let mut has_more = false;
+                self.index.visit(&self.keys, range.bounds(), Walk::Live, &mut |id| {
+                    has_more = found.len() == *budget;
+                    if !has_more {
+                        found.push(id);
+                    }
+                    !has_more
+                });
+                if has_more && *deleted == 0 {
+                    // Reserves room first: to move a million changes to a larger buffer would take
+                    // long.
+                    let all = self.index.live_within(&self.keys, range.bounds());
+                    changes.reserve(usize::try_from(all).expect("keys fit into memory"));
+                }
+                *budget -= found.len();
+                *deleted += found.len();
+                found.into_iter().for_each(|id| self.delete(id, changes));
+                let (revision, end) = (self.tip().revision(), changes.len());
+                let (changes, prev_kvs) = (end - *deleted..end, request.prev_kv);
+                (!has_more).then_some(Part::Delete { revision, changes, prev_kvs })
+            }
+            Step::DeleteKeys(keys) => {
+                while let Some(key) = keys.pop_if(|_| *budget > 0) {
+                    *budget -= 1;
+                    let id = self.index.get(&self.keys, &key);
+                    let live = id.filter(|id| !self.keys.entry(*id).newest().tombstone);
+                    live.into_iter().for_each(|id| self.delete(id, changes));
+                }
+                let (revision, changes) = (self.tip().revision(), 0..changes.len());
+                keys.is_empty().then_some(Part::Delete { revision, changes, prev_kvs: false })
+            }
+            Step::Range(request) => {
+                let (revision, point) = (self.tip().revision(), point_named(request, self.tip()));
+                Some(Part::Range { revision, request: std::mem::take(request), point })
+            }
+        }
+    }
+
+    /// The revision of the next change.
+    fn next(&mut self) -> (i64, u32) {
+        if self.unfinished == 0 {
+            self.live_before = self.live();
+        }
+        self.unfinished += 1;
+        (self.revision + 1, self.unfinished - 1)
+    }
+
+    fn delete(&mut self, id: KeyId, changes: &mut Vec<Change>) {
+        let place = self.next();
+        let change = self.write_delete(place, id);
+        self.concerns_leases |= change.prev_lease() != 0;
+        changes.push(change);
+    }
+
+    /// Writes a version. `kept` is the value of the key before the transaction, for a put with
+    /// `ignore_value`.
+    fn execute_put(
+        &mut self,
+        request: &PutRequest,
+        kept: Option<Bytes>,
+        changes: &mut Vec<Change>,
+    ) -> Part {
+        let (mut lease, mut value) = (request.lease, kept);
+        if request.ignore_value || request.ignore_lease {
+            let newest = self.newest(&request.key).expect("checked before the first write");
+            if request.ignore_lease {
+                lease = self.log.numbers(newest).lease;
+            }
+            // An earlier operation of this transaction wrote it, so the value is in memory.
+            if request.ignore_value && newest.main > self.revision {
+                value = self.value(&newest.value).ok();
+            }
+        }
+        let value = value.unwrap_or_else(|| owned(&request.value));
+        let place = self.next();
+        let change = self.write_put(place, &request.key, value, lease);
+        self.concerns_leases |= change.prev_lease() != lease;
+        changes.push(change);
+        let (revision, change) = (self.tip().revision(), changes.len() - 1);
+        Part::Put { revision, change, prev_kv: request.prev_kv }
+    }
+
+    /// The newest version of a key, if the key exists.
+    fn newest(&self, key: &[u8]) -> Option<&Version> {
+        let id = self.index.get(&self.keys, key)?;
+        self.visible_at(id, self.tip())
+    }
+
+    /// Checks the ranges of a transaction, including nested transactions.
+    fn check_ranges(&self, request: &TxnRequest, path: &mut Iter<'_, bool>) -> Result<()> {
+        let succeeded = *path.next().expect("the path has an outcome for each transaction");
+        for op in side(request, succeeded) {
+            match op.request.as_ref().ok_or(Error::KeyNotFound)? {
+                Request::RequestRange(request) => self.check_range_of_txn(request)?,
+                Request::RequestPut(_) | Request::RequestDeleteRange(_) => {}
+                Request::RequestTxn(request) => self.check_ranges(request, path)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Lists the operations that the compares chose. `kept` has the values for the puts with
+/// `ignore_value`, in order.
+fn choose(
+    request: TxnRequest,
+    path: &mut Iter<'_, bool>,
+    kept: &mut IntoIter<Option<Bytes>>,
+    steps: &mut Vec<Step>,
+) {
+    let succeeded = *path.next().expect("the path has an outcome for each transaction");
+    let ops = if succeeded { request.success } else { request.failure };
+    steps.push(Step::Begin { succeeded, operations: ops.len() });
+    for op in ops {
+        match op.request.expect("checked before the first write") {
+            Request::RequestRange(request) => steps.push(Step::Range(request)),
+            Request::RequestPut(request) => {
+                let kept = if request.ignore_value { kept.next().flatten() } else { None };
+                steps.push(Step::Put(request, kept));
+            }
+            Request::RequestDeleteRange(request) => steps.push(Step::Delete(request, 0)),
+            Request::RequestTxn(request) => choose(request, path, kept, steps),
+        }
+    }
+}
+
+/// Checks the puts of a transaction.
+struct Check<'a> {
+    store: &'a Store,
+    lease_exists: LeaseExists<'a>,
+    /// The ranges that earlier operations put (true) or delete (false).
+    written: Vec<(KeyRange, bool)>,
+    /// The values for the puts with `ignore_value`. They are read before the first change, because
+    /// no value may be missing after it.
+    kept: Vec<Option<Bytes>>,
+}
+
+impl Check<'_> {
+    /// Checks all puts, and returns the values for those with `ignore_value`.
+    fn puts_of(
+        store: &Store,
+        lease_exists: LeaseExists,
+        request: &TxnRequest,
+        path: &[bool],
+    ) -> Result<Vec<Option<Bytes>>> {
+        let mut check = Check { store, lease_exists, written: Vec::new(), kept: Vec::new() };
+        check.puts(request, &mut path.iter())?;
+        Ok(check.kept)
+    }
+
+    fn puts(&mut self, request: &TxnRequest, path: &mut Iter<'_, bool>) -> Result<()> {
+        let succeeded = *path.next().expect("the path has an outcome for each transaction");
+        for op in side(request, succeeded) {
+            match op.request.as_ref().ok_or(Error::KeyNotFound)? {
+                Request::RequestRange(_) => {}
+                Request::RequestPut(request) => self.put(request)?,
+                Request::RequestDeleteRange(request) => {
+                    let range = KeyRange::new(&request.key, &request.range_end);
+                    self.written.push((range, false));
+                }
+                Request::RequestTxn(request) => self.puts(request, path)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, request: &PutRequest) -> Result<()> {
+        if (request.ignore_value || request.ignore_lease) && !self.lives(&request.key) {
+            return Err(Error::KeyNotFound);
+        }
+        if request.ignore_value {
+            let prev = self.store.newest(&request.key);
+            self.kept.push(prev.map(|prev| self.store.value(&prev.value)).transpose()?);
+        }
+        if request.lease != 0 && !(self.lease_exists)(request.lease) {
+            return Err(Error::LeaseNotFound);
+        }
+        self.written.push((KeyRange::One(request.key.clone()), true));
+        Ok(())
+    }
+
+    /// Whether `key` exists when the operation under check is executed. (The API refuses
+    /// transactions that write a key twice; the store does not depend on that.)
+    fn lives(&self, key: &Bytes) -> bool {
+        if let Some((_, put)) = self.written.iter().rev().find(|(range, _)| range.contains(key)) {
+            return *put;
+        }
+        self.store.newest(key).is_some()
+    }
+}

@@ -1,0 +1,177 @@
+//! `Watcher`: one watcher, with its position and the events that wait for it.
+
+use super::owner::Owner;
+use super::ranges::KeyRange;
+use crate::mvcc::change::Change;
+use detcd_proto::etcdserverpb::WatchCreateRequest;
+use detcd_proto::etcdserverpb::watch_create_request::FilterType;
+use detcd_proto::mvccpb::event::EventType;
+use detcd_proto::mvccpb::{Event, KeyValue};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Upper limit for the size of an event in a response, apart from key and value.
+const EVENT_OVERHEAD_BYTES: usize = 64;
+
+/// The source of a watcher's next events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// From each revision as it is published.
+    Synced,
+    /// From history. The hub lists it in `behind`, at `next`.
+    Behind,
+    /// From history, once its stream has room. The stream lists it in `parked`.
+    Parked,
+    /// Nowhere: a revision that it needs is compacted. It is cancelled after the events that still
+    /// wait.
+    Doomed { compact_revision: i64 },
+}
+
+/// The changes of one revision that a watcher gets, by their positions.
+#[derive(Clone, Debug)]
+pub enum Hits {
+    All,
+    One(u32),
+    /// In ascending order.
+    Some(Box<[u32]>),
+}
+
+/// The events of one revision for one watcher. The changes are shared with all other watchers
+/// and with the store's history.
+#[derive(Clone, Debug)]
+pub struct Item {
+    pub revision: i64,
+    pub changes: Arc<Vec<Change>>,
+    pub hits: Hits,
+    /// The size of the events in a response.
+    pub size_bytes: usize,
+}
+
+/// One watcher of one stream.
+///
+/// Invariants:
+/// - the revisions in `pending` rise, and are below `next` unless the watcher is synced;
+/// - the watcher gets no more events from history for a revision below `next`;
+/// - `in_line` says whether the stream's `line` has a turn for its events. It has one whenever
+///   `pending` is not empty.
+pub struct Watcher {
+    /// Distinguishes this watcher from earlier ones in the same slot.
+    pub serial: u64,
+    pub stream: u32,
+    pub id: i64,
+    pub range: KeyRange,
+    pub owner: Option<Box<Owner>>,
+    no_put: bool,
+    no_delete: bool,
+    pub prev_kv: bool,
+    pub fragment: bool,
+    pub progress_notify: bool,
+    /// The requested start revision, or 0. Progress below it is not reported.
+    pub start: i64,
+    pub next: i64,
+    pub state: State,
+    pub pending: VecDeque<Item>,
+    pub in_line: bool,
+    /// No event was sent since the stream's progress timer last fired.
+    pub quiet: bool,
+    /// A progress notification for this watcher waits in the stream's `line`.
+    pub progress_in_line: bool,
+    /// Used during `publish` and `catch_up`: the matching changes found so far in the current
+    /// revision.
+    pub hits: Vec<u32>,
+    /// Used during `catch_up`: the watcher takes part in the current step.
+    pub in_step: bool,
+}
+
+impl Watcher {
+    pub fn new(
+        serial: u64,
+        stream: u32,
+        id: i64,
+        range: KeyRange,
+        request: &WatchCreateRequest,
+    ) -> Watcher {
+        let has = |filter: FilterType| request.filters.contains(&(filter as i32));
+        Watcher {
+            serial,
+            stream,
+            id,
+            range,
+            owner: None,
+            no_put: has(FilterType::Noput),
+            no_delete: has(FilterType::Nodelete),
+            prev_kv: request.prev_kv,
+            fragment: request.fragment,
+            progress_notify: request.progress_notify,
+            start: request.start_revision,
+            next: request.start_revision,
+            state: State::Synced,
+            pending: VecDeque::new(),
+            in_line: false,
+            quiet: false,
+            progress_in_line: false,
+            hits: Vec::new(),
+            in_step: false,
+        }
+    }
+
+    pub fn wants(&self, change: &Change) -> bool {
+        !(if change.deleted { self.no_delete } else { self.no_put })
+    }
+
+    /// The revision up to which all events of this watcher were sent.
+    pub fn position(&self, revision: i64) -> i64 {
+        match self.pending.front() {
+            Some(item) => item.revision - 1,
+            None if self.state == State::Synced => revision,
+            None => self.next - 1,
+        }
+    }
+
+    /// Builds an item from the matching changes, and clears their list.
+    pub fn take_hits(&mut self, revision: i64, changes: &Arc<Vec<Change>>) -> Item {
+        let hits = match self.hits.len() {
+            n if n == changes.len() => Hits::All,
+            1 => Hits::One(self.hits[0]),
+            _ => Hits::Some(self.hits.as_slice().into()),
+        };
+        self.hits.clear();
+        self.hits.shrink_to(8);
+        let mut item = Item { revision, changes: Arc::clone(changes), hits, size_bytes: 0 };
+        item.size_bytes = item.iter().map(|change| self.size_of(change)).sum();
+        item
+    }
+
+    fn size_of(&self, change: &Change) -> usize {
+        let size = |kv: &KeyValue| kv.key.len() + kv.value.len() + EVENT_OVERHEAD_BYTES;
+        let prev = change.prev.as_ref().filter(|_| self.prev_kv).map_or(0, size);
+        size(&change.kv) + prev
+    }
+
+    pub fn event(&self, change: &Change) -> Event {
+        let kind = if change.deleted { EventType::Delete } else { EventType::Put };
+        Event {
+            r#type: kind as i32,
+            kv: Some(change.kv.clone()),
+            prev_kv: if self.prev_kv { change.prev.clone() } else { None },
+        }
+    }
+}
+
+impl Item {
+    pub fn len(&self) -> usize {
+        match &self.hits {
+            Hits::All => self.changes.len(),
+            Hits::One(_) => 1,
+            Hits::Some(hits) => hits.len(),
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Change> {
+        (0..self.len()).map(|n| match &self.hits {
+            Hits::All => &self.changes[n],
+            Hits::One(hit) => &self.changes[*hit as usize],
+            Hits::Some(hits) => &self.changes[hits[n] as usize],
+        })
+    }
+}

@@ -1,0 +1,119 @@
+//! `DataDir`: the data directory of a member, with its lock and the paths of its files.
+
+use crate::directory;
+use crate::error::StorageError;
+use crate::reserve;
+use crate::wal::Wal;
+use crate::wal_location::{self, WalPlace};
+use detcd_env::disk::Disk;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The folder of the member's own files, below the root.
+const MEMBER: &str = "member";
+
+/// A locked data directory. The lock is held until this value is dropped.
+///
+/// ```text
+/// <root>/lock                    held by the process that uses the directory
+/// <root>/member/wal/             segments of the log, unless the log has another directory
+/// <root>/member/wal.location     the name of that directory
+/// <root>/member/runs/            runs and manifests
+/// <root>/member/halted           why the member may not start, if its log can't be trusted
+/// <root>/flight/                 files of the flight recorder; nothing here depends on them
+/// ```
+pub struct DataDir {
+    disk: Arc<dyn Disk>,
+    root: PathBuf,
+    wal: WalPlace,
+    _lock: Box<dyn Send + Sync>,
+}
+
+impl DataDir {
+    /// Locks `root`. Creates it and its subdirectories if they do not exist.
+    pub async fn open(disk: Arc<dyn Disk>, root: &Path) -> Result<DataDir, StorageError> {
+        DataDir::open_with_wal(disk, root, None).await
+    }
+
+    /// Like `open`, with the log in another directory.
+    pub async fn open_with_wal(
+        disk: Arc<dyn Disk>,
+        root: &Path,
+        wal_dir: Option<&Path>,
+    ) -> Result<DataDir, StorageError> {
+        let failed = |error| StorageError::io(root, "making the data directory", error);
+        disk.create_dir_all(root).map_err(failed)?;
+        let lock_path = root.join("lock");
+        let lock = disk.lock(&lock_path).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => StorageError::Locked { path: root.to_path_buf() },
+            _ => StorageError::io(&lock_path, "locking", error),
+        })?;
+        let wal = wal_location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
+        let data_dir = DataDir { disk, root: root.to_path_buf(), wal, _lock: lock };
+        directory::make_durable(&*data_dir.disk, &data_dir.run_dir()).await?;
+        data_dir.check_writable().await?;
+        Ok(data_dir)
+    }
+
+    /// Checks that files can be created here, before consensus has to write for the first time.
+    async fn check_writable(&self) -> Result<(), StorageError> {
+        let path = self.root.join("writable.tmp");
+        let failed = |error| StorageError::io(&path, "trying to write", error);
+        if self.disk.exists(&path).map_err(failed)? {
+            self.disk.remove(&path).map_err(failed)?;
+        }
+        self.disk.create(&path).map_err(failed)?;
+        self.disk.remove(&path).map_err(failed)
+    }
+
+    /// Whether the directory has a member: a log that was completely created.
+    ///
+    /// Checkpoints without a log are an error, not an empty directory: a member that began a new
+    /// log there would forget its votes.
+    pub fn is_initialised(&self) -> Result<bool, StorageError> {
+        if Wal::exists(&*self.disk, &self.wal_dir())? {
+            return Ok(true);
+        }
+        let dir = self.run_dir();
+        let names = self.disk.list(&dir);
+        let names = names.map_err(|error| StorageError::io(&dir, "listing", error))?;
+        match names.iter().find(|name| !name.ends_with(".tmp")) {
+            Some(name) => {
+                let what = format!("there is a checkpoint file {name}, and no log");
+                Err(StorageError::missing(&self.wal_dir(), what))
+            }
+            None => Ok(false),
+        }
+    }
+
+    pub fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub fn member_dir(&self) -> PathBuf {
+        self.root.join(MEMBER)
+    }
+
+    pub fn wal_dir(&self) -> PathBuf {
+        self.wal.dir.clone()
+    }
+
+    /// The directory for files that belong with the log.
+    pub fn beside_wal(&self) -> PathBuf {
+        if self.wal.lock.is_some() { self.wal_dir() } else { self.member_dir() }
+    }
+
+    /// The path of the space reserve, which is on the same disk as the log.
+    pub fn reserve_path(&self) -> PathBuf {
+        self.beside_wal().join(reserve::FILE_NAME)
+    }
+
+    pub fn run_dir(&self) -> PathBuf {
+        self.member_dir().join("runs")
+    }
+}

@@ -1,0 +1,27 @@
+//! Creates directories durably.
+
+use crate::error::StorageError;
+use detcd_env::disk::Disk;
+use std::io;
+use std::path::Path;
+
+/// Creates `dir` and its parents. When this returns, a power cut can't remove them.
+///
+/// Existing parents are synced too, because the process that created them may have died before it
+/// did so.
+pub async fn make_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+    disk.create_dir_all(dir).map_err(|error| StorageError::io(dir, "making", error))?;
+    for above in dir.ancestors().skip(1) {
+        // The parent of a relative path is the working directory.
+        let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
+        match disk.sync_dir(above).await {
+            Ok(()) => {}
+            // A process that may not read a directory can't sync it, and can't have created
+            // anything in it.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(StorageError::io(above, "syncing", error)),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,185 @@
+//! `StorageError`: what can go wrong with the files of a data directory, and what to do about it.
+
+use detcd_env::descriptors;
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// A failure of storage.
+///
+/// Other replicas do not have the same failure, so it must never decide what an entry does. Every
+/// failure stops the node, except those that `may_pass`.
+#[derive(Debug)]
+pub enum StorageError {
+    /// The device or the file system failed.
+    Io { path: PathBuf, doing: &'static str, source: io::Error },
+    /// The disk was full before anything was written. The caller may continue to read, and try
+    /// again.
+    NoSpace { path: PathBuf },
+    /// Too many files are open. Nothing was changed, and the caller may try again.
+    NoDescriptors { path: PathBuf },
+    /// A new file was damaged before anything needed it. The caller may write it again.
+    Spoiled { path: PathBuf },
+    /// Data that was durable does not verify.
+    Damaged { path: PathBuf, offset: u64, what: String },
+    /// The log lacks entries that a durable commit index or a checkpoint depends on.
+    Missing { path: PathBuf, what: String },
+    /// The file was written by a later version of this program.
+    Newer { path: PathBuf, found: u32, supported: u32 },
+    /// The directory has no log: none was ever created, or its creation was interrupted.
+    NotInitialised { path: PathBuf },
+    /// The directory already has the data of a member.
+    AlreadyInitialised { path: PathBuf },
+    /// The member's log is in another directory than the requested one.
+    WalElsewhere { asked: PathBuf, found: PathBuf },
+    /// The recorded directory of the log is not there, or is not the one that was used.
+    WalGone { path: PathBuf },
+    /// Another process uses the data directory.
+    Locked { path: PathBuf },
+    /// An earlier write failed or was abandoned, so it is unknown what the disk contains.
+    Poisoned { path: PathBuf },
+}
+
+impl StorageError {
+    /// Wraps an error of the disk. A full disk and too many open files have their own variants.
+    pub fn io(path: &Path, doing: &'static str, source: io::Error) -> StorageError {
+        if descriptors::are_used_up(&source) {
+            return StorageError::NoDescriptors { path: path.to_path_buf() };
+        }
+        if source.kind() == io::ErrorKind::StorageFull {
+            return StorageError::NoSpace { path: path.to_path_buf() };
+        }
+        StorageError::Io { path: path.to_path_buf(), doing, source }
+    }
+
+    /// Whether nothing was changed, so that the same call may succeed later.
+    pub fn may_pass(&self) -> bool {
+        matches!(
+            self,
+            StorageError::NoSpace { .. }
+                | StorageError::NoDescriptors { .. }
+                | StorageError::Spoiled { .. }
+        )
+    }
+
+    /// The same error for a file that was written a moment ago, and that nothing needs yet.
+    pub fn of_new_file(self) -> StorageError {
+        match self {
+            StorageError::Damaged { path, .. } => StorageError::Spoiled { path },
+            other => other,
+        }
+    }
+
+    pub fn damaged(path: &Path, offset: u64, what: impl Into<String>) -> StorageError {
+        StorageError::Damaged { path: path.to_path_buf(), offset, what: what.into() }
+    }
+
+    pub fn missing(path: &Path, what: impl Into<String>) -> StorageError {
+        StorageError::Missing { path: path.to_path_buf(), what: what.into() }
+    }
+}
+
+/// The advice to an operator if the data of a member is lost.
+const REPLACE: &str = "this copy can't be trusted: keep the directory for inspection, remove the \
+    member from the cluster and add it again with an empty data directory, or restore a backup";
+
+impl fmt::Display for StorageError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StorageError::Io { path, doing, source } => {
+                write!(out, "{doing} {}: {source}; ", path.display())?;
+                out.write_str("check the device, its mount and the owner of the directory")
+            }
+            StorageError::NoSpace { path } => {
+                write!(out, "{}: no space left on the device; free some", path.display())
+            }
+            StorageError::NoDescriptors { path } => {
+                write!(out, "{}: too many open files; raise the limit ", path.display())?;
+                out.write_str("(ulimit -n, LimitNOFILE)")
+            }
+            StorageError::Spoiled { path } => {
+                write!(out, "{} was damaged as soon as it was written; ", path.display())?;
+                out.write_str("if this happens again, replace the device")
+            }
+            StorageError::Damaged { path, offset, what } => {
+                write!(out, "{} is damaged at byte {offset}: {what}; {REPLACE}", path.display())
+            }
+            StorageError::Missing { path, what } => {
+                write!(out, "{} is incomplete: {what}; {REPLACE}", path.display())
+            }
+            StorageError::Newer { path, found, supported } => {
+                write!(out, "{} has format version {found}, ", path.display())?;
+                write!(out, "and this program reads up to version {supported}; ")?;
+                out.write_str("start the later version that wrote it")
+            }
+            StorageError::NotInitialised { path } => {
+                write!(out, "{} holds no write-ahead log: ", path.display())?;
+                out.write_str("start the member as one that joins or founds a cluster")
+            }
+            StorageError::AlreadyInitialised { path } => {
+                write!(out, "{} holds the data of a member already; ", path.display())?;
+                out.write_str("choose an empty directory")
+            }
+            StorageError::WalElsewhere { asked, found } => {
+                write!(out, "the log of this member is in {}, ", found.display())?;
+                write!(
+                    out,
+                    "and not in {}; start with --wal-dir={}, ",
+                    asked.display(),
+                    found.display()
+                )?;
+                out.write_str("or move its files first")
+            }
+            StorageError::WalGone { path } => {
+                write!(out, "{} does not hold the log of this member any more; ", path.display())?;
+                out.write_str("see that its disk is mounted")
+            }
+            StorageError::Locked { path } => {
+                write!(out, "{} is locked: another process uses this directory; ", path.display())?;
+                out.write_str("stop it, or give this one its own directory")
+            }
+            StorageError::Poisoned { path } => {
+                write!(out, "{}: an earlier write failed, and ", path.display())?;
+                out.write_str("what it left on the disk is unknown; restart the process")
+            }
+        }
+    }
+}
+
+impl std::error::Error for StorageError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            StorageError::Io { source, .. } => Some(source),
+            StorageError::NoSpace { .. }
+            | StorageError::NoDescriptors { .. }
+            | StorageError::Spoiled { .. }
+            | StorageError::Damaged { .. }
+            | StorageError::Missing { .. }
+            | StorageError::Newer { .. }
+            | StorageError::NotInitialised { .. }
+            | StorageError::AlreadyInitialised { .. }
+            | StorageError::WalElsewhere { .. }
+            | StorageError::WalGone { .. }
+            | StorageError::Locked { .. }
+            | StorageError::Poisoned { .. } => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_changed_nothing_may_be_tried_again() {
+        let failed = |code| {
+            let error = io::Error::from_raw_os_error(code);
+            StorageError::io(Path::new("x"), "making", error)
+        };
+        assert!(failed(libc::ENOSPC).may_pass() && failed(libc::EMFILE).may_pass());
+        assert!(failed(libc::EMFILE).to_string().contains("raise the limit"));
+        assert!(!failed(libc::EIO).may_pass());
+        let damaged = || StorageError::damaged(Path::new("x"), 7, "a bit");
+        assert!(!damaged().may_pass() && damaged().of_new_file().may_pass());
+    }
+}

@@ -1,0 +1,43 @@
+//! The files that survive a crash: the write-ahead log, runs and checkpoints, on a
+//! [`detcd_env::disk::Disk`].
+//!
+//! The log comes first: `wal` makes each batch durable with one sync. `frame` is the format of
+//! a batch, and distinguishes a batch torn by a power cut from corrupted data. `segment` is one
+//! file of the log, `replay` reads the log at the start, and `data_dir` knows where all files
+//! are.
+//!
+//! A `run` is an immutable file of key-value records in the order of their revisions.
+//! `run_writer` writes runs, and `run_receiver` receives them from another member. A
+//! `manifest` names the runs, and the rest of the state, for one log index. A manifest with its
+//! runs is a checkpoint; `checkpoint` stores them, and finds the newest valid one at the start.
+//!
+//! `verify` checks all files of a member that is not running. `bbolt` is the format of etcd's
+//! backups; `etcd_wal` reads a log that etcd's tools wrote.
+//!
+//! Every file begins with a magic number and a version; a later version is refused. Checksums cover
+//! every byte. `docs/storage-format.md` draws the formats.
+
+pub mod bbolt;
+pub mod checkpoint;
+pub mod data_dir;
+pub mod directory;
+pub mod error;
+pub mod etcd_wal;
+pub mod frame;
+pub mod manifest;
+pub mod record;
+pub mod replay;
+pub mod reserve;
+/// Turns a backup into a data directory.
+pub mod restore;
+/// The id of a restored cluster.
+pub mod restored_id;
+pub mod run;
+pub mod run_receiver;
+pub mod run_writer;
+pub mod segment;
+pub mod varint;
+pub mod verify;
+pub mod wal;
+pub mod wal_location;
+pub mod walk;

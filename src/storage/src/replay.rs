@@ -1,0 +1,378 @@
+//! Reads a log from its oldest segment to its end: its entries, the position to continue from, and
+//! whether data that does not verify was torn by a power cut or corrupted.
+
+use crate::error::StorageError;
+use crate::frame::{self, Damage, Expected, Found, Place, Record};
+use crate::segment::{self, HEADER_BYTES, Segment, SegmentName, TEMPORARY, WalMetadata};
+use detcd_env::disk::{Disk, File};
+use detcd_raft::message::{Entry, HardState};
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The position at which the log continues.
+pub struct Tail {
+    pub path: PathBuf,
+    pub file: Arc<dyn File>,
+    pub offset: u64,
+    pub batch: u64,
+    pub chain: u32,
+    /// The last batch, which ends at `offset`. Empty if this segment has no batch.
+    pub last_batch: Vec<u8>,
+}
+
+/// The content of a log.
+pub struct Replayed {
+    pub segments: VecDeque<(SegmentName, u64)>,
+    /// Useless files: unfinished segments, and released ones that came back after a power cut.
+    pub leftovers: Vec<PathBuf>,
+    pub metadata: WalMetadata,
+    pub hard_state: HardState,
+    pub entries: Vec<Entry>,
+    pub last_index: u64,
+    pub term_at_checkpoint: Option<u64>,
+    pub base: Base,
+    pub tail: Tail,
+    pub repaired: Option<String>,
+}
+
+/// The position that the entries of a log follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Base {
+    pub index: u64,
+    /// None if the segments before were released.
+    pub term: Option<u64>,
+}
+
+/// Reads the log in `dir` without changing it. `after` is the index of the checkpoint.
+pub fn replay(disk: &dyn Disk, dir: &Path, after: u64) -> Result<Replayed, StorageError> {
+    read(disk, dir, Some(after))
+}
+
+/// Like `replay`, when no checkpoint can be read. Returns all entries, wherever they begin.
+pub fn replay_rest(disk: &dyn Disk, dir: &Path) -> Result<Replayed, StorageError> {
+    read(disk, dir, None)
+}
+
+fn read(disk: &dyn Disk, dir: &Path, checkpoint: Option<u64>) -> Result<Replayed, StorageError> {
+    let (names, leftovers) = find_segments(disk, dir, checkpoint.unwrap_or(u64::MAX))?;
+    let after = checkpoint.unwrap_or(0);
+    let mut reader: Option<Reader> = None;
+    let mut segments = VecDeque::new();
+    let mut tail = None;
+    for (position, name) in names.iter().enumerate() {
+        let segment = segment::read(disk, dir, *name)?;
+        segments.push_back((*name, segment.bytes.len() as u64));
+        let reader = match &mut reader {
+            Some(reader) => {
+                reader.continue_with(&segment)?;
+                reader
+            }
+            None => reader.insert(Reader::new(&segment, after)),
+        };
+        let is_last = position + 1 == names.len();
+        tail = reader.read(segment, is_last)?;
+    }
+    let not_initialised = || StorageError::NotInitialised { path: dir.to_path_buf() };
+    let reader = reader.ok_or_else(not_initialised)?;
+    let tail = tail.expect("the last segment of a log has a tail");
+    if checkpoint.is_some() {
+        reader.check_begin(dir)?;
+    }
+    reader.finish(dir, segments, leftovers, tail)
+}
+
+/// The segments of the log, oldest first, and useless files.
+pub(super) fn find_segments(
+    disk: &dyn Disk,
+    dir: &Path,
+    after: u64,
+) -> Result<(Vec<SegmentName>, Vec<PathBuf>), StorageError> {
+    let not_initialised = || StorageError::NotInitialised { path: dir.to_path_buf() };
+    let failed = |error| StorageError::io(dir, "listing", error);
+    if !disk.exists(dir).map_err(failed)? {
+        return Err(not_initialised());
+    }
+    let files = disk.list(dir).map_err(failed)?;
+    let unfinished = files.iter().filter(|name| name.ends_with(TEMPORARY));
+    let mut leftovers: Vec<PathBuf> = unfinished.map(|name| dir.join(name)).collect();
+    let mut names: Vec<_> = files.iter().filter_map(|name| SegmentName::parse(name)).collect();
+    names.sort();
+    // After a power cut, any subset of the released segments may exist again. So a gap in the
+    // sequence is no loss, if the checkpoint reaches the beginning of the segments after the gap.
+    let gap = names.windows(2).rposition(|pair| pair[0].sequence + 1 != pair[1].sequence);
+    if let Some(gap) = gap {
+        let first = names[gap + 1];
+        if first.first_index > after.saturating_add(1) {
+            let what = format!(
+                "the segment before {} is gone, and the checkpoint reaches only index {after}",
+                first.file_name()
+            );
+            return Err(StorageError::missing(dir, what));
+        }
+        leftovers.extend(names.drain(..=gap).map(|name| dir.join(name.file_name())));
+    }
+    if names.is_empty() { Err(not_initialised()) } else { Ok((names, leftovers)) }
+}
+
+/// The state of the reader between two batches.
+struct Reader {
+    after: u64,
+    metadata: WalMetadata,
+    hard_state: HardState,
+    /// The highest commit index in any durable HardState.
+    commit: u64,
+    entries: Vec<Entry>,
+    last_index: u64,
+    term_at_checkpoint: Option<u64>,
+    base: Base,
+    expected: Expected,
+    repaired: Option<String>,
+}
+
+impl Reader {
+    fn new(oldest: &Segment, after: u64) -> Reader {
+        let header = &oldest.header;
+        let index = header.name.first_index - 1;
+        Reader {
+            after,
+            metadata: header.metadata,
+            hard_state: header.hard_state,
+            commit: header.hard_state.commit,
+            entries: Vec::new(),
+            last_index: index,
+            term_at_checkpoint: None,
+            base: Base { index, term: (index == 0).then_some(0) },
+            expected: Expected { sequence: header.batch, chain: header.chain },
+            repaired: None,
+        }
+    }
+
+    /// Checks that a segment continues where the one before it ended.
+    fn continue_with(&mut self, segment: &Segment) -> Result<(), StorageError> {
+        let header = &segment.header;
+        let continues = header.metadata == self.metadata
+            && header.batch == self.expected.sequence
+            && header.chain == self.expected.chain
+            && header.hard_state == self.hard_state
+            && header.name.first_index == self.last_index + 1;
+        if continues {
+            return Ok(());
+        }
+        let what = format!(
+            "it does not continue the segment before it, which ends at batch {} and index {}",
+            self.expected.sequence, self.last_index
+        );
+        Err(StorageError::damaged(&segment.path, 0, what))
+    }
+
+    /// Reads all batches of a segment. Only the last segment may end with a torn batch: the others
+    /// were completely synced before the next one began.
+    fn read(&mut self, segment: Segment, is_last: bool) -> Result<Option<Tail>, StorageError> {
+        let mut place = Place {
+            cluster_id: self.metadata.cluster_id,
+            member_id: self.metadata.member_id,
+            segment: segment.header.name.sequence,
+            offset: HEADER_BYTES,
+        };
+        let mut last_batch = HEADER_BYTES as usize;
+        loop {
+            match frame::read_batch(&segment.bytes, place, self.expected) {
+                Found::Batch { records, end, chain } => {
+                    for record in records {
+                        self.apply(record);
+                    }
+                    last_batch = place.offset as usize;
+                    place.offset = end as u64;
+                    self.expected = Expected { sequence: self.expected.sequence + 1, chain };
+                }
+                // In an earlier segment, this is checked with the next one: its header names its
+                // first batch.
+                Found::Nothing if !is_last => return Ok(None),
+                Found::Damage(damage) if !is_last => {
+                    let what = format!("{}, and a later segment exists", damage.what);
+                    return Err(StorageError::damaged(&segment.path, damage.offset as u64, what));
+                }
+                Found::Nothing => return self.end(segment, place, last_batch, None).map(Some),
+                Found::Damage(damage) => {
+                    return self.end(segment, place, last_batch, Some(damage)).map(Some);
+                }
+            }
+        }
+    }
+
+    /// Determines the end of the log, after the batch that begins at `last_batch`.
+    fn end(
+        &mut self,
+        segment: Segment,
+        place: Place,
+        last_batch: usize,
+        damage: Option<Damage>,
+    ) -> Result<Tail, StorageError> {
+        let (offset, sequence) = (place.offset, self.expected.sequence);
+        let torn = judge_end(&segment, place, sequence, damage)?;
+        self.repaired = torn.map(|why| {
+            let path = segment.path.display();
+            format!("{path}: cut the torn last batch {sequence} at byte {offset} ({why})")
+        });
+        Ok(Tail {
+            path: segment.path,
+            file: segment.file,
+            offset,
+            batch: sequence,
+            chain: self.expected.chain,
+            last_batch: segment.bytes[last_batch..offset as usize].to_vec(),
+        })
+    }
+
+    fn apply(&mut self, record: Record) {
+        match record {
+            Record::HardState(state) => {
+                // Right after a reset, the commit index may cover entries that a crash kept out of
+                // this log. This member has not acknowledged them, so another member has them.
+                if self.last_index > self.base.index {
+                    self.commit = self.commit.max(state.commit);
+                }
+                self.hard_state = state;
+            }
+            Record::Entry(entry) => self.push(entry),
+            Record::Reset { index, term } => {
+                self.entries.clear();
+                self.last_index = index;
+                self.base = Base { index, term: Some(term) };
+                self.term_at_checkpoint = (index == self.after).then_some(term);
+            }
+        }
+    }
+
+    fn push(&mut self, entry: Entry) {
+        let index = entry.index;
+        if index > self.last_index + 1 {
+            // The missing entries are either covered by the checkpoint, or reported as missing at
+            // the end.
+            self.entries.clear();
+        }
+        if index > self.last_index + 1 || index <= self.base.index {
+            self.base = Base { index: index - 1, term: None };
+        }
+        self.last_index = index;
+        if index <= self.after {
+            self.entries.clear();
+            if index == self.after {
+                self.term_at_checkpoint = Some(entry.term);
+            } else if self.term_at_checkpoint.is_some() {
+                // An entry before the checkpoint overwrote everything from there on, so the term is
+                // void.
+                self.term_at_checkpoint = None;
+            }
+            return;
+        }
+        let keep = self.entries.partition_point(|kept| kept.index < index);
+        self.entries.truncate(keep);
+        self.entries.push(entry);
+    }
+
+    /// Checks that the log begins right after the checkpoint or earlier.
+    fn check_begin(&self, dir: &Path) -> Result<(), StorageError> {
+        let first = self.entries.first().map(|entry| entry.index);
+        let first = first.unwrap_or(self.last_index + 1);
+        if first <= self.after + 1 {
+            return Ok(());
+        }
+        let after = self.after;
+        let what = format!("the checkpoint reaches index {after}, and the log begins at {first}");
+        Err(StorageError::missing(dir, what))
+    }
+
+    fn finish(
+        self,
+        dir: &Path,
+        segments: VecDeque<(SegmentName, u64)>,
+        leftovers: Vec<PathBuf>,
+        tail: Tail,
+    ) -> Result<Replayed, StorageError> {
+        let held = self.last_index.max(self.after);
+        if self.commit > held {
+            let what = format!(
+                "index {} is known to be committed, and the log ends at {held}{}",
+                self.commit,
+                self.repaired.map(|what| format!(" ({what})")).unwrap_or_default()
+            );
+            return Err(StorageError::missing(dir, what));
+        }
+        Ok(Replayed {
+            segments,
+            leftovers,
+            metadata: self.metadata,
+            hard_state: self.hard_state,
+            entries: self.entries,
+            last_index: self.last_index,
+            term_at_checkpoint: self.term_at_checkpoint,
+            base: self.base,
+            tail,
+            repaired: self.repaired,
+        })
+    }
+}
+
+/// Judges the end of the log, where no further batch verifies. Returns None for a clean end, and
+/// the reason for a torn one. Fails if the data is corrupted and only looks like an end.
+pub(super) fn judge_end(
+    segment: &Segment,
+    place: Place,
+    sequence: u64,
+    damage: Option<Damage>,
+) -> Result<Option<&'static str>, StorageError> {
+    let offset = place.offset as usize;
+    if let Some(damage) = &damage
+        && !damage.can_be_torn
+    {
+        let what = format!("{}, and no sector is missing as after a power cut", damage.what);
+        return Err(StorageError::damaged(&segment.path, damage.offset as u64, what));
+    }
+    let rest = segment.bytes.get(offset..).unwrap_or(&[]);
+    if frame::is_zero(rest) {
+        return Ok(None);
+    }
+    if let Some(later) = frame::later_batch(&segment.bytes, place, offset, sequence) {
+        let what = format!("a batch that was synced later stands at byte {later}");
+        return Err(StorageError::damaged(&segment.path, place.offset, what));
+    }
+    Ok(Some(damage.map_or("its header is missing", |damage| damage.what)))
+}
+
+/// Prepares the log for appending: makes the last batch durable, writes zeros after it, and removes
+/// useless files.
+///
+/// The data that was read may only be in the page cache. After a failed sync, the page cache even
+/// treats it as written, so that another sync succeeds without writing it. This can only concern
+/// the last batch and the data after it, because each batch was synced before the next one was
+/// written.
+pub async fn repair(
+    disk: &dyn Disk,
+    dir: &Path,
+    replayed: &mut Replayed,
+) -> Result<(), StorageError> {
+    for path in &replayed.leftovers {
+        disk.remove(path).map_err(|error| StorageError::io(path, "removing", error))?;
+    }
+    // If the process died between the rename of the last segment and the sync of the directory, the
+    // segment's name may only be in the page cache. New batches must not vanish with it.
+    disk.sync_dir(dir).await.map_err(|error| StorageError::io(dir, "syncing", error))?;
+    let Tail { path, file, offset, last_batch, .. } = &replayed.tail;
+    let failed = |error| StorageError::Io { path: path.clone(), doing: "repairing", source: error };
+    let (_, length) = replayed.segments.back_mut().expect("the tail is of the last segment");
+    // The page cache may show zeros where the disk has a torn batch. Space that is freed and
+    // allocated again reads as zeros in both.
+    file.set_len(*offset).map_err(failed)?;
+    match file.allocate(*length) {
+        Ok(()) => {}
+        // Another program took the space. The next batch then begins a new segment, once there is
+        // space.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => *length = *offset,
+        Err(error) => return Err(failed(error)),
+    }
+    file.write_at(*offset - last_batch.len() as u64, last_batch).map_err(failed)?;
+    file.sync().await.map_err(failed)
+}

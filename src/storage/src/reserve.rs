@@ -1,0 +1,85 @@
+//! A reserve of disk space, which is freed when the disk is full.
+//!
+//! An empty file takes the space. Nothing depends on this file: it is created again if it is
+//! missing, and a crash may leave it with any length.
+
+use detcd_env::disk::Disk;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The name of the file, in the directory of a member.
+pub const FILE_NAME: &str = "reserve";
+
+/// The reserve of one member. Its size is given with each call, because it grows with the data.
+pub struct Reserve {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+}
+
+impl Reserve {
+    pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Reserve {
+        Reserve { disk, path }
+    }
+
+    /// How much free space it takes to reserve `bytes`; 0 if they are reserved. A reserve that is
+    /// too short does not count, because it is replaced as a whole.
+    pub fn missing_bytes(&self, bytes: u64) -> io::Result<u64> {
+        let held = bytes == 0
+            || (self.disk.exists(&self.path)? && self.disk.open(&self.path)?.len()? >= bytes);
+        Ok(if held { 0 } else { bytes })
+    }
+
+    /// Frees the space for other files. Returns false if nothing was reserved.
+    pub fn spend(&self) -> io::Result<bool> {
+        let held = self.disk.exists(&self.path)?;
+        if held {
+            self.disk.remove(&self.path)?;
+        }
+        Ok(held)
+    }
+
+    /// Reserves `bytes`. Returns false if the disk is too full; then nothing is reserved.
+    pub fn restore(&self, bytes: u64) -> io::Result<bool> {
+        if self.missing_bytes(bytes)? == 0 {
+            return Ok(true);
+        }
+        self.spend()?;
+        let file = self.disk.create(&self.path)?;
+        match file.allocate(bytes) {
+            Ok(()) => Ok(true),
+            Err(error) => {
+                self.disk.remove(&self.path)?;
+                if error.kind() == io::ErrorKind::StorageFull { Ok(false) } else { Err(error) }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_env::mem_disk::MemDisk;
+    use std::path::Path;
+
+    #[test]
+    fn a_reserve_is_held_spent_and_restored() {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        disk.create_dir_all(Path::new("/m")).expect("memory has room");
+        let reserve = Reserve::new(disk.clone(), PathBuf::from("/m/reserve"));
+        let sound = |result: io::Result<bool>| result.expect("memory does not fail");
+        let missing =
+            |reserve: &Reserve| reserve.missing_bytes(4096).expect("memory does not fail");
+        assert!(missing(&reserve) == 4096 && !sound(reserve.spend()));
+        assert!(sound(reserve.restore(4096)) && missing(&reserve) == 0);
+        // A crash may leave a file that is too short.
+        disk.open(Path::new("/m/reserve")).and_then(|f| f.set_len(9)).expect("it is there");
+        assert_eq!(missing(&reserve), 4096);
+        assert!(sound(reserve.restore(4096)) && missing(&reserve) == 0);
+        assert_eq!(reserve.missing_bytes(5000).expect("memory does not fail"), 5000);
+        assert!(sound(reserve.restore(5000)) && missing(&reserve) == 0);
+        assert!(sound(reserve.spend()) && missing(&reserve) == 4096);
+        let none = Reserve::new(disk, PathBuf::from("/m/other"));
+        assert!(sound(none.restore(0)) && !sound(none.spend()));
+    }
+}

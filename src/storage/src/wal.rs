@@ -1,0 +1,484 @@
+//! `Wal`: the write-ahead log, with everything that this member has promised, in order.
+//!
+//! One [`Wal::append`] is one batch with one write and one sync, however many groups of entries it
+//! contains. Segments are preallocated, so that a sync writes only data and no file metadata.
+//!
+//! Invariants:
+//! - A batch is written only after the sync of the batch before it returned. So only the last batch
+//!   can be torn. Any other batch that does not verify was corrupted.
+//! - After its last batch, a segment contains zeros. Opening a log restores this before it returns.
+//! - A segment is begun only after the last batch of the one before it was synced.
+//! - Every segment begins with the metadata and the HardState, so the oldest may be removed.
+
+use crate::directory;
+use crate::error::StorageError;
+use crate::frame::{self, BatchWriter, Expected, Place};
+use crate::replay::{self, Base, Replayed};
+use crate::segment::{self, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
+use bytes::BytesMut;
+use detcd_env::disk::{Disk, File};
+use detcd_raft::message::{Entry, HardState};
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A buffer that has grown larger than this for a single batch is freed afterwards.
+const KEPT_BUFFER_BYTES: u64 = 8 << 20;
+/// The first index of a log that was never reset to a checkpoint.
+const FIRST_INDEX: u64 = 1;
+
+/// The length of the first segment in a new data directory of the daemon or of `detcdutl`.
+pub const FIRST_SEGMENT_BYTES: u64 = 2 << 20;
+
+/// The lengths of segments. A batch that does not fit gets a segment of its own size.
+#[derive(Clone, Copy, Debug)]
+pub struct WalOptions {
+    /// The length of a segment in a log that has grown.
+    pub segment_bytes: u64,
+    /// The length of the first segment. Each further one is twice as long as the one before, up to
+    /// `segment_bytes`, so that a log with few entries takes little of the disk.
+    pub first_segment_bytes: u64,
+}
+
+impl WalOptions {
+    /// Segments that are all of one length.
+    pub const fn equal(segment_bytes: u64) -> WalOptions {
+        WalOptions { segment_bytes, first_segment_bytes: segment_bytes }
+    }
+
+    /// The length of the segment after one of `length` bytes. A segment can be shorter than the
+    /// first one if the disk was full.
+    fn next_bytes(&self, length: u64) -> u64 {
+        length.saturating_mul(2).max(self.first_segment_bytes).min(self.segment_bytes)
+    }
+}
+
+impl Default for WalOptions {
+    fn default() -> WalOptions {
+        WalOptions::equal(64 << 20)
+    }
+}
+
+/// The content of a log when it is opened.
+#[derive(Debug)]
+pub struct WalState {
+    pub metadata: WalMetadata,
+    pub hard_state: HardState,
+    /// The entries after the checkpoint, without gaps and without overwritten entries.
+    pub entries: Vec<Entry>,
+    /// The log's term at the index of the checkpoint, if the log still has it. If it differs from
+    /// the checkpoint's term, the entries do not continue the checkpoint.
+    pub term_at_checkpoint: Option<u64>,
+    /// A text for the operator about a torn batch that was cut off.
+    pub repaired: Option<String>,
+}
+
+/// Data that must become durable together.
+#[derive(Clone, Debug, Default)]
+pub struct WalBatch {
+    /// The index and the term of a checkpoint that replaces the whole log. The checkpoint must
+    /// already be durable.
+    pub restart: Option<(u64, u64)>,
+    pub hard_state: Option<HardState>,
+    /// Consecutive entries. The first may overwrite an earlier entry; then all entries above it are
+    /// removed too.
+    pub entries: Vec<Entry>,
+}
+
+/// The combined size and effect of several batches.
+struct Content {
+    /// The size of the records in bytes.
+    size: usize,
+    /// The last index of the log after these batches.
+    last_index: u64,
+    hard_state: HardState,
+}
+
+impl Content {
+    fn of(batches: &[WalBatch], last_index: u64, hard_state: HardState) -> Content {
+        let mut content = Content { size: 0, last_index, hard_state };
+        for batch in batches {
+            if let Some((index, _)) = batch.restart {
+                content.size += frame::reset_bytes();
+                content.last_index = index;
+            }
+            if let Some(state) = batch.hard_state {
+                content.size += frame::hard_state_bytes();
+                content.hard_state = state;
+            }
+            for entry in &batch.entries {
+                assert!(
+                    entry.index <= content.last_index + 1 && entry.index > 0,
+                    "entry {} does not continue a log that ends at {}",
+                    entry.index,
+                    content.last_index
+                );
+                content.size += frame::entry_bytes(entry.data.len());
+                content.last_index = entry.index;
+            }
+        }
+        content
+    }
+
+    /// Encodes `batches` into `buffer` as one batch of the log, or writes nothing if they are
+    /// empty. Returns the checksum chain after it.
+    fn encode(
+        &self,
+        batches: &[WalBatch],
+        buffer: &mut BytesMut,
+        place: Place,
+        expected: Expected,
+    ) -> u32 {
+        if self.size == 0 {
+            return expected.chain;
+        }
+        buffer.reserve(frame::batch_bytes(self.size));
+        let mut writer = BatchWriter::new(buffer, expected.chain);
+        for batch in batches {
+            if let Some((index, term)) = batch.restart {
+                writer.reset(index, term);
+            }
+            for entry in &batch.entries {
+                writer.entry(entry);
+            }
+            if let Some(state) = &batch.hard_state {
+                writer.hard_state(state);
+            }
+        }
+        let chain = writer.finish(place, expected.sequence);
+        assert_eq!(buffer.len(), frame::batch_bytes(self.size), "the size was worked out wrongly");
+        chain
+    }
+}
+
+/// Segments that no longer belong to the log and are still on disk.
+#[must_use]
+pub struct Detached {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    segments: Vec<PathBuf>,
+}
+
+impl Detached {
+    /// Removes the segments. Returns how many there were. Replay works with any subset of these
+    /// removals.
+    pub async fn remove(self) -> Result<usize, StorageError> {
+        for path in &self.segments {
+            let removed = self.disk.remove_long(path).await;
+            removed.map_err(|error| StorageError::io(path, "removing", error))?;
+        }
+        if !self.segments.is_empty() {
+            // Make sure that the space stays free after a power cut.
+            let synced = self.disk.sync_dir(&self.dir).await;
+            synced.map_err(|error| StorageError::io(&self.dir, "syncing", error))?;
+        }
+        Ok(self.segments.len())
+    }
+}
+
+/// An open log, ready to append after its last batch.
+pub struct Wal {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    options: WalOptions,
+    metadata: WalMetadata,
+    /// All segments, oldest first, with their lengths; the last one is `file`.
+    segments: VecDeque<(SegmentName, u64)>,
+    path: PathBuf,
+    file: Arc<dyn File>,
+    /// The offset of the next batch.
+    offset: u64,
+    /// The sequence number of the next batch.
+    batch: u64,
+    chain: u32,
+    hard_state: HardState,
+    last_index: u64,
+    /// The encoded batch; kept between appends for its capacity.
+    buffer: BytesMut,
+    /// Bytes of batches since the log was opened.
+    written: u64,
+    /// Set during a write. It stays set if the write fails or is abandoned.
+    in_doubt: bool,
+}
+
+impl Wal {
+    /// Creates the log of a new member. After a crash on the way, [`Wal::exists`] returns false.
+    pub async fn create(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        metadata: WalMetadata,
+        options: WalOptions,
+    ) -> Result<Wal, StorageError> {
+        Wal::create_with(disk, dir, metadata, options, &[]).await
+    }
+
+    /// Like `create`, with a log that contains `batches` from the beginning: a crash leaves either
+    /// no log or the complete one.
+    pub async fn create_with(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        metadata: WalMetadata,
+        options: WalOptions,
+        batches: &[WalBatch],
+    ) -> Result<Wal, StorageError> {
+        if Wal::exists(&*disk, dir)? {
+            return Err(StorageError::AlreadyInitialised { path: dir.to_path_buf() });
+        }
+        directory::make_durable(&*disk, dir).await?;
+        let header = SegmentHeader {
+            name: SegmentName { sequence: 0, first_index: FIRST_INDEX },
+            metadata,
+            hard_state: HardState::default(),
+            batch: 0,
+            chain: 0,
+        };
+        let place = Place {
+            cluster_id: metadata.cluster_id,
+            member_id: metadata.member_id,
+            segment: 0,
+            offset: HEADER_BYTES,
+        };
+        let mut buffer = BytesMut::new();
+        let content = Content::of(batches, FIRST_INDEX - 1, HardState::default());
+        let chain = content.encode(batches, &mut buffer, place, Expected { sequence: 0, chain: 0 });
+        let used = HEADER_BYTES + buffer.len() as u64;
+        let length = options.next_bytes(0).max(used);
+        let (path, file) = segment::create(&*disk, dir, &header, &buffer, length).await?;
+        buffer.clear();
+        Ok(Wal {
+            disk,
+            dir: dir.to_path_buf(),
+            options,
+            metadata,
+            segments: VecDeque::from([(header.name, length)]),
+            path,
+            file,
+            offset: used,
+            batch: u64::from(content.size > 0),
+            chain,
+            hard_state: content.hard_state,
+            last_index: content.last_index,
+            buffer,
+            written: 0,
+            in_doubt: false,
+        })
+    }
+
+    /// Whether this directory contains a log that was completely created.
+    pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
+        let failed = |error| StorageError::io(dir, "looking into", error);
+        if !disk.exists(dir).map_err(failed)? {
+            return Ok(false);
+        }
+        let names = disk.list(dir).map_err(failed)?;
+        Ok(names.iter().any(|name| SegmentName::parse(name).is_some()))
+    }
+
+    /// Reads the log and prepares it for appending. `after` is the index of the checkpoint. Entries
+    /// up to it are not returned, and the log may not begin later than right after it.
+    pub async fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        after: u64,
+        options: WalOptions,
+    ) -> Result<(Wal, WalState), StorageError> {
+        let replayed = replay::replay(&*disk, dir, after)?;
+        Wal::go_on(disk, dir, options, replayed).await
+    }
+
+    /// Like `open`, when no checkpoint can be read. Returns all entries, and the position that they
+    /// follow.
+    pub async fn open_rest(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        options: WalOptions,
+    ) -> Result<(Wal, WalState, Base), StorageError> {
+        let replayed = replay::replay_rest(&*disk, dir)?;
+        let base = replayed.base;
+        let (wal, state) = Wal::go_on(disk, dir, options, replayed).await?;
+        Ok((wal, state, base))
+    }
+
+    async fn go_on(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        options: WalOptions,
+        mut replayed: Replayed,
+    ) -> Result<(Wal, WalState), StorageError> {
+        replay::repair(&*disk, dir, &mut replayed).await?;
+        let Replayed { segments, metadata, hard_state, entries, tail, .. } = replayed;
+        let state = WalState {
+            metadata,
+            hard_state,
+            entries,
+            term_at_checkpoint: replayed.term_at_checkpoint,
+            repaired: replayed.repaired,
+        };
+        let wal = Wal {
+            disk,
+            dir: dir.to_path_buf(),
+            options,
+            metadata,
+            segments,
+            path: tail.path,
+            file: tail.file,
+            offset: tail.offset,
+            batch: tail.batch,
+            chain: tail.chain,
+            hard_state,
+            last_index: replayed.last_index,
+            buffer: BytesMut::new(),
+            written: 0,
+            in_doubt: false,
+        };
+        Ok((wal, state))
+    }
+
+    /// Makes all of `batches` durable with one write and one sync.
+    ///
+    /// After `NoSpace` or `NoDescriptors` the log is as before, and the caller may append again.
+    /// After any other error it is unknown what the disk contains, so every later append is refused
+    /// and the process must end.
+    pub async fn append(&mut self, batches: &[WalBatch]) -> Result<(), StorageError> {
+        let content = Content::of(batches, self.last_index, self.hard_state);
+        if content.size == 0 {
+            return Ok(());
+        }
+        self.make_room(frame::batch_bytes(content.size)).await?;
+        let place = self.place();
+        let expected = Expected { sequence: self.batch, chain: self.chain };
+        let chain = content.encode(batches, &mut self.buffer, place, expected);
+        self.write(chain).await?;
+        (self.last_index, self.hard_state) = (content.last_index, content.hard_state);
+        Ok(())
+    }
+
+    /// Records that a checkpoint at `index` has replaced the whole log. The checkpoint must already
+    /// be durable.
+    pub async fn reset(
+        &mut self,
+        index: u64,
+        term: u64,
+        hard_state: HardState,
+    ) -> Result<(), StorageError> {
+        let (restart, hard_state) = (Some((index, term)), Some(hard_state));
+        self.append(&[WalBatch { restart, hard_state, entries: Vec::new() }]).await
+    }
+
+    /// Removes the segments that have no entries above `up_to`, except the one in use. Returns how
+    /// many were removed.
+    ///
+    /// The remaining log begins at or before its own commit index. So even if no checkpoint can be
+    /// read any more, the log shows which index a new state must reach.
+    pub async fn release(&mut self, up_to: u64) -> Result<usize, StorageError> {
+        self.detach(up_to).remove().await
+    }
+
+    /// Like `release`, for a caller that removes the segments while the log is written.
+    pub fn detach(&mut self, up_to: u64) -> Detached {
+        let begin_max = up_to.saturating_add(1).min(self.hard_state.commit);
+        let mut segments = Vec::new();
+        while let [(oldest, _), (next, _), ..] = self.segments.make_contiguous()
+            && next.first_index <= begin_max
+        {
+            segments.push(self.dir.join(oldest.file_name()));
+            self.segments.pop_front();
+        }
+        Detached { disk: self.disk.clone(), dir: self.dir.clone(), segments }
+    }
+
+    /// The length of the next segment, if no larger batch needs it.
+    pub fn next_segment_bytes(&self) -> u64 {
+        self.options.next_bytes(self.segments.back().map_or(0, |(_, length)| *length))
+    }
+
+    /// The size of the log on disk.
+    pub fn size_bytes(&self) -> u64 {
+        self.segments.iter().map(|(_, length)| length).sum()
+    }
+
+    /// The size of all batches written since the log was opened.
+    pub fn written_bytes(&self) -> u64 {
+        self.written
+    }
+
+    /// The sequence number of the oldest segment that is not released.
+    pub fn first_segment(&self) -> u64 {
+        self.segments.front().map_or(0, |(name, _)| name.sequence)
+    }
+
+    pub fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
+    pub fn metadata(&self) -> WalMetadata {
+        self.metadata
+    }
+
+    pub fn hard_state(&self) -> HardState {
+        self.hard_state
+    }
+
+    /// The index of the last entry, or of the checkpoint that replaced all entries.
+    pub fn last_index(&self) -> u64 {
+        self.last_index
+    }
+
+    fn place(&self) -> Place {
+        let (name, _) = self.segments.back().expect("a log has at least one segment");
+        Place {
+            cluster_id: self.metadata.cluster_id,
+            member_id: self.metadata.member_id,
+            segment: name.sequence,
+            offset: self.offset,
+        }
+    }
+
+    /// Begins a new segment if a batch of `size` bytes does not fit into this one.
+    async fn make_room(&mut self, size: usize) -> Result<(), StorageError> {
+        if self.in_doubt {
+            return Err(StorageError::Poisoned { path: self.path.clone() });
+        }
+        let size = size as u64;
+        let (name, length) = *self.segments.back().expect("a log has at least one segment");
+        if self.offset + size <= length {
+            return Ok(());
+        }
+        let header = SegmentHeader {
+            name: SegmentName { sequence: name.sequence + 1, first_index: self.last_index + 1 },
+            metadata: self.metadata,
+            hard_state: self.hard_state,
+            batch: self.batch,
+            chain: self.chain,
+        };
+        let length = self.next_segment_bytes().max(HEADER_BYTES + size);
+        self.in_doubt = true;
+        let made = segment::create(&*self.disk, &self.dir, &header, &[], length).await;
+        self.in_doubt = made.as_ref().is_err_and(|error| !error.may_pass());
+        (self.path, self.file) = made?;
+        self.segments.push_back((header.name, length));
+        self.offset = HEADER_BYTES;
+        Ok(())
+    }
+
+    async fn write(&mut self, chain: u32) -> Result<(), StorageError> {
+        let size = self.buffer.len() as u64;
+        let data = self.buffer.split().freeze();
+        self.in_doubt = true;
+        let written = self.file.write_and_sync(self.offset, data).await;
+        written.map_err(|source| {
+            // Not `NoSpace`: the space was reserved, and a part of the batch may be written.
+            let path = self.path.clone();
+            StorageError::Io { path, doing: "writing and syncing", source }
+        })?;
+        self.in_doubt = false;
+        if size > KEPT_BUFFER_BYTES {
+            self.buffer = BytesMut::new();
+        }
+        self.offset += size;
+        self.written += size;
+        self.batch += 1;
+        self.chain = chain;
+        Ok(())
+    }
+}

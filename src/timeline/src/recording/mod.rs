@@ -1,0 +1,223 @@
+//! Reads the flight recordings of a real cluster, finds the faults in them, and merges them into
+//! one record.
+//!
+//! A recording is what `detcd` writes to `<data-dir>/flight/`. Recordings of some members are
+//! enough, because each one also tells what its member saw of the others.
+
+/// Makes the data of a timeline from recordings.
+pub mod merge;
+#[cfg(test)]
+mod tests;
+/// Finds the faults in recordings, with their times.
+pub mod trouble;
+
+use detcd_env::disk::Disk;
+use detcd_env::flight::line::{FORMAT, Line, What, Writer, id_of};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Microseconds since the Unix epoch.
+pub type WallMicros = u64;
+
+/// One line with the time at which it was written.
+///
+/// The time is that of the monotonic clock, shifted to the wall clock at the start of the process.
+/// So a jump of the wall clock has no effect.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Said {
+    pub at: WallMicros,
+    pub what: What,
+}
+
+/// One process of a member, from its first line to its last.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Life {
+    /// The time at which the process's monotonic clock was 0.
+    pub origin: WallMicros,
+    pub lines: Vec<Said>,
+}
+
+/// The recording of one member.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Recording {
+    pub writer: Writer,
+    /// 0 until a line names it.
+    pub id: u64,
+    pub lives: Vec<Life>,
+}
+
+impl Life {
+    /// The time of the earliest line. The first line describes the file, and can be later than the
+    /// events that waited to be written.
+    pub fn from(&self) -> WallMicros {
+        self.lines.iter().map(|said| said.at).min().unwrap_or(0)
+    }
+
+    pub fn to(&self) -> WallMicros {
+        self.lines.last().map_or(0, |said| said.at)
+    }
+
+    /// Whether the process said that it stops.
+    pub fn said_goodbye(&self) -> bool {
+        self.lines.iter().any(|said| matches!(said.what, What::Stop { .. }))
+    }
+}
+
+/// Reads recordings: files, or directories that hold them, also a data directory. The files of one
+/// member must be in their order.
+pub fn read(disk: &dyn Disk, paths: &[PathBuf]) -> Result<Vec<Recording>, String> {
+    let mut recordings: BTreeMap<String, Recording> = BTreeMap::new();
+    for path in paths {
+        let files = files_of(disk, path).map_err(|e| format!("{}: {e}", path.display()))?;
+        if files.is_empty() {
+            return Err(format!(
+                "{} holds no flight recording (*.jsonl); a member writes one to DATA_DIR/flight, \
+                 unless --flight-recorder-bytes is 0",
+                path.display()
+            ));
+        }
+        for file in files {
+            let failed = |error| format!("{}: {error}", file.display());
+            let text = text_of(disk, &file).map_err(|error| failed(error.to_string()))?;
+            add(&mut recordings, &text).map_err(failed)?;
+        }
+    }
+    match recordings.is_empty() {
+        true => Err("the recordings are empty".to_string()),
+        false => Ok(recordings.into_values().collect()),
+    }
+}
+
+fn files_of(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
+    let names = match disk.list(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
+            return Ok(vec![path.to_path_buf()]);
+        }
+        names => names?,
+    };
+    let (dir, names) = match names.iter().any(|name| name == "flight") {
+        true => (path.join("flight"), disk.list(&path.join("flight"))?),
+        false => (path.to_path_buf(), names),
+    };
+    let recordings = names.iter().filter(|name| name.ends_with(".jsonl"));
+    Ok(recordings.map(|name| dir.join(name)).collect())
+}
+
+fn text_of(disk: &dyn Disk, path: &Path) -> io::Result<String> {
+    let file = disk.open_to_read(path)?;
+    let length = usize::try_from(file.len()?).map_err(io::Error::other)?;
+    let mut bytes = vec![0; length];
+    file.read_at(0, &mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Adds one file of a member's recording.
+fn add(recordings: &mut BTreeMap<String, Recording>, text: &str) -> Result<(), String> {
+    if !text.contains('\n') {
+        // The disk was full when the member began the file.
+        return Ok(());
+    }
+    let lines: Vec<Line> = text.lines().filter_map(Line::from_text).collect();
+    let Some(Line { what: What::Segment(writer), mono_us, .. }) = lines.first() else {
+        return Err("this is no flight recording: its first line is not of the kind \"segment\""
+            .to_string());
+    };
+    if writer.format > FORMAT {
+        return Err(format!(
+            "format {} is newer than {FORMAT}, the newest that this version reads",
+            writer.format
+        ));
+    }
+    let recording = recordings.entry(writer.name.clone()).or_default();
+    recording.writer = writer.clone();
+    recording.take(&lines, *mono_us);
+    Ok(())
+}
+
+impl Recording {
+    fn take(&mut self, lines: &[Line], mono_us: u64) {
+        let starts = lines.iter().any(|line| matches!(line.what, What::Start { .. }));
+        // A new process counts its time from 0 again, and begins with a line about its start.
+        let goes_on = self.lives.last().is_some_and(|life| {
+            let started = life.lines.iter().any(|said| matches!(said.what, What::Start { .. }));
+            mono_us >= life.to() - life.origin && !(starts && started)
+        });
+        if !goes_on {
+            let origin = lines.first().map_or(0, |line| line.wall_us.saturating_sub(line.mono_us));
+            self.lives.push(Life { origin, ..Life::default() });
+        }
+        let life = self.lives.last_mut().expect("one was there, or was just pushed");
+        for line in lines {
+            if let What::Start { member, .. } = &line.what {
+                self.id = id_of(member);
+            }
+            life.lines.push(Said { at: life.origin + line.mono_us, what: line.what.clone() });
+        }
+    }
+}
+
+#[cfg(test)]
+mod reading {
+    use super::*;
+    use detcd_env::mem_disk::MemDisk;
+
+    fn segment(name: &str, wall_us: u64, mono_us: u64, whats: &[What]) -> String {
+        let writer = Writer { format: FORMAT, name: name.into(), ..Writer::default() };
+        let lines = std::iter::once(What::Segment(writer)).chain(whats.iter().cloned());
+        lines.map(|what| Line { wall_us, mono_us, what }.to_text()).collect()
+    }
+
+    fn start() -> What {
+        What::Start { member: "8e".into(), term: 1, last_index: 3, commit: 3, applied: 0 }
+    }
+
+    /// Reads these files from a data directory.
+    fn read_files(texts: &[String]) -> Result<Vec<Recording>, String> {
+        let disk = MemDisk::new();
+        disk.create_dir_all(Path::new("/data/flight")).expect("the disk works");
+        for (number, text) in texts.iter().enumerate() {
+            let path = format!("/data/flight/{number:08}.jsonl");
+            let file = disk.create(Path::new(&path)).expect("the disk works");
+            file.write_at(0, text.as_bytes()).expect("the disk works");
+        }
+        read(&disk, &[PathBuf::from("/data")])
+    }
+
+    #[test]
+    fn segments_of_one_process_are_one_life_and_a_restart_is_another() {
+        let segments = [
+            segment("m1", 1_000, 100, &[start()]),
+            // The wall clock has jumped by then.
+            segment("m1", 9_000_000, 500, &[What::ClockJump { by_us: 8_998_600 }]),
+            segment("m0", 5, 5, &[]),
+            segment("m1", 9_500_000, 40, &[start()]),
+        ];
+        let read = read_files(&segments).expect("recordings");
+        let names: Vec<&str> = read.iter().map(|r| r.writer.name.as_str()).collect();
+        assert_eq!(names, ["m0", "m1"]);
+        assert_eq!((read[1].id, read[1].lives.len()), (0x8e, 2));
+        let ats: Vec<u64> = read[1].lives[0].lines.iter().map(|said| said.at).collect();
+        assert_eq!(ats, [1_000, 1_000, 1_400, 1_400]);
+    }
+
+    #[test]
+    fn torn_lines_and_empty_files_are_left_out() {
+        let mut text = segment("m0", 1_000, 100, &[start()]);
+        text.push_str("{\"wall_us\":17,\"mono");
+        let read = read_files(&[text, String::new()]).expect("a recording");
+        assert_eq!(read[0].lives[0].lines.len(), 2);
+    }
+
+    #[test]
+    fn what_is_no_recording_is_refused_by_name() {
+        let refused = |texts: &[String], words: &str| {
+            let error = read_files(texts).expect_err("no recording");
+            assert!(error.contains(words), "{error}");
+        };
+        refused(&["hello\n".into()], "/data/flight/00000000.jsonl: this is no flight recording");
+        let newer = segment("m0", 1, 1, &[]).replace("\"format\":1", "\"format\":2");
+        refused(&[segment("m0", 1, 1, &[]), newer], "00000001.jsonl: format 2 is newer");
+        refused(&[], "/data holds no flight recording");
+    }
+}

@@ -1,0 +1,217 @@
+//! Prints the timeline as text for a terminal: what happened, in order.
+
+use crate::utc::utc;
+use crate::{Flag, HANDOVER_MAX, Kind, Micros, Timeline, length};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+/// If a sentence about one member repeats, it is printed this often and then only counted.
+const REPEATS_MAX: usize = 3;
+/// The narrowest column for the names of members.
+const NAME_COLUMNS: usize = 6;
+
+/// Returns the story of a timeline.
+pub fn story(timeline: &Timeline) -> String {
+    let mut out = format!("# {}\n", timeline.title);
+    for (name, text) in &timeline.facts {
+        line(&mut out, format_args!("{name}: {text}"));
+    }
+    out.push('\n');
+    events(&mut out, timeline);
+    out.push('\n');
+    leaders(&mut out, timeline);
+    clients(&mut out, timeline);
+    match &timeline.violation {
+        Some(flag) => verdict(&mut out, timeline, flag),
+        // Nothing checks the guarantees of a real cluster.
+        None if timeline.wall_us.is_some() => {}
+        None => line(&mut out, format_args!("no guarantee was broken")),
+    }
+    out
+}
+
+fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
+    writeln!(out, "{text}").expect("a String takes everything");
+}
+
+/// The time of day in a real cluster, otherwise the seconds since the run began.
+fn moment(timeline: &Timeline, at: Micros) -> String {
+    match timeline.wall_us {
+        Some(start) => utc(start + at),
+        None => format!("{}.{:03} s", at / 1_000_000, at / 1_000 % 1_000),
+    }
+}
+
+fn events(out: &mut String, timeline: &Timeline) {
+    let longest = timeline.members.iter().map(|lane| lane.name.len()).max().unwrap_or(0);
+    let width = longest.max(NAME_COLUMNS);
+    let mut event = |at: Micros, who: &str, words: &str| {
+        let at = moment(timeline, at);
+        line(out, format_args!("{at:>11}  {who:width$} {words}"));
+    };
+    let mut told: BTreeMap<(Option<usize>, String), usize> = BTreeMap::new();
+    let broken = |flag: &Flag| format!("{} IS BROKEN", flag.guarantee);
+    let mut flag = timeline.violation.as_ref();
+    let mut silent = 0;
+    for mark in &timeline.marks {
+        if let Some(flag) = flag.take_if(|flag| flag.at <= mark.at) {
+            event(flag.at, "***", &broken(flag));
+        }
+        // Sentences count as equal if only their numbers differ.
+        let sentence: String = mark.words.chars().filter(|c| !c.is_ascii_digit()).collect();
+        let times = told.entry((mark.member, sentence)).or_default();
+        *times += 1;
+        let is_news = matches!(mark.kind, Kind::Fault | Kind::Crash | Kind::Election);
+        if *times > REPEATS_MAX && !is_news {
+            silent += 1;
+            continue;
+        }
+        let who = mark.member.map_or("-", |member| timeline.members[member].name.as_str());
+        event(mark.at, who, &mark.words);
+    }
+    if let Some(flag) = flag {
+        event(flag.at, "***", &broken(flag));
+    }
+    if silent > 0 {
+        line(out, format_args!("({silent} similar events are left out; the page has them all)"));
+    }
+}
+
+/// Adds the times without a leader, and how many calls were answered meanwhile.
+fn leaders(out: &mut String, timeline: &Timeline) {
+    if timeline.reigns.iter().all(|reign| reign.member.is_none()) {
+        return line(out, format_args!("no leader was elected"));
+    }
+    let gaps = timeline.leaderless(HANDOVER_MAX);
+    let total = length(gaps.iter().map(|(from, to)| to - from).sum());
+    match gaps.len() {
+        0 => line(out, format_args!("there was always a leader after the first election")),
+        1 => line(out, format_args!("no leader for {total}:")),
+        times => line(out, format_args!("no leader {times} times, for {total} in all:")),
+    }
+    for (from, to) in gaps {
+        let met = timeline.calls.iter().filter(|call| call.from >= from && call.from < to);
+        let (calls, done) = met.fold((0, 0), |(calls, done), call| {
+            (calls + 1, done + u64::from(call.answer == "done"))
+        });
+        let answers = match calls {
+            0 => String::new(),
+            1 if done == 1 => "; the call made then was answered".to_string(),
+            1 => "; the call made then was not answered".to_string(),
+            _ => format!("; {done} of the {calls} calls made then were answered"),
+        };
+        let (from, lasted) = (moment(timeline, from), length(to - from));
+        line(out, format_args!("  from {from} for {lasted}{answers}"));
+    }
+}
+
+fn clients(out: &mut String, timeline: &Timeline) {
+    for (client, name) in timeline.clients.iter().enumerate() {
+        let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
+        for call in timeline.calls.iter().filter(|call| call.client == client) {
+            *sums.entry(call.answer).or_default() += 1;
+        }
+        let sums: Vec<String> = sums.iter().map(|(name, sum)| format!("{sum} {name}")).collect();
+        line(out, format_args!("{name}: {}", sums.join(", ")));
+    }
+}
+
+/// Adds the broken guarantee. If it is about the members' logs, adds how far each was durable.
+fn verdict(out: &mut String, timeline: &Timeline, flag: &Flag) {
+    let at = moment(timeline, flag.at);
+    line(out, format_args!("BROKEN at {at}: {}: {}", flag.guarantee, flag.words));
+    let durable = timeline.members.iter().filter_map(|lane| {
+        let (_, index) = lane.durable.iter().rfind(|(at, _)| *at <= flag.at)?;
+        Some(format!("{} to entry {index}", lane.name))
+    });
+    let durable: Vec<String> = durable.collect();
+    if !durable.is_empty() {
+        line(out, format_args!("logs reported as durable by then: {}", durable.join(", ")));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fold::fold;
+    use crate::record::{Answer, Broken, Call, Happening, Nanos, Record, What};
+    use detcd_env::recorder::{Event, RoleName};
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    const SECOND: Nanos = 1_000_000_000;
+
+    fn role(role: RoleName) -> What {
+        What::Reported(Event::RoleChanged { role, term: 2, leader: 7 })
+    }
+
+    /// m0 leads from 1 s to 5 s, and again from 7 s on.
+    fn record() -> Record {
+        let took = Duration::from_millis(1);
+        let durable =
+            |last_index| What::Reported(Event::Persisted { last_index, entries: 1, took });
+        let happenings = [
+            (1, 0, role(RoleName::Leader)),
+            (2, 0, durable(9)),
+            (3, 1, durable(8)),
+            (5, 0, role(RoleName::Follower)),
+            (7, 0, role(RoleName::Leader)),
+            (8, 1, durable(10)),
+        ];
+        let happening =
+            |(at, member, what)| Happening { at: at * SECOND, member: Some(member), what };
+        Record {
+            names: vec!["m0".into(), "m1".into()],
+            ids: BTreeMap::from([(7, 0), (8, 1)]),
+            happenings: happenings.into_iter().map(happening).collect(),
+            slow_sync: SECOND,
+            end: 9 * SECOND,
+            ..Record::default()
+        }
+    }
+
+    #[test]
+    fn a_real_cluster_has_times_of_day_and_a_simulated_one_has_seconds() {
+        let simulated = story(&fold(&record()));
+        assert!(simulated.contains("\n    1.000 s  m0     leads term 2\n"), "{simulated}");
+        assert!(simulated.contains("no leader for 2.00 s:\n  from 5.000 s for 2.00 s\n"));
+        let wall_us = Some(1_797_536_063_012_345);
+        let real = story(&fold(&Record { wall_us, ..record() }));
+        assert!(real.contains("\n2026-12-17T19:34:24.012345Z  m0     leads term 2\n"), "{real}");
+        assert!(real.contains("\n  from 2026-12-17T19:34:28.012345Z for 2.00 s\n"), "{real}");
+        assert!(!real.contains("guarantee"), "{real}");
+    }
+
+    #[test]
+    fn calls_are_counted_only_where_there_were_any() {
+        let call = |answer| Call {
+            client: "client 0".into(),
+            member: 0,
+            called: 6 * SECOND,
+            returned: 8 * SECOND,
+            answer,
+            words: String::new(),
+        };
+        let calls = vec![call(Answer::Done), call(Answer::Failed), call(Answer::Unknown)];
+        let told = story(&fold(&Record { calls, ..record() }));
+        assert!(told.contains("for 2.00 s; 1 of the 3 calls made then were answered\n"), "{told}");
+        let silent = story(&fold(&Record { names: vec!["m0".into()], ..Record::default() }));
+        assert!(silent.contains("no leader was elected\n"), "{silent}");
+    }
+
+    #[test]
+    fn a_broken_guarantee_about_logs_comes_with_what_was_durable_then() {
+        let broken = |is_about_logs| Broken {
+            guarantee: "CommittedIsDurable".into(),
+            at: Some(4 * SECOND),
+            text: "entry 9 is lost".into(),
+            is_about_logs,
+        };
+        let told = story(&fold(&Record { broken: Some(broken(true)), ..record() }));
+        let verdict = "BROKEN at 4.000 s: CommittedIsDurable: entry 9 is lost\n\
+                       logs reported as durable by then: m0 to entry 9, m1 to entry 8\n";
+        assert!(told.ends_with(verdict), "{told}");
+        let told = story(&fold(&Record { broken: Some(broken(false)), ..record() }));
+        assert!(told.ends_with("entry 9 is lost\n"), "{told}");
+    }
+}
