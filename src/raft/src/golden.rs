@@ -1,35 +1,62 @@
-//! Runs the scripts in `testdata/`. A script tells a small group of cores step by step what
-//! arrives, what is synced and what is lost; the result is printed after each step.
-//!
-//! A line is a command. The lines after it that begin with two blanks are its result. Commands:
-//!
-//! ```text
-//! group VOTERS [learners=A,B] [joiners=N] [pre_vote] [check_quorum] [uncommitted=BYTES]
-//!       [one_entry_per_append] [initial_advance]
-//! log NODE term=T TERMS        the node's durable log: one term per entry, before it starts
-//! campaign N | tick N COUNT | propose N TEXT... | read N CTX | transfer N TARGET
-//! handover N                   to the voter that is best able to take over
-//! conf N add=ID|learner=ID|promote=ID|remove=ID
-//! sync N                       the oldest write of N becomes durable, its messages leave
-//! deliver A->B                 all messages in flight from A to B arrive
-//! drop A->B                    all messages in flight from A to B are lost
-//! settle [N...]                sync and deliver among these (default: all) until nothing moves
-//! crash N | start N | compact N INDEX | install N INDEX TERM | unreachable N PEER
-//! suspect N PEER | disk N stalls|works
-//! state                        one line a node
-//! # anything                   a remark
-//! ```
+//! Runs the goldenscripts in `testdata/`. A script tells a small group of cores step by step what
+//! arrives, what is synced and what is lost. `UPDATE_GOLDENFILES=1` accepts new output.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt::Write as _;
+use std::error::Error;
+use std::fmt::{Debug, Write as _};
 
 use bytes::Bytes;
+use goldenscript::Context;
 
 use crate::core::{Config, RaftCore, Recovered};
 use crate::message::{
-    ConfChange, ConfState, Entry, EntryKind, HardState, Message, NodeId, Payload,
+    ConfChange, ConfState, Entry, EntryKind, HardState, Index, Message, NodeId, Payload, Term,
 };
 use crate::ready::Write;
+
+#[derive(goldenscript::Command)]
+enum Command {
+    /// Defines the nodes. Ids begin at 1: voters, then learners, then nodes that join later.
+    Group {
+        voters: u64,
+        #[arg(key, optional)]
+        learners: u64,
+        #[arg(key, optional)]
+        joiners: u64,
+        #[arg(key)]
+        uncommitted: Option<usize>,
+        /// Any of `pre_vote`, `check_quorum`, `initial_advance` and `one_entry_per_append`.
+        #[arg(optional)]
+        flags: Vec<String>,
+    },
+    /// Sets the durable term and log of a node that is down: one term for each entry.
+    Log(NodeId, #[arg(key = "term")] Term, Vec<Term>),
+    /// Prints one line for each node.
+    State,
+    /// The oldest write of a node becomes durable, and its messages leave.
+    Sync(NodeId),
+    /// All messages in flight from one node to another arrive.
+    Deliver(NodeId, NodeId),
+    /// All messages in flight from one node to another are lost.
+    Drop(NodeId, NodeId),
+    /// Syncs and delivers among these nodes (default: all) until nothing moves.
+    Settle(#[arg(optional)] Vec<NodeId>),
+    Crash(NodeId),
+    Start(NodeId),
+    // The rest call the method of this name on the first node.
+    Campaign(NodeId),
+    Tick(NodeId, u32),
+    Propose(NodeId, Vec<String>),
+    /// One of `add=ID`, `learner=ID`, `promote=ID` and `remove=ID`.
+    Conf(NodeId, Vec<(String, NodeId)>),
+    Read(NodeId, u64),
+    Transfer(NodeId, NodeId),
+    Handover(NodeId),
+    Compact(NodeId, Index),
+    Install(NodeId, Index, Term),
+    Suspect(NodeId, NodeId),
+    Disk(NodeId, #[arg(key = "stalled")] bool),
+}
 
 struct Node {
     core: Option<RaftCore>,
@@ -41,12 +68,9 @@ struct Node {
 struct Group {
     nodes: BTreeMap<NodeId, Node>,
     links: BTreeMap<(NodeId, NodeId), VecDeque<Message>>,
-    options: Vec<String>,
+    flags: Vec<String>,
+    uncommitted: Option<usize>,
     out: String,
-}
-
-fn number(text: &str) -> u64 {
-    text.parse().unwrap_or_else(|_| panic!("not a number: {text}"))
 }
 
 fn entry_text(entry: &Entry) -> String {
@@ -83,45 +107,39 @@ fn message_text(message: &Message) -> String {
 
 fn conf_change(text: &str) -> ConfChange {
     let (verb, id) = text.split_once('=').expect("verb=id");
+    let id = id.parse().expect("an id");
     match verb {
-        "add" => ConfChange::AddVoter(number(id)),
-        "learner" => ConfChange::AddLearner(number(id)),
-        "promote" => ConfChange::Promote(number(id)),
-        "remove" => ConfChange::Remove(number(id)),
+        "add" => ConfChange::AddVoter(id),
+        "learner" => ConfChange::AddLearner(id),
+        "promote" => ConfChange::Promote(id),
+        "remove" => ConfChange::Remove(id),
         other => panic!("no such change: {other}"),
     }
 }
 
 impl Group {
     fn say(&mut self, text: &str) {
-        writeln!(self.out, "  {text}").expect("a string takes everything");
+        writeln!(self.out, "{text}").unwrap();
     }
 
-    fn option(&self, name: &str) -> Option<u64> {
-        let prefix = format!("{name}=");
-        self.options.iter().find_map(|option| option.strip_prefix(&prefix)).map(number)
+    fn node(&mut self, id: NodeId) -> &mut Node {
+        self.nodes.get_mut(&id).expect("a node of the group")
     }
 
-    fn form(&mut self, args: &[&str]) {
-        self.options = args[1..].iter().map(ToString::to_string).collect();
-        let learners = self.options.iter().find_map(|o| o.strip_prefix("learners="));
-        let learners = learners.map_or(Vec::new(), |ids| ids.split(',').map(number).collect());
-        let voters = number(args[0]);
-        let conf_state =
-            ConfState { voters: (1..=voters).collect(), learners: learners.into_iter().collect() };
-        let members = voters + conf_state.learners.len() as u64;
-        for id in 1..=members {
-            let durable = Recovered { conf_state: conf_state.clone(), ..Recovered::default() };
-            self.nodes.insert(id, Node { core: None, durable, writes: VecDeque::new() });
-        }
-        for id in members + 1..=members + self.option("joiners").unwrap_or(0) {
+    fn form(&mut self, voters: u64, learners: u64, joiners: u64) {
+        let conf_state = ConfState {
+            voters: (1..=voters).collect(),
+            learners: (voters + 1..=voters + learners).collect(),
+        };
+        for id in 1..=voters + learners + joiners {
             let durable = Recovered { conf_state: conf_state.clone(), ..Recovered::default() };
             self.nodes.insert(id, Node { core: None, durable, writes: VecDeque::new() });
         }
     }
 
-    fn start(&mut self, id: NodeId) {
-        let flag = |name: &str| self.options.iter().any(|option| option == name);
+    /// The core of a node. Starts the node if it is down.
+    fn core(&mut self, id: NodeId) -> &mut RaftCore {
+        let flag = |name: &str| self.flags.iter().any(|flag| flag == name);
         let config = Config {
             id,
             election_ticks: 10,
@@ -133,18 +151,11 @@ impl Group {
             initial_tick_advance: flag("initial_advance"),
             check_quorum: flag("check_quorum"),
             seed: 7,
-            max_uncommitted_bytes: self.option("uncommitted").unwrap_or(1 << 20) as usize,
+            max_uncommitted_bytes: self.uncommitted.unwrap_or(1 << 20),
             max_ready_bytes: 1 << 20,
         };
-        let node = self.nodes.get_mut(&id).expect("a node of the group");
-        if node.core.is_none() {
-            node.core = Some(RaftCore::new(config, node.durable.clone()));
-        }
-    }
-
-    fn core(&mut self, id: NodeId) -> &mut RaftCore {
-        self.start(id);
-        self.nodes.get_mut(&id).and_then(|node| node.core.as_mut()).expect("just started")
+        let node = self.node(id);
+        node.core.get_or_insert_with(|| RaftCore::new(config, node.durable.clone()))
     }
 
     /// Carries out what the core wants done, prints it, and applies committed entries at once.
@@ -161,19 +172,19 @@ impl Group {
             if let Some(write) = ready.write {
                 let mut text = format!("{id} writes #{}", write.seq);
                 if let Some((index, term)) = write.restart {
-                    write!(text, " restart after {index}/{term}").expect("a string");
+                    write!(text, " restart after {index}/{term}").unwrap();
                 }
                 if let Some(HardState { term, vote, commit }) = write.hard_state {
-                    write!(text, " term {term} vote {vote} commit {commit}").expect("a string");
+                    write!(text, " term {term} vote {vote} commit {commit}").unwrap();
                 }
                 if !write.entries.is_empty() {
-                    write!(text, " {}", entries_text(&write.entries)).expect("a string");
+                    write!(text, " {}", entries_text(&write.entries)).unwrap();
                 }
                 self.say(&text);
                 for message in &write.messages {
                     self.say(&format!("  then {}", message_text(message)));
                 }
-                self.nodes.get_mut(&id).expect("a node").writes.push_back(write);
+                self.node(id).writes.push_back(write);
             }
             for read in ready.read_states {
                 self.say(&format!("{id} read {} at {:?}", read.ctx, read.index));
@@ -206,7 +217,7 @@ impl Group {
 
     /// Makes the oldest write durable. Returns false if there is none.
     fn sync(&mut self, id: NodeId) -> bool {
-        let node = self.nodes.get_mut(&id).expect("a node of the group");
+        let node = self.node(id);
         let Some(write) = node.writes.pop_front() else { return false };
         let durable = &mut node.durable;
         if let Some((index, term)) = write.restart {
@@ -257,14 +268,12 @@ impl Group {
         }
     }
 
-    fn set_log(&mut self, args: &[&str]) {
-        let id = number(args[0]);
-        let term = number(args[1].strip_prefix("term=").expect("term=T"));
-        let node = self.nodes.get_mut(&id).expect("a node of the group");
+    fn set_log(&mut self, id: NodeId, term: Term, terms: &[Term]) {
+        let node = self.node(id);
         node.durable.hard_state = HardState { term, vote: 0, commit: 0 };
-        let entries = args[2..].iter().enumerate().map(|(position, term)| Entry {
-            term: number(term),
-            index: position as u64 + 1,
+        let entries = terms.iter().zip(1..).map(|(&term, index)| Entry {
+            term,
+            index,
             kind: EntryKind::Normal,
             data: Bytes::from(format!("t{term}")),
         });
@@ -300,135 +309,94 @@ impl Group {
         }
     }
 
-    fn outcome<T: std::fmt::Debug, E: std::fmt::Debug>(&mut self, result: Result<T, E>) {
-        if let Err(refused) = result {
+    /// Calls a method of a core that may refuse, and carries out the result.
+    fn try_call<E: Debug>(
+        &mut self,
+        id: NodeId,
+        call: impl FnOnce(&mut RaftCore) -> Result<(), E>,
+    ) {
+        if let Err(refused) = call(self.core(id)) {
             self.say(&format!("refused: {refused:?}"));
-        }
-    }
-
-    /// Runs a command that concerns one node.
-    fn tell(&mut self, verb: &str, id: NodeId, args: &[&str]) {
-        match verb {
-            "campaign" => self.core(id).campaign(),
-            "tick" => {
-                for _ in 0..number(args[0]) {
-                    self.core(id).tick();
-                    self.drain(id);
-                }
-            }
-            "propose" => {
-                let batch = args.iter().map(|text| Bytes::from(text.to_string())).collect();
-                let result = self.core(id).propose(batch);
-                self.outcome(result);
-            }
-            "conf" => {
-                let data = Bytes::from(args[0].to_string());
-                let result = self.core(id).propose_conf_change(data, conf_change(args[0]));
-                self.outcome(result);
-            }
-            "read" => {
-                let result = self.core(id).read_index(number(args[0]));
-                self.outcome(result);
-            }
-            "transfer" => {
-                let result = self.core(id).transfer_leader(number(args[0]));
-                self.outcome(result);
-            }
-            "handover" => {
-                let result = self.core(id).hand_over();
-                self.outcome(result);
-            }
-            "compact" => self.core(id).compact(number(args[0])),
-            "disk" => self.core(id).set_disk_stalled(args[0] == "stalls"),
-            "suspect" => self.core(id).suspect(number(args[0])),
-            "unreachable" => self.core(id).report_unreachable(number(args[0])),
-            "install" => {
-                let (index, term) = (number(args[0]), number(args[1]));
-                let conf = self.nodes[&1].durable.conf_state.clone();
-                assert!(self.core(id).prepare_install(index), "nothing to install");
-                self.core(id).install_snapshot(index, term, conf);
-            }
-            "start" => {}
-            other => panic!("no such command: {other}"),
         }
         self.drain(id);
     }
 
-    fn run(&mut self, line: &str) {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let (verb, args) = words.split_first().expect("a line has a word");
-        let link = |text: &str| {
-            let (from, to) = text.split_once("->").expect("A->B");
-            (number(from), number(to))
-        };
-        match *verb {
-            "group" => self.form(args),
-            "log" => self.set_log(args),
-            "state" => self.state(),
-            "sync" => {
-                if !self.sync(number(args[0])) {
+    fn call(&mut self, id: NodeId, call: impl FnOnce(&mut RaftCore)) {
+        call(self.core(id));
+        self.drain(id);
+    }
+}
+
+impl goldenscript::Runner for Group {
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
+        match *command {
+            Command::Group { voters, learners, joiners, uncommitted, ref flags } => {
+                (self.flags, self.uncommitted) = (flags.clone(), uncommitted);
+                self.form(voters, learners, joiners);
+            }
+            Command::Log(id, term, ref terms) => self.set_log(id, term, terms),
+            Command::State => self.state(),
+            Command::Sync(id) => {
+                if !self.sync(id) {
                     self.say("nothing to sync");
                 }
             }
-            "deliver" => {
-                let (from, to) = link(args[0]);
+            Command::Deliver(from, to) => {
                 if !self.deliver(from, to) {
                     self.say("nothing under way");
                 }
             }
-            "drop" => {
-                let lost = self.links.remove(&link(args[0])).unwrap_or_default();
+            Command::Drop(from, to) => {
+                let lost = self.links.remove(&(from, to)).unwrap_or_default();
                 self.say(&format!("{} lost", lost.len()));
             }
-            "settle" => {
+            Command::Settle(ref ids) => {
                 let all: Vec<NodeId> = self.nodes.keys().copied().collect();
-                let some: Vec<NodeId> = args.iter().map(|id| number(id)).collect();
-                self.settle(if some.is_empty() { &all } else { &some });
+                self.settle(if ids.is_empty() { &all } else { ids });
             }
-            "crash" => {
-                let node = self.nodes.get_mut(&number(args[0])).expect("a node of the group");
-                node.core = None;
-                node.writes.clear();
+            Command::Crash(id) => {
+                self.node(id).core = None;
+                self.node(id).writes.clear();
             }
-            _ => self.tell(verb, number(args[0]), &args[1..]),
+            Command::Start(id) => self.drain(id),
+            Command::Campaign(id) => self.call(id, RaftCore::campaign),
+            Command::Tick(id, count) => (0..count).for_each(|_| self.call(id, RaftCore::tick)),
+            Command::Propose(id, ref texts) => {
+                let batch = texts.iter().cloned().map(Bytes::from).collect();
+                self.try_call(id, |core| core.propose(batch));
+            }
+            Command::Conf(id, ref change) => {
+                let text = format!("{}={}", change[0].0, change[0].1);
+                let change = conf_change(&text);
+                self.try_call(id, |core| core.propose_conf_change(text.into(), change));
+            }
+            Command::Read(id, ctx) => self.try_call(id, |core| core.read_index(ctx)),
+            Command::Transfer(id, target) => self.try_call(id, |core| core.transfer_leader(target)),
+            Command::Handover(id) => self.try_call(id, RaftCore::hand_over),
+            Command::Compact(id, index) => self.call(id, |core| core.compact(index)),
+            Command::Install(id, index, term) => {
+                let conf = self.node(1).durable.conf_state.clone();
+                assert!(self.core(id).prepare_install(index), "nothing to install");
+                self.call(id, |core| core.install_snapshot(index, term, conf));
+            }
+            Command::Suspect(id, peer) => self.call(id, |core| core.suspect(peer)),
+            Command::Disk(id, stalled) => self.call(id, |core| core.set_disk_stalled(stalled)),
         }
+        Ok(std::mem::take(&mut self.out))
     }
-}
-
-/// Runs the commands of a script. Returns the script with the results.
-fn replay(script: &str) -> String {
-    let mut group = Group::default();
-    let mut result = String::new();
-    for line in script.lines().filter(|line| !line.starts_with("  ")) {
-        result.push_str(line);
-        result.push('\n');
-        if !line.is_empty() && !line.starts_with('#') {
-            group.run(line);
-            result.push_str(&std::mem::take(&mut group.out));
-        }
-    }
-    result
 }
 
 #[test]
-fn scripts_tell_what_they_told_before() {
-    let folder = std::env::var("RAFT_TESTDATA")
-        .unwrap_or_else(|_| concat!(env!("CARGO_MANIFEST_DIR"), "/testdata").to_string());
-    let mut paths: Vec<_> = std::fs::read_dir(&folder)
-        .expect("the folder of the scripts")
-        .map(|file| file.expect("a file of the folder").path())
-        .collect();
-    paths.sort();
+fn scripts() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata");
+    let paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|f| f.unwrap().path()).collect();
     assert!(paths.len() >= 12, "only {} scripts in {folder}", paths.len());
-    for path in paths {
-        let script = std::fs::read_to_string(&path).expect("a readable script");
+    // Twice, because the same inputs must give the same output.
+    for path in paths.iter().chain(&paths) {
+        let script = std::fs::read_to_string(path).unwrap();
         assert!(script.starts_with("# "), "{path:?} does not say why it exists");
-        let told = replay(&script);
-        assert_eq!(told, replay(&script), "{path:?}: the same inputs, another story");
-        if std::env::var("REWRITE").is_ok() {
-            std::fs::write(&path, told).expect("a writable script");
-        } else {
-            assert!(told == script, "{path:?} tells another story:\n{told}");
-        }
+        goldenscript::run(&mut Group::default(), path).unwrap_or_else(|e| panic!("{path:?}: {e}"));
     }
 }

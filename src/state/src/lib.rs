@@ -7,3 +7,6 @@ pub mod lease;
 pub mod membership;
 pub mod mvcc;
 pub mod watch;
+
+#[cfg(test)]
+mod golden;

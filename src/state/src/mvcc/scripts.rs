@@ -1,7 +1,7 @@
-//! Runs the scripts in `testdata/`: commands to a store, each with the answer that it must give.
+//! Runs the goldenscripts in `testdata/` on a store. `UPDATE_GOLDENFILES=1` accepts new output;
+//! never accept it for the files `etcd_*`, which hold the responses of a real etcd.
 //!
-//! A line that begins with `> ` is a command. The lines up to the next command are its answer.
-//! `REWRITE=1 cargo test` writes the present answers into the scripts: read the diff.
+//! Commands are literal (`> `), because transactions nest.
 
 use crate::mvcc::change::Change;
 use crate::mvcc::restore::Restored;
@@ -9,7 +9,7 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Store;
 use crate::mvcc::txn::{Transaction, Written};
 use bytes::Bytes;
-use detcd_proto::error::{Error, Result};
+use detcd_proto::error::Result;
 use detcd_proto::etcdserverpb::compare::TargetUnion;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
@@ -18,8 +18,9 @@ use detcd_proto::etcdserverpb::{
     TxnResponse,
 };
 use detcd_proto::mvccpb::KeyValue;
+use goldenscript::{Command, Context};
+use std::error::Error;
 use std::fmt::Write;
-use std::path::{Path, PathBuf};
 
 /// Turns `\0` into a zero byte. There are no other escapes.
 fn bytes(word: &str) -> Bytes {
@@ -321,50 +322,28 @@ fn execute(store: &mut Store, quiet: &mut bool, out: &mut String, command: &str)
     Ok(())
 }
 
-/// Runs a script on an empty store, and returns it with the present answers.
-fn tell(script: &str) -> String {
-    let mut store = Store::new();
-    let mut told = String::new();
-    let mut answering = false;
-    let mut quiet = false;
-    for line in script.lines() {
-        let Some(command) = line.strip_prefix("> ") else {
-            if line.is_empty() || line.starts_with('#') {
-                answering = false;
-            }
-            if !answering {
-                writeln!(told, "{line}").unwrap();
-            }
-            continue;
-        };
-        answering = true;
-        writeln!(told, "{line}").unwrap();
-        if let Err(error) = execute(&mut store, &mut quiet, &mut told, command) {
-            let error: Error = error;
-            writeln!(told, "refused: {error}").unwrap();
-        }
-    }
-    told
+struct Script {
+    store: Store,
+    quiet: bool,
 }
 
-fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src/mvcc/testdata")
+impl goldenscript::Runner for Script {
+    type Command = Command;
+
+    fn run(
+        &mut self,
+        command: &Command,
+        _: &Context,
+    ) -> std::result::Result<String, Box<dyn Error>> {
+        let mut out = String::new();
+        if let Err(error) = execute(&mut self.store, &mut self.quiet, &mut out, &command.name) {
+            write!(out, "refused: {error}")?;
+        }
+        Ok(out)
+    }
 }
 
 #[test]
-fn the_scripts_come_out_as_written() {
-    let mut count = 0;
-    for entry in std::fs::read_dir(folder()).unwrap() {
-        let path = entry.unwrap().path();
-        let script = std::fs::read_to_string(&path).unwrap();
-        assert!(script.starts_with("# "), "{path:?} does not say why it exists");
-        let told = tell(&script);
-        if std::env::var_os("REWRITE").is_some() {
-            std::fs::write(&path, &told).unwrap();
-        } else {
-            assert_eq!(told, script, "{path:?}");
-        }
-        count += 1;
-    }
-    assert!(count >= 12, "only {count} scripts were found");
+fn scripts() {
+    crate::golden::run_all("mvcc", || Script { store: Store::new(), quiet: false });
 }
