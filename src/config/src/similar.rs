@@ -9,7 +9,7 @@ const PART_LETTERS_MIN: usize = 4;
 /// those that contain the word.
 pub fn similar<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let names: Vec<&str> = names.collect();
-    let nearest = names.iter().map(|name| (distance(word, name), *name)).min();
+    let nearest = names.iter().map(|name| (strsim::levenshtein(word, name), *name)).min();
     match nearest {
         Some((letters, name)) if letters <= word.len().div_ceil(4) => vec![name],
         _ if word.len() < PART_LETTERS_MIN => Vec::new(),
@@ -17,33 +17,9 @@ pub fn similar<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a 
     }
 }
 
-/// How many letters have to be added, removed or replaced to turn one word into the other.
-fn distance(one: &str, other: &str) -> usize {
-    let other: Vec<char> = other.chars().collect();
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (line, letter) in one.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = line + 1;
-        for (column, wanted) in other.iter().enumerate() {
-            let replaced = diagonal + usize::from(letter != *wanted);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(row[column] + 1).min(diagonal + 1);
-        }
-    }
-    row[other.len()]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_distance_counts_letters() {
-        assert_eq!(distance("name", "name"), 0);
-        assert_eq!(distance("nam", "name"), 1);
-        assert_eq!(distance("dtaa-dir", "data-dir"), 2);
-        assert_eq!((distance("", "abc"), distance("abc", "")), (3, 3));
-    }
 
     #[test]
     fn a_typing_error_has_one_suggestion_and_a_part_of_a_name_has_several() {
