@@ -37,6 +37,8 @@ impl State {
     /// are durable: they name a term and a last entry that a crash must not take back. Its own vote
     /// also counts only then.
     fn become_candidate(&mut self, transfer: bool) {
+        assert!(!self.halted, "a halted member campaigns after term {}", self.term);
+        assert!(self.leader() != self.id(), "the leader of term {} campaigns", self.term);
         self.leave_role();
         self.term += 1;
         self.vote = self.id();

@@ -172,7 +172,9 @@ impl RaftCore {
         } else {
             state.log.take_applicable(state.config.max_ready_bytes)
         };
+        state.log.assert_marks();
         let soft = state.soft_state();
+        assert!(!state.halted || soft.leader == 0, "halted, but still {soft:?}");
         let soft_state = (soft != state.soft_state_told).then_some(soft);
         state.soft_state_told = soft;
         Ready {
@@ -408,6 +410,8 @@ impl State {
             }
             if !self.log.has_writes_in_flight() {
                 // Everything is durable, so the messages need not wait.
+                let (durable, vote) = (self.durable_vote, (self.term, self.vote));
+                assert!(durable == vote, "term and vote {vote:?}, but {durable:?} are durable");
                 self.outbox.append(&mut self.outbox_after_write);
                 return None;
             }
@@ -416,6 +420,7 @@ impl State {
         let seq = self.write_seq;
         let (restart, entries) = self.log.start_write(seq);
         let hard = self.hard_state();
+        assert!(hard.term >= self.written.term, "writing {hard:?} after {:?}", self.written);
         let carries = due || restart.is_some() || !entries.is_empty();
         let hard_state = (carries && hard != self.written).then_some(hard);
         if let Some(hard) = hard_state {

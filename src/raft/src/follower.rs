@@ -16,6 +16,7 @@ impl State {
     /// by raising the term again and again.
     pub(super) fn become_follower(&mut self, term: Term, leader: NodeId) {
         assert!(term >= self.term, "back from term {} to {term}", self.term);
+        assert!(leader != self.id(), "{leader} follows itself in term {term}");
         let led = matches!(self.role, Role::Leader(_));
         self.leave_role();
         if term > self.term {
@@ -60,12 +61,15 @@ impl State {
         }
         match self.log.try_append(prev_index, prev_term, entries) {
             Appended::Matched(last) => {
+                let held = self.log.last_index();
+                assert!(last <= held, "acknowledging {last} with a log that ends at {held}");
                 self.log.commit_to(commit.min(last));
                 let response = Payload::AppendResponse { index: last, reject: None };
                 self.send_after_write(from, response);
             }
             Appended::Rejected => {
                 let (index, term) = self.log.last_not_above(prev_index, prev_term);
+                assert!(index <= prev_index, "hint {index} after the rejected {prev_index}");
                 let hint = RejectHint { index, term: term.unwrap_or(0) };
                 let response = Payload::AppendResponse { index: prev_index, reject: Some(hint) };
                 self.send(from, response);

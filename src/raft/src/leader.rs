@@ -43,7 +43,7 @@ pub enum TransferRefused {
 
 impl State {
     pub(super) fn become_leader(&mut self) {
-        assert!(matches!(self.role, Role::Candidate { .. }), "only a candidate wins");
+        assert!(matches!(self.role, Role::Candidate { .. }), "{:?} wins", self.soft_state());
         assert!(self.durable_vote == (self.term, self.id()), "a leader's vote is durable");
         let last = self.log.last_index();
         let mut progress = BTreeMap::new();
@@ -73,10 +73,11 @@ impl State {
 
     fn push_own(&mut self, kind: EntryKind, data: Bytes) {
         let index = self.log.last_index() + 1;
+        let Role::Leader(leader) = &mut self.role else {
+            panic!("{:?} appends its own entry {index}", self.soft_state());
+        };
+        leader.dirty = true;
         self.log.push(Entry { term: self.term, index, kind, data });
-        if let Role::Leader(leader) = &mut self.role {
-            leader.dirty = true;
-        }
     }
 
     /// Counts `bytes` of new proposals against the limit, or refuses them.
@@ -345,6 +346,7 @@ impl State {
     }
 
     fn ask_to_lead(&mut self, successor: NodeId) {
+        assert!(self.conf.voters.contains(&successor), "{successor} can't lead {:?}", self.conf);
         let State { role: Role::Leader(leader), ticks, .. } = self else { return };
         leader.asked.push(successor);
         (leader.asked_at, leader.transfer_to) = (*ticks, successor);

@@ -100,6 +100,18 @@ impl Log {
         log
     }
 
+    /// Asserts the order of the marks, which no input can change.
+    pub fn assert_marks(&self) {
+        let Log { snapshot_index, applied, handed_out, commit, unwritten, .. } = *self;
+        let last = self.last_index();
+        assert!(snapshot_index <= applied, "compacted {snapshot_index} > applied {applied}");
+        assert!(applied <= handed_out, "applied {applied} > handed out {handed_out}");
+        assert!(handed_out <= commit, "handed out {handed_out} > commit {commit}");
+        assert!(commit <= last, "commit {commit} > last {last}");
+        assert!(snapshot_index < unwritten, "compacted {snapshot_index}, unwritten {unwritten}");
+        assert!(unwritten <= last + 1, "unwritten {unwritten} leaves a gap after {last}");
+    }
+
     pub fn snapshot_index(&self) -> Index {
         self.snapshot_index
     }

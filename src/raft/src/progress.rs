@@ -32,7 +32,8 @@ struct Inflights {
 
 impl Inflights {
     fn add(&mut self, last: Index, bytes: usize) {
-        assert!(self.messages.back().is_none_or(|(back, _)| *back <= last));
+        let before = self.messages.back().map_or(0, |(back, _)| *back);
+        assert!(before <= last, "an append up to {last} after one up to {before}");
         self.messages.push_back((last, bytes));
         self.bytes += bytes;
     }
@@ -150,6 +151,8 @@ impl Progress {
 
     /// Notes that an append with `count` entries was sent, and with it the commit index.
     pub fn sent(&mut self, count: usize, bytes: usize, commit: Index) {
+        assert!(self.matched < self.next, "sending what is acknowledged: {self:?}");
+        assert!(count == 0 || !self.is_paused(), "{count} entries while paused: {self:?}");
         self.nudged = false;
         self.sent_commit = self.sent_commit.max(commit);
         match &mut self.state {

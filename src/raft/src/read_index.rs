@@ -57,6 +57,8 @@ impl ReadQueue {
     /// Starts a round for all waiting reads, at the leader's commit index. Returns its number.
     pub fn start_round(&mut self, index: Index) -> u64 {
         assert!(!self.waiting.is_empty(), "a round without a read");
+        let before = self.rounds.back().map_or(0, |round| round.index);
+        assert!(before <= index, "a round at index {index} after one at {before}");
         self.seq += 1;
         let reads = std::mem::take(&mut self.waiting);
         self.rounds.push_back(Round { seq: self.seq, index, reads });
@@ -66,6 +68,7 @@ impl ReadQueue {
     /// A quorum has answered round `seq`. Returns the reads that may be served, each with its
     /// index.
     pub fn confirm(&mut self, seq: u64) -> Vec<(Waiting, Index)> {
+        assert!(seq <= self.seq, "round {seq} confirmed, but the newest is {}", self.seq);
         let mut served = Vec::new();
         while let Some(round) = self.rounds.pop_front_if(|round| round.seq <= seq) {
             served.extend(round.reads.into_iter().map(|read| (read, round.index)));

@@ -300,13 +300,16 @@ impl State {
 
     pub(super) fn send_in_term(&mut self, to: NodeId, term: Term, payload: Payload) {
         assert!(to != self.id() && to != 0, "a message from {} to {to}", self.id());
+        assert!(!is_promise(&payload), "{payload:?} to {to} must wait for the disk");
+        let pre_vote = matches!(payload, Payload::PreVote { .. } | Payload::PreVoteResponse { .. });
+        assert!(term == self.term || pre_vote, "{payload:?} of term {term} in {}", self.term);
         self.outbox.push(Message { from: self.id(), to, term, payload });
     }
 
-    /// Sends a message once everything decided so far is durable. It is for messages that promise
-    /// something which a crash must not take back.
+    /// Sends a message once everything decided so far is durable.
     pub(super) fn send_after_write(&mut self, to: NodeId, payload: Payload) {
         assert!(to != self.id() && to != 0, "a message from {} to {to}", self.id());
+        assert!(is_promise(&payload), "{payload:?} to {to} need not wait for the disk");
         let message = Message { from: self.id(), to, term: self.term, payload };
         self.outbox_after_write.push(message);
     }
@@ -346,4 +349,14 @@ impl State {
             self.send(from, Payload::ReadIndexResponse { ctx, index });
         }
     }
+}
+
+/// Whether a message promises something that a crash must not take back (etcd/raft, `send`).
+fn is_promise(payload: &Payload) -> bool {
+    matches!(
+        payload,
+        Payload::Vote { .. }
+            | Payload::VoteResponse { granted: true }
+            | Payload::AppendResponse { reject: None, .. }
+    )
 }

@@ -292,6 +292,11 @@ impl Reader {
         leftovers: Vec<PathBuf>,
         tail: Tail,
     ) -> Result<Replayed, StorageError> {
+        if let Some(Entry { index: first, .. }) = self.entries.first() {
+            let (count, last) = (self.entries.len() as u64, self.last_index);
+            assert!(*first > self.after, "entry {first} is in the checkpoint at {}", self.after);
+            assert!(first + (count - 1) == last, "{count} entries from {first} to {last}");
+        }
         let held = self.last_index.max(self.after);
         if self.commit > held {
             let what = format!(

@@ -139,7 +139,9 @@ pub async fn create(
     batch: &[u8],
     length: u64,
 ) -> Result<(PathBuf, Arc<dyn File>), StorageError> {
-    assert!(length >= HEADER_BYTES, "a segment of {length} bytes has no room for its header");
+    let used = HEADER_BYTES + batch.len() as u64;
+    assert!(used <= length, "{used} bytes in a segment of {length}");
+    assert!(header.name.first_index > 0, "{header:?} begins before the first entry");
     let path = dir.join(header.name.file_name());
     let temporary = dir.join(format!("{}{TEMPORARY}", header.name.file_name()));
     let file = match prepare(disk, &temporary, header, batch, length).await {

@@ -462,7 +462,11 @@ impl Wal {
     }
 
     async fn write(&mut self, chain: u32) -> Result<(), StorageError> {
-        let size = self.buffer.len() as u64;
+        let (offset, size) = (self.offset, self.buffer.len() as u64);
+        let (_, length) = *self.segments.back().expect("a log has at least one segment");
+        assert!(!self.in_doubt, "batch {} follows one that may not be synced", self.batch);
+        assert!(offset >= HEADER_BYTES, "a batch at byte {offset} overwrites the header");
+        assert!(offset + size <= length, "{size} bytes at {offset} in a segment of {length}");
         let data = self.buffer.split().freeze();
         self.in_doubt = true;
         let written = self.file.write_and_sync(self.offset, data).await;
