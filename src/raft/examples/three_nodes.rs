@@ -1,0 +1,92 @@
+//! Three nodes in one process elect a leader and commit an entry.
+
+use std::collections::VecDeque;
+
+use detcd_raft::core::{Config, RaftCore, Recovered};
+use detcd_raft::message::{ConfState, Message, NodeId};
+use detcd_raft::ready::Write;
+
+struct Node {
+    core: RaftCore,
+    /// Stands in for stable storage.
+    disk: Vec<Write>,
+    /// The state machine: all commands that were applied.
+    commands: Vec<String>,
+}
+
+impl Node {
+    fn new(id: NodeId) -> Node {
+        let config = Config {
+            id,
+            election_ticks: 10,
+            heartbeat_ticks: 1,
+            max_append_bytes: 1 << 20,
+            max_inflight_messages: 256,
+            max_inflight_bytes: 8 << 20,
+            pre_vote: true,
+            initial_tick_advance: false,
+            check_quorum: true,
+            seed: id,
+            max_uncommitted_bytes: 64 << 20,
+            max_ready_bytes: 1 << 20,
+        };
+        let conf_state = ConfState { voters: [1, 2, 3].into(), learners: [].into() };
+        let core = RaftCore::new(config, Recovered { conf_state, ..Recovered::default() });
+        Node { core, disk: Vec::new(), commands: Vec::new() }
+    }
+
+    /// The Ready loop: does everything that the core asks for, in the required order.
+    fn drive(&mut self, network: &mut VecDeque<Message>) {
+        while self.core.has_ready() {
+            let ready = self.core.ready();
+            assert_eq!(ready.violations, []);
+            network.extend(ready.messages);
+            if let Some(mut write) = ready.write {
+                let (seq, promises) = (write.seq, std::mem::take(&mut write.messages));
+                self.disk.push(write); // A real driver writes and syncs here.
+                network.extend(promises);
+                self.core.persisted(seq);
+            }
+            for entry in ready.committed {
+                // Each leader begins its term with an empty entry.
+                if !entry.data.is_empty() {
+                    self.commands.push(String::from_utf8_lossy(&entry.data).into_owned());
+                }
+                self.core.applied(entry.index);
+            }
+        }
+    }
+}
+
+/// Lets one tick pass, and delivers messages until none is left.
+fn tick(nodes: &mut [Node]) {
+    let mut network = VecDeque::new();
+    for node in nodes.iter_mut() {
+        node.core.tick();
+        node.drive(&mut network);
+    }
+    while let Some(message) = network.pop_front() {
+        let node = &mut nodes[message.to as usize - 1];
+        node.core.step(message);
+        node.drive(&mut network);
+    }
+}
+
+fn main() {
+    let mut nodes = [1, 2, 3].map(Node::new);
+    for _ in 0..30 {
+        tick(&mut nodes);
+    }
+    let leader = nodes[0].core.leader();
+    assert!(leader != 0 && nodes.iter().all(|node| node.core.leader() == leader));
+    println!("node {leader} leads term {}", nodes[0].core.term());
+
+    // Any node takes proposals: a follower forwards them.
+    nodes[0].core.propose(vec!["x = 1".into()]).expect("there is a leader");
+    tick(&mut nodes);
+    for node in &nodes {
+        assert_eq!(node.commands, ["x = 1"]);
+        assert!(node.disk.iter().flat_map(|write| &write.entries).any(|e| e.data == "x = 1"));
+        println!("node {} applied {:?}", node.core.id(), node.commands);
+    }
+}
