@@ -10,6 +10,7 @@ mod encoding;
 
 pub use encoding::BadEncoding;
 
+use crate::mix::mix;
 use bytes::Bytes;
 use detcd_proto::error::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -468,14 +469,6 @@ fn attachment_hash(id: i64, key: &[u8]) -> u64 {
         hash = mix(hash ^ u64::from_le_bytes(word));
     }
     mix(hash ^ key.len() as u64)
-}
-
-/// The finalizer of splitmix64: every bit of the input reaches every bit of the output.
-fn mix(mut z: u64) -> u64 {
-    z = z.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ pub mod apply;
 pub mod auth;
 pub mod lease;
 pub mod membership;
+mod mix;
 pub mod mvcc;
 pub mod watch;
 

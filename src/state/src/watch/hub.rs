@@ -5,11 +5,12 @@
 //! references, and a slow one gets several revisions in one response.
 
 use super::owner::{Owner, refusal};
-use super::ranges::{KeyRange, RangeIndex, Slot, mix};
+use super::ranges::{KeyRange, RangeIndex, Slot};
 use super::stream::{PROGRESS_IN_LINE_MAX, Stream, Turn};
 use super::watcher::{Item, State, Watcher};
 use crate::auth::identity::Identity;
 use crate::auth::users::Access;
+use crate::mix::mix;
 use crate::mvcc::change::Change;
 use detcd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use std::collections::BTreeSet;

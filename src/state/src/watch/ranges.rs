@@ -1,5 +1,6 @@
 //! Finds the watchers of a key, with a map for single keys and an interval tree for ranges.
 
+use crate::mix::mix;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -283,14 +284,6 @@ impl IntervalTree {
     fn node_mut(&mut self, at: NodeId) -> &mut Node {
         &mut self.nodes[at as usize]
     }
-}
-
-/// The finalizer of splitmix64.
-pub(super) fn mix(mut z: u64) -> u64 {
-    z = z.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 #[cfg(test)]
