@@ -7,6 +7,7 @@ use detcd_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use detcd_proto::prefix_end;
 use prost::bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -321,16 +322,4 @@ impl Generator {
     fn ttl(&mut self) -> i64 {
         if self.chance(90) { 1_000_000 } else { 9_000_000_001 }
     }
-}
-
-/// The first key after all keys with this prefix.
-fn prefix_end(key: &[u8]) -> Bytes {
-    let mut end = key.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    Bytes::from_static(b"\0")
 }

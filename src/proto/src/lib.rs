@@ -4,7 +4,10 @@
 //! by its relative path (`super::mvccpb::KeyValue`).
 
 pub mod error;
+mod prefix;
 pub mod status;
+
+pub use prefix::prefix_end;
 
 /// The release of etcd with which this server is compatible. Clients parse it, so it has only
 /// digits and dots.

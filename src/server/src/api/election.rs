@@ -5,12 +5,13 @@ use crate::api::front::Front;
 use crate::metrics::Call;
 use crate::service::handle::{Caller, Handle};
 use crate::service::place::Place;
-use crate::service::recipes::{prefix_end, queue_prefix};
+use crate::service::recipes::queue_prefix;
 use bytes::Bytes;
 use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::mvccpb::event::EventType;
+use detcd_proto::prefix_end;
 use detcd_proto::status::to_codeless_status as to_status;
 use detcd_proto::v3electionpb::election_server::Election;
 use detcd_proto::v3electionpb::{

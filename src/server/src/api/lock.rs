@@ -3,10 +3,11 @@
 use crate::api::front::Front;
 use crate::metrics::Call;
 use crate::service::handle::{Caller, Handle};
-use crate::service::recipes::{prefix_end, queue_prefix};
+use crate::service::recipes::queue_prefix;
 use bytes::Bytes;
 use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest};
+use detcd_proto::prefix_end;
 use detcd_proto::status::to_codeless_status as to_status;
 use detcd_proto::v3lockpb::lock_server::Lock;
 use detcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};

@@ -21,6 +21,7 @@ use detcd_proto::etcdserverpb::{
 };
 use detcd_proto::mvccpb::event::EventType;
 use detcd_proto::mvccpb::{Event, KeyValue};
+use detcd_proto::prefix_end;
 use detcd_state::apply::permission::Judge;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -325,15 +326,6 @@ pub fn queue_prefix(name: &Bytes) -> Bytes {
     prefix.freeze()
 }
 
-/// The first key after all keys with a prefix.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let kept = prefix.iter().rposition(|&byte| byte < u8::MAX);
-    let Some(last) = kept else { return Bytes::from_static(&[0]) };
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    Bytes::from(end)
-}
-
 fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
@@ -381,10 +373,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_prefix_skips_bytes_that_cannot_grow() {
-        assert_eq!(prefix_end(b"a/"), Bytes::from("a0"));
-        assert_eq!(prefix_end(&[b'a', 255, 255]), Bytes::from("b"));
-        assert_eq!(prefix_end(&[255]), Bytes::from_static(&[0]));
+    fn the_keys_of_a_queue_are_below_its_name() {
         assert_eq!(queue_prefix(&Bytes::from("lock")), Bytes::from("lock/"));
     }
 }

@@ -1,12 +1,13 @@
 //! The keys, users and members that each request touches, for the audit log; never a value or a
 //! password.
 
-use crate::service::recipes::{prefix_end, queue_prefix};
+use crate::service::recipes::queue_prefix;
 use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{self as api, RequestOp, TxnRequest};
 use detcd_proto::health::HealthCheckRequest;
+use detcd_proto::prefix_end;
 use detcd_proto::{v3electionpb as election, v3lockpb as lock};
 use serde::Serialize;
 

@@ -1,0 +1,25 @@
+//! The range of all keys with a prefix.
+
+use prost::bytes::Bytes;
+
+/// The `range_end` of all keys that begin with `prefix`; `\0` (no end) if no key comes after them.
+/// As etcd's `clientv3.GetPrefixRangeEnd`.
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
+    let kept = prefix.iter().rposition(|&byte| byte < u8::MAX);
+    let Some(last) = kept else { return Bytes::from_static(&[0]) };
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Bytes::from(end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_prefix_skips_bytes_that_cannot_grow() {
+        assert_eq!(prefix_end(b"a/"), "a0");
+        assert_eq!(prefix_end(&[b'a', 255, 255]), "b");
+        assert_eq!(prefix_end(&[255]), "\0");
+    }
+}
