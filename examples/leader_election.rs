@@ -3,16 +3,13 @@
 //! Start a server with `cargo run --release`, and then this in two terminals, with different names:
 //! `cargo run --example leader_election -- blue`
 
-use detcd_proto::etcdserverpb::lease_client::LeaseClient;
-use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use detcd_client::{Client, Config};
+use detcd_proto::etcdserverpb::LeaseGrantRequest;
 use detcd_proto::v3electionpb::election_client::ElectionClient;
 use detcd_proto::v3electionpb::{CampaignRequest, ResignRequest};
-use futures::stream;
 use std::error::Error;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
 
 /// Leadership ends this long after the leader was last heard of.
 const TTL: Duration = Duration::from_secs(5);
@@ -20,20 +17,19 @@ const TTL: Duration = Duration::from_secs(5);
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let name = std::env::args().nth(1).ok_or("give this process a name")?;
-    let channel = Endpoint::from_static("http://127.0.0.1:2379").connect().await?;
-    let mut leases = LeaseClient::new(channel.clone());
+    let mut client = Client::connect(Config::default()).await?;
     let request = LeaseGrantRequest { id: 0, ttl: TTL.as_secs() as i64 };
-    let lease = leases.lease_grant(request).await?.into_inner().id;
+    let lease = client.call(request).await?.id;
     tokio::select! {
         biased;
-        () = keep(leases, lease) => Err("the lease has ended, and so has any leadership".into()),
-        done = lead(channel, name, lease) => done,
+        () = keep(&client, lease) => Err("the lease has ended, and so has any leadership".into()),
+        done = lead(&client, name, lease) => done,
     }
 }
 
 /// Waits to be elected, works for ten seconds, and resigns.
-async fn lead(channel: Channel, name: String, lease: i64) -> Result<(), Box<dyn Error>> {
-    let mut election = ElectionClient::new(channel);
+async fn lead(client: &Client, name: String, lease: i64) -> Result<(), Box<dyn Error>> {
+    let mut election = ElectionClient::new(client.channel());
     println!("{name} is a candidate");
     let request = CampaignRequest { name: "boss".into(), lease, value: name.clone().into() };
     let leader = election.campaign(request).await?.into_inner().leader;
@@ -48,23 +44,16 @@ async fn lead(channel: Channel, name: String, lease: i64) -> Result<(), Box<dyn 
 
 /// Renews the lease every second. Returns when the lease has ended, or may have ended because no
 /// renewal was answered in time.
-async fn keep(mut leases: LeaseClient<Channel>, lease: i64) {
+async fn keep(client: &Client, lease: i64) {
     let mut renewed = Instant::now();
     loop {
         let asked = Instant::now();
-        match timeout(TTL - renewed.elapsed().min(TTL), renew(&mut leases, lease)).await {
-            Ok(Ok(true)) => renewed = asked,
-            Ok(Ok(false)) | Err(_) => return,
+        match timeout(TTL - renewed.elapsed().min(TTL), client.renew_lease(lease)).await {
+            Ok(Ok(Some(_))) => renewed = asked,
+            Ok(Ok(None)) | Err(_) => return,
             // The connection is broken. The next attempt makes a new one.
             Ok(Err(_)) => {}
         }
         sleep(Duration::from_secs(1)).await;
     }
-}
-
-/// Renews the lease once. Returns false if it has ended.
-async fn renew(leases: &mut LeaseClient<Channel>, id: i64) -> Result<bool, Status> {
-    let request = stream::iter([LeaseKeepAliveRequest { id }]);
-    let mut answers = leases.lease_keep_alive(request).await?.into_inner();
-    Ok(answers.message().await?.is_some_and(|answer| answer.ttl > 0))
 }

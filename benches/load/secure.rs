@@ -1,18 +1,13 @@
 //! Members with TLS and users, and clients with certificates, made for one comparison.
 
 use crate::workload::open;
-use detcd_config::settings::{self, Start};
-use detcd_env::clock::RealClock;
-use detcd_net::connect::Connect;
-use detcd_net::tls::checks::Checks;
-use detcd_net::tls::dialer::MemberDialer;
-use detcd_net::tls::identity::Identity;
+use detcd_client::{Config, Connector};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
 use process::Cluster;
 use process::certificates::Certificates;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 use tonic::transport::Channel;
 
@@ -26,30 +21,29 @@ pub enum Security {
     Users,
 }
 
-/// The time to connect.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The TLS settings for URLs that begin with `https`.
+static CONFIG: OnceLock<Config> = OnceLock::new();
 
-/// Opens the connections of this program to URLs that begin with `https`.
-static DIALER: OnceLock<MemberDialer> = OnceLock::new();
-
-/// A connection to a member with TLS.
-pub fn channel(url: &str) -> Result<Channel, String> {
-    let dialer = DIALER.get().ok_or("no certificates: only `compare --secure tls` makes them")?;
-    dialer.channel(url, PATIENCE).ok_or_else(|| format!("{url} is no URL"))
+/// Opens a connection to a member with TLS.
+pub async fn channel(url: &str) -> Result<Channel, String> {
+    let config = CONFIG.get().ok_or("no certificates: only `compare --secure tls` makes them")?;
+    let opened = async { Connector::new(url, config)?.channel(config).await };
+    opened.await.map_err(|error| format!("{url}: {error}"))
 }
 
-/// Makes certificates, which the clients of this program use from now on.
+/// Makes certificates, which all clients use from now on.
 pub fn prepare() -> Result<Certificates, String> {
     let certificates = Certificates::new().map_err(|error| error.to_string())?;
-    let Ok(Start::Run(mut config)) = settings::load(&[], &[], |_| Ok(String::new())) else {
-        unreachable!("the defaults are sound");
+    let config = Config {
+        cacert: certificates.authority(),
+        cert: certificates.certificate(),
+        key: certificates.key(),
+        dial_timeout: Duration::from_secs(10),
+        // No pings: an overloaded or frozen member must keep its connections.
+        keepalive_time: Duration::from_hours(24),
+        ..Config::default()
     };
-    config.tls.members.trusted_ca_file = certificates.authority();
-    let checks = Arc::new(Checks::new(&config.tls.members)?);
-    let shown = Identity::open("--cert", &certificates.certificate(), &certificates.key())?;
-    let clock = Arc::new(RealClock::new());
-    let dialer = MemberDialer::new(&config.tls, Some(shown), checks, clock)?;
-    DIALER.set(dialer).map_err(|_| "there are certificates already")?;
+    CONFIG.set(config).map_err(|_| "there are certificates already")?;
     Ok(certificates)
 }
 

@@ -70,7 +70,7 @@ pub async fn connect(options: &Options) -> Result<Vec<Channel>, String> {
 /// Opens one connection.
 pub async fn open(url: &str) -> Result<Channel, String> {
     if url.starts_with("https:") {
-        return secure::channel(url);
+        return secure::channel(url).await;
     }
     let endpoint = Endpoint::from_shared(url.to_string())
         .map_err(|error| format!("{url}: {error}"))?

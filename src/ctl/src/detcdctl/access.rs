@@ -1,13 +1,13 @@
 //! `auth`, `user` and `role`: who may read and write what.
 
 use crate::args::{Args, command, group, switch, text};
-use crate::client::{Client, auth};
 use crate::failure::{Failure, Result};
 use crate::keys::prefix_end;
 use crate::options::Options;
 use crate::output::Format;
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
+use detcd_client::Rpc;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::authpb::{Permission, UserAddOptions};
 use detcd_proto::etcdserverpb::{
@@ -19,7 +19,6 @@ use detcd_proto::etcdserverpb::{
 };
 use prost::Message;
 use std::io::BufRead;
-use std::sync::Arc;
 
 const ROOT: &str = "root";
 const MISSING: [Format; 2] = [Format::Table, Format::Fields];
@@ -82,12 +81,9 @@ pub fn role_command() -> Command {
     )
 }
 
-/// Sends one request of the Auth service.
-macro_rules! call {
-    ($client:expr, $method:ident, $request:expr) => {{
-        let send = |channel, request| async { auth(channel).$method(request).await };
-        $client.write($request, send).await
-    }};
+/// Connects, and sends one request. As for a write, an unavailable member is an error.
+async fn call<R: Rpc>(options: &Options, request: R) -> Result<R::Response> {
+    Ok(options.connect().await?.call_without_failover(request).await?)
 }
 
 /// Prints an answer that has only a header.
@@ -101,35 +97,35 @@ fn done<M: Message>(
     options.output.print(name, answer, || text + "\n", |fields| fields.header(header.as_ref()));
 }
 
-pub async fn authentication(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn authentication(matches: &ArgMatches, options: &Options) -> Result<()> {
     let (name, matches) = matches.subcommand().expect("it is required");
     Args(matches).no_words(&format!("auth {name} command does not accept any arguments"))?;
     if name == "status" {
         options.output.refuse(&MISSING)?;
     }
-    let mut client = Client::connect(options).await?;
+    let mut client = options.connect().await?;
     match name {
         "enable" => {
-            let mut enabled = call!(client, auth_enable, AuthEnableRequest {});
+            let mut enabled = client.call_without_failover(AuthEnableRequest {}).await;
             if enabled
                 .as_ref()
-                .is_err_and(|f| f.text.ends_with("root user does not have root role"))
+                .is_err_and(|e| e.to_string().ends_with("root user does not have root role"))
             {
                 // It may exist already.
-                drop(call!(client, role_add, AuthRoleAddRequest { name: ROOT.into() }));
+                drop(client.call_without_failover(AuthRoleAddRequest { name: ROOT.into() }).await);
                 let (user, role) = (ROOT.to_string(), ROOT.to_string());
-                call!(client, user_grant_role, AuthUserGrantRoleRequest { user, role })?;
-                enabled = call!(client, auth_enable, AuthEnableRequest {});
+                client.call_without_failover(AuthUserGrantRoleRequest { user, role }).await?;
+                enabled = client.call_without_failover(AuthEnableRequest {}).await;
             }
             enabled?;
             println!("Authentication Enabled");
         }
         "disable" => {
-            call!(client, auth_disable, AuthDisableRequest {})?;
+            client.call_without_failover(AuthDisableRequest {}).await?;
             println!("Authentication Disabled");
         }
         _ => {
-            let answer = call!(client, auth_status, AuthStatusRequest {})?;
+            let answer = client.call_without_failover(AuthStatusRequest {}).await?;
             let (enabled, revision) = (answer.enabled, answer.auth_revision);
             let simple = || format!("Authentication Status: {enabled}\nAuthRevision: {revision}\n");
             options.output.print("AuthStatusResponse", &answer, simple, |_| {});
@@ -159,7 +155,7 @@ pub fn new_password(user: &str, from_terminal: bool) -> Result<String> {
     Ok(password)
 }
 
-async fn add_user(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+async fn add_user(args: Args<'_>, options: &Options) -> Result<()> {
     let word = args.only_word("user add command requires user name as its argument")?;
     let no_password = args.is("no-password");
     let given = args.text("new-user-password");
@@ -180,30 +176,29 @@ async fn add_user(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
         options: user_options,
         ..AuthUserAddRequest::default()
     };
-    let answer = call!(Client::connect(options).await?, user_add, request)?;
+    let answer = call(options, request).await?;
     done(options, "AuthUserAddResponse", &answer, answer.header, format!("User {name} created"));
     Ok(())
 }
 
-pub async fn user(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn user(matches: &ArgMatches, options: &Options) -> Result<()> {
     let (name, matches) = matches.subcommand().expect("it is required");
     let args = Args(matches);
     options.output.refuse(if matches!(name, "get" | "list") { &MISSING } else { &MISSING[..1] })?;
     let needs_name = format!("user {name} command requires user name as its argument");
-    let connect = || Client::connect(options);
     match name {
         "add" => add_user(args, options).await?,
         "delete" => {
             let name = args.only_word(&needs_name)?;
             let request = AuthUserDeleteRequest { name: name.clone() };
-            let answer = call!(connect().await?, user_delete, request)?;
+            let answer = call(options, request).await?;
             let text = format!("User {name} deleted");
             done(options, "AuthUserDeleteResponse", &answer, answer.header, text);
         }
         "get" => get_user(args.only_word(&needs_name)?, args.is("detail"), options).await?,
         "list" => {
             args.no_words("user list command requires no arguments")?;
-            let answer = call!(connect().await?, user_list, AuthUserListRequest {})?;
+            let answer = call(options, AuthUserListRequest {}).await?;
             let simple = || answer.users.iter().map(|user| format!("{user}\n")).collect::<String>();
             options.output.print("AuthUserListResponse", &answer, simple, |_| {});
         }
@@ -212,7 +207,7 @@ pub async fn user(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
             let password = new_password(&name, args.is("interactive"))?;
             let request =
                 AuthUserChangePasswordRequest { name, password, hashed_password: String::new() };
-            let answer = call!(connect().await?, user_change_password, request)?;
+            let answer = call(options, request).await?;
             let text = "Password updated".to_string();
             done(options, "AuthUserChangePasswordResponse", &answer, answer.header, text);
         }
@@ -221,7 +216,7 @@ pub async fn user(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
             let [user, role] = two_words(args, refusal)?;
             let text = format!("Role {role} is granted to user {user}");
             let request = AuthUserGrantRoleRequest { user, role };
-            let answer = call!(connect().await?, user_grant_role, request)?;
+            let answer = call(options, request).await?;
             done(options, "AuthUserGrantRoleResponse", &answer, answer.header, text);
         }
         _ => {
@@ -229,7 +224,7 @@ pub async fn user(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
             let [name, role] = two_words(args, refusal)?;
             let text = format!("Role {role} is revoked from user {name}");
             let request = AuthUserRevokeRoleRequest { name, role };
-            let answer = call!(connect().await?, user_revoke_role, request)?;
+            let answer = call(options, request).await?;
             done(options, "AuthUserRevokeRoleResponse", &answer, answer.header, text);
         }
     }
@@ -240,9 +235,9 @@ fn two_words(args: Args, refusal: &str) -> Result<[String; 2]> {
     <[String; 2]>::try_from(args.words()).map_err(|_| Failure::misuse(refusal))
 }
 
-async fn get_user(name: String, with_roles: bool, options: &Arc<Options>) -> Result<()> {
-    let mut client = Client::connect(options).await?;
-    let answer = call!(client, user_get, AuthUserGetRequest { name: name.clone() })?;
+async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<()> {
+    let mut client = options.connect().await?;
+    let answer = client.call_without_failover(AuthUserGetRequest { name: name.clone() }).await?;
     if !with_roles {
         let roles = || answer.roles.iter().map(|role| format!(" {role}")).collect::<String>();
         let simple = || format!("User: {name}\nRoles:{}\n", roles());
@@ -252,7 +247,8 @@ async fn get_user(name: String, with_roles: bool, options: &Arc<Options>) -> Res
     println!("User: {name}");
     for role in answer.roles {
         println!();
-        let answer = call!(client, role_get, AuthRoleGetRequest { role: role.clone() })?;
+        let answer =
+            client.call_without_failover(AuthRoleGetRequest { role: role.clone() }).await?;
         print_role(options, &role, &answer);
     }
     Ok(())
@@ -284,33 +280,32 @@ fn permitted(args: Args, words: &[Bytes]) -> Result<(Bytes, Bytes)> {
     Ok((key, end))
 }
 
-pub async fn role(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn role(matches: &ArgMatches, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let (command, matches) = matches.subcommand().expect("it is required");
     let args = Args(matches);
     let needs_name = format!("role {command} command requires role name as its argument");
-    let connect = || Client::connect(options);
     match command {
         "add" => {
             let name = args.only_word(&needs_name)?;
             let text = format!("Role {name} created");
-            let answer = call!(connect().await?, role_add, AuthRoleAddRequest { name })?;
+            let answer = call(options, AuthRoleAddRequest { name }).await?;
             done(options, "AuthRoleAddResponse", &answer, answer.header, text);
         }
         "delete" => {
             let role = args.only_word(&needs_name)?;
             let text = format!("Role {role} deleted");
-            let answer = call!(connect().await?, role_delete, AuthRoleDeleteRequest { role })?;
+            let answer = call(options, AuthRoleDeleteRequest { role }).await?;
             done(options, "AuthRoleDeleteResponse", &answer, answer.header, text);
         }
         "get" => {
             let role = args.only_word(&needs_name)?;
             let request = AuthRoleGetRequest { role: role.clone() };
-            print_role(options, &role, &call!(connect().await?, role_get, request)?);
+            print_role(options, &role, &call(options, request).await?);
         }
         "list" => {
             args.no_words("role list command requires no arguments")?;
-            let answer = call!(connect().await?, role_list, AuthRoleListRequest {})?;
+            let answer = call(options, AuthRoleListRequest {}).await?;
             let simple = || answer.roles.iter().map(|role| format!("{role}\n")).collect::<String>();
             options.output.print("AuthRoleListResponse", &answer, simple, |fields| {
                 fields.header(answer.header.as_ref());
@@ -324,7 +319,7 @@ pub async fn role(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
     Ok(())
 }
 
-async fn grant(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+async fn grant(args: Args<'_>, options: &Options) -> Result<()> {
     let words = args.bytes();
     if words.len() < 3 {
         return Err(Failure::misuse(
@@ -341,12 +336,12 @@ async fn grant(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
     let text = format!("Role {name} updated");
     let request = AuthRoleGrantPermissionRequest { name, perm };
-    let answer = call!(Client::connect(options).await?, role_grant_permission, request)?;
+    let answer = call(options, request).await?;
     done(options, "AuthRoleGrantPermissionResponse", &answer, answer.header, text);
     Ok(())
 }
 
-async fn revoke(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+async fn revoke(args: Args<'_>, options: &Options) -> Result<()> {
     let words = args.bytes();
     if words.len() < 2 {
         return Err(Failure::misuse(
@@ -365,7 +360,7 @@ async fn revoke(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
         end => format!("Permission of range [{shown}, {end}) is revoked from role {role}"),
     };
     let request = AuthRoleRevokePermissionRequest { role, key, range_end };
-    let answer = call!(Client::connect(options).await?, role_revoke_permission, request)?;
+    let answer = call(options, request).await?;
     done(options, "AuthRoleRevokePermissionResponse", &answer, answer.header, text);
     Ok(())
 }

@@ -119,7 +119,7 @@ fn leader(seen: &[Seen], report: &mut Report) -> bool {
 
 /// Reports why a member serves no clients.
 fn state(one: &Seen, report: &mut Report) {
-    let Some(page) = one.page.as_ref().filter(|page| !page.serves()) else { return };
+    let Some(page) = one.page.as_ref().filter(|page| page.refusal().is_some()) else { return };
     let (severity, help, cure) = match page.state.as_str() {
         "quarantined" => (
             Broken,

@@ -1,18 +1,17 @@
 //! `backup`: writes backups to a directory, checks each, and keeps the last ones.
 
 use crate::args::{Args, command, number, text};
-use crate::client::{Client, maintenance};
 use crate::failure::{Failure, Result};
 use crate::options::Options;
 use crate::snapshot;
 use clap::{ArgMatches, Command};
+use detcd_client::Client;
 use detcd_config::duration;
 use detcd_env::real_disk::RealDisk;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use detcd_storage::restore::BackupFile;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::SystemTime;
 
 const PREFIX: &str = "detcd-";
@@ -28,7 +27,7 @@ pub fn backup_command() -> Command {
         )
 }
 
-pub async fn backup(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn backup(matches: &ArgMatches, options: &Options) -> Result<()> {
     let args = Args(matches);
     let dir = PathBuf::from(args.only_word("backup takes one directory")?);
     let keep = usize::try_from(args.number("keep")).unwrap_or(0);
@@ -53,8 +52,8 @@ pub async fn backup(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
     }
 }
 
-async fn make(dir: &Path, options: &Arc<Options>) -> Result<()> {
-    let mut client = Client::connect(options).await?;
+async fn make(dir: &Path, options: &Options) -> Result<()> {
+    let mut client = options.connect().await?;
     let path = dir.join(file_name(SystemTime::now()));
     // A name that is never taken for a backup.
     let part = path.with_extension("part");
@@ -78,8 +77,7 @@ async fn check(client: &mut Client, path: &Path) -> Result<i64> {
     });
     let (hash, compacted, revision) =
         restored.map_err(|error| Failure::of(format!("the backup cannot be restored: {error}")))?;
-    let send = |channel, request| async { maintenance(channel).hash_kv(request).await };
-    let member = client.read(HashKvRequest { revision }, send).await?;
+    let member = client.call(HashKvRequest { revision }).await?;
     // After a compaction the member hashes less.
     if member.compact_revision == compacted && member.hash != hash {
         let text = format!("the backup has the hash {hash}, and the member {}", member.hash);

@@ -1,7 +1,6 @@
 //! `check`: puts load on a cluster, and says whether it bears it.
 
 use crate::args::{Args, command, group, switch, text};
-use crate::client::{Client, kv, maintenance};
 use crate::failure::{BAD_FEATURE, BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
 use crate::keys::prefix_end;
 use crate::metrics::Metrics;
@@ -9,6 +8,7 @@ use crate::options::Options;
 use crate::progress::Progress;
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
+use detcd_client::Client;
 use detcd_proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
@@ -51,20 +51,20 @@ fn load(args: Args) -> Result<usize> {
     found.ok_or_else(|| Failure::new(BAD_FEATURE, format!("unknown load option {load}")))
 }
 
-pub async fn check(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn check(matches: &ArgMatches, options: &Options) -> Result<()> {
     let (name, matches) = matches.subcommand().expect("it is required");
     let args = Args(matches);
     let load = load(args)?;
-    let mut client = Client::connect(options).await?;
+    let mut client = options.connect().await?;
     refuse_used_prefix(&mut client, args.text("prefix")).await?;
     let outcome = match name {
-        "perf" => perf(load, args, &client).await,
-        _ => scale(load, args, &client).await,
+        "perf" => perf(load, args, options).await,
+        _ => scale(load, args, &client, options).await,
     };
     // A second interrupt ends the command without the cleaning.
     tokio::select! {
         biased;
-        cleaned = clean_up(&mut client, args) => cleaned?,
+        cleaned = clean_up(&mut client, args, options) => cleaned?,
         _ = tokio::signal::ctrl_c() => return Err(Failure::new(INTERRUPTED, LEFT)),
     }
     match outcome? {
@@ -74,11 +74,9 @@ pub async fn check(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
 }
 
 async fn refuse_used_prefix(client: &mut Client, prefix: &str) -> Result<()> {
-    let options = client.options.clone();
     let (key, range_end) = (prefix.to_string().into(), prefix_end(prefix.as_bytes()));
     let request = RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() };
-    let send = |channel, request| async { kv(channel, &options).range(request).await };
-    if client.read(request, send).await?.kvs.is_empty() {
+    if client.call(request).await?.kvs.is_empty() {
         return Ok(());
     }
     let delete = format!("Delete with 'etcdctl del --prefix {prefix}' first");
@@ -86,27 +84,23 @@ async fn refuse_used_prefix(client: &mut Client, prefix: &str) -> Result<()> {
 }
 
 /// Deletes what the check has written.
-async fn clean_up(client: &mut Client, args: Args<'_>) -> Result<()> {
-    let options = client.options.clone();
+async fn clean_up(client: &mut Client, args: Args<'_>, options: &Options) -> Result<()> {
     let prefix = args.text("prefix");
     let (key, range_end) = (prefix.to_string().into(), prefix_end(prefix.as_bytes()));
     let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-    let send = |channel, request| async { kv(channel, &options).delete_range(request).await };
-    let deleted = client.write_unlimited(request, send).await?;
+    let deleted = client.call_without_timeout(request).await?;
     if args.is("auto-compact") {
         let revision = deleted.header.unwrap_or_default().revision;
         println!("Compacting with revision {revision}");
         let request = CompactionRequest { revision, physical: true };
-        let send = |channel, request| async { kv(channel, &options).compact(request).await };
-        client.write_unlimited(request, send).await?;
+        client.call_without_timeout(request).await?;
         println!("Compacted with revision {revision}");
     }
     if args.is("auto-defrag") {
-        for address in &options.endpoints {
+        for address in &options.client.endpoints {
             println!("Defragmenting {address:?}");
-            let mut member = Client::connect_to(std::slice::from_ref(address), &options).await?;
-            let send = |channel, request| async { maintenance(channel).defragment(request).await };
-            member.write_unlimited(DefragmentRequest {}, send).await?;
+            let mut member = options.connect_to(address).await?;
+            member.call_without_timeout(DefragmentRequest {}).await?;
             println!("Defragmented {address:?}");
         }
     }
@@ -128,7 +122,7 @@ const LEFT: &str = "interrupted; delete the keys of this check with `del --prefi
 /// Writes keys from many clients at once, until there are `writes` or `until` has come. `rate` is
 /// their number a second.
 async fn write(
-    client: &Client,
+    options: &Options,
     clients: usize,
     prefix: &str,
     rate: Option<u64>,
@@ -138,15 +132,14 @@ async fn write(
     let begun = Instant::now();
     let next = Arc::new(AtomicU64::new(0));
     let value = Bytes::from(vec![0; VALUE_BYTES]);
-    let mut shared = client.clone();
+    let mut shared = options.connect().await?;
     for number in 0..clients {
-        if number % CLIENTS_OF_A_CONNECTION == 0 {
-            shared = Client::connect(&client.options).await?;
+        if number > 0 && number % CLIENTS_OF_A_CONNECTION == 0 {
+            shared = options.connect().await?;
         }
         let (mut client, results, next) = (shared.clone(), results.clone(), next.clone());
         let (prefix, value) = (prefix.to_string(), value.clone());
         tokio::spawn(async move {
-            let options = client.options.clone();
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= STOP {
@@ -161,10 +154,9 @@ async fn write(
                 let key = format!("{prefix}{number:0width$}", width = KEY_BYTES);
                 let value = value.clone();
                 let request = PutRequest { key: key.into(), value, ..PutRequest::default() };
-                let send = |channel, request| async { kv(channel, &options).put(request).await };
                 let sent = Instant::now();
-                let done = client.write_unlimited(request, send).await;
-                let result = done.map(|_| sent.elapsed()).map_err(|failure| failure.text);
+                let done = client.call_without_timeout(request).await;
+                let result = done.map(|_| sent.elapsed()).map_err(|error| error.to_string());
                 if results.send(result).is_err() {
                     return;
                 }
@@ -211,10 +203,10 @@ async fn collect(mut writes: Writes, all: u64) -> Result<(Vec<f64>, bool)> {
     Ok((times, errors.is_empty()))
 }
 
-async fn perf(load: usize, args: Args<'_>, client: &Client) -> Result<bool> {
+async fn perf(load: usize, args: Args<'_>, options: &Options) -> Result<bool> {
     let (rate, clients) = ([150, 1000, 8000, 15_000][load], [50, 200, 500, 1000][load]);
     let begun = Instant::now();
-    let writes = write(client, clients, args.text("prefix"), Some(rate), None).await?;
+    let writes = write(options, clients, args.text("prefix"), Some(rate), None).await?;
     let (times, mut passed) = collect(writes, rate * TEST_SECONDS).await?;
     let count = times.len().max(1) as f64;
     let reached = times.len() as f64 / begun.elapsed().as_secs_f64();
@@ -246,7 +238,7 @@ async fn perf(load: usize, args: Args<'_>, client: &Client) -> Result<bool> {
     Ok(passed)
 }
 
-async fn scale(load: usize, args: Args<'_>, client: &Client) -> Result<bool> {
+async fn scale(load: usize, args: Args<'_>, client: &Client, options: &Options) -> Result<bool> {
     let keys = [10_000, 100_000, 1_000_000, 3_000_000][load];
     let clients = [50, 200, 500, 1000][load];
     let memory = async |when: &str| {
@@ -260,7 +252,7 @@ async fn scale(load: usize, args: Args<'_>, client: &Client) -> Result<bool> {
         "Start data scale check for work load [{keys} key-value pairs, {VALUE_BYTES} bytes per \
          key-value, {clients} concurrent clients]."
     );
-    let writes = write(client, clients, args.text("prefix"), None, Some(keys)).await?;
+    let writes = write(options, clients, args.text("prefix"), None, Some(keys)).await?;
     let (_, passed) = collect(writes, keys).await?;
     let used = memory("after the put operations").await? - before;
     if passed {

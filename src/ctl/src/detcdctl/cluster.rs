@@ -2,7 +2,6 @@
 
 use crate::args::{Args, command, group, parse_hex, switch, text};
 use crate::backups::table::table;
-use crate::client::{Client, cluster, maintenance};
 use crate::failure::{Failure, Result};
 use crate::keys::is_serializable;
 use crate::options::Options;
@@ -10,12 +9,10 @@ use crate::output::{Format, json, print};
 use clap::{ArgMatches, Command};
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use detcd_proto::etcdserverpb::{
-    DowngradeRequest, Member, MemberAddRequest, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
-    ResponseHeader, StatusRequest,
+    DowngradeRequest, Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
+    MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, ResponseHeader, StatusRequest,
 };
 use prost::Message;
-use std::sync::Arc;
 
 /// The forms that etcdctl does not have for a change of the members.
 const MISSING: [Format; 2] = [Format::Table, Format::Fields];
@@ -72,7 +69,7 @@ fn peer_urls(args: Args) -> Result<Vec<String>> {
     }
 }
 
-pub async fn member(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn member(matches: &ArgMatches, options: &Options) -> Result<()> {
     let (name, matches) = matches.subcommand().expect("it is required");
     let args = Args(matches);
     if name == "list" {
@@ -83,9 +80,7 @@ pub async fn member(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
         "add" => add(args, options).await,
         "remove" => {
             let id = member_id(args)?;
-            let send = |channel, request| async { cluster(channel).member_remove(request).await };
-            let mut client = Client::connect(options).await?;
-            let answer = client.write(MemberRemoveRequest { id }, send).await?;
+            let answer = options.call(MemberRemoveRequest { id }).await?;
             let (header, members) = (answer.header, &answer.members);
             let done = format!("Member {id:16x} removed from cluster");
             show(options, "MemberRemoveResponse", &answer, header, members, &done);
@@ -93,9 +88,7 @@ pub async fn member(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
         }
         "update" => {
             let (id, peer_ur_ls) = (member_id(args)?, peer_urls(args)?);
-            let send = |channel, request| async { cluster(channel).member_update(request).await };
-            let mut client = Client::connect(options).await?;
-            let answer = client.write(MemberUpdateRequest { id, peer_ur_ls }, send).await?;
+            let answer = options.call(MemberUpdateRequest { id, peer_ur_ls }).await?;
             let (header, members) = (answer.header, &answer.members);
             let done = format!("Member {id:16x} updated in cluster");
             show(options, "MemberUpdateResponse", &answer, header, members, &done);
@@ -103,9 +96,7 @@ pub async fn member(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
         }
         _ => {
             let id = member_id(args)?;
-            let send = |channel, request| async { cluster(channel).member_promote(request).await };
-            let mut client = Client::connect(options).await?;
-            let answer = client.write(MemberPromoteRequest { id }, send).await?;
+            let answer = options.call(MemberPromoteRequest { id }).await?;
             let (header, members) = (answer.header, &answer.members);
             let done = format!("Member {id:16x} promoted in cluster");
             show(options, "MemberPromoteResponse", &answer, header, members, &done);
@@ -154,7 +145,7 @@ fn in_hex(header: Option<ResponseHeader>, added: Option<&Member>, members: &[Mem
     format!("{}\n", json::object(&fields))
 }
 
-async fn add(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+async fn add(args: Args<'_>, options: &Options) -> Result<()> {
     let words = args.words();
     let Some(name) = words.first() else {
         return Err(Failure::misuse("member name not provided"));
@@ -165,8 +156,7 @@ async fn add(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
         return Err(Failure::misuse(format!("too many arguments{}", hints.collect::<String>())));
     }
     let request = MemberAddRequest { peer_ur_ls: peer_urls(args)?, is_learner: args.is("learner") };
-    let send = |channel, request| async { cluster(channel).member_add(request).await };
-    let answer = Client::connect(options).await?.write(request, send).await?;
+    let answer = options.call(request).await?;
     let added = answer.member.clone().unwrap_or_default();
     if options.output.format == Format::Json && options.output.hex {
         print(in_hex(answer.header, Some(&added), &answer.members).as_bytes());
@@ -192,14 +182,9 @@ async fn add(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
     Ok(())
 }
 
-pub async fn members(client: &mut Client, linearizable: bool) -> Result<MemberListResponse> {
-    let send = |channel, request| async { cluster(channel).member_list(request).await };
-    client.read(MemberListRequest { linearizable }, send).await
-}
-
-async fn list(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+async fn list(args: Args<'_>, options: &Options) -> Result<()> {
     let linearizable = !is_serializable(args)?;
-    let answer = members(&mut Client::connect(options).await?, linearizable).await?;
+    let answer = options.call(MemberListRequest { linearizable }).await?;
     let rows: Vec<Vec<String>> = answer.members.iter().map(row).collect();
     match options.output.format {
         Format::Table => {
@@ -239,29 +224,27 @@ fn row(member: &Member) -> Vec<String> {
     ]
 }
 
-pub async fn move_leader(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn move_leader(matches: &ArgMatches, options: &Options) -> Result<()> {
     options.output.refuse(&MISSING)?;
     let target = Args(matches).only_word("move-leader command needs 1 argument")?;
     let target_id = parse_hex(&target, "strconv.ParseUint").map_err(Failure::misuse)?;
-    for address in &options.endpoints {
-        let mut client = Client::connect_to(std::slice::from_ref(address), options).await?;
-        let send = |channel, request| async { maintenance(channel).status(request).await };
-        let status = client.read(StatusRequest {}, send).await?;
+    for address in &options.client.endpoints {
+        let mut client = options.connect_to(address).await?;
+        let status = client.call(StatusRequest {}).await?;
         if status.header.is_none_or(|header| header.member_id != status.leader) {
             continue;
         }
-        let send = |channel, request| async { maintenance(channel).move_leader(request).await };
-        let answer = client.write(MoveLeaderRequest { target_id }, send).await?;
+        let answer = client.call(MoveLeaderRequest { target_id }).await?;
         let leader = status.leader;
         let simple = || format!("Leadership transferred from {leader:x} to {target_id:x}\n");
         options.output.print("MoveLeaderResponse", &answer, simple, |_| {});
         return Ok(());
     }
-    let endpoints = options.endpoints.join(" ");
+    let endpoints = options.client.endpoints.join(" ");
     Err(Failure::misuse(format!("no leader endpoint given at [{endpoints}]")))
 }
 
-pub async fn downgrade(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn downgrade(matches: &ArgMatches, options: &Options) -> Result<()> {
     options.output.refuse(&MISSING)?;
     let (name, matches) = matches.subcommand().expect("it is required");
     let (action, version) = match name {
@@ -284,9 +267,8 @@ pub async fn downgrade(matches: &ArgMatches, options: &Arc<Options>) -> Result<(
             (action, version)
         }
     };
-    let send = |channel, request| async { maintenance(channel).downgrade(request).await };
     let request = DowngradeRequest { action: action.into(), version };
-    let answer = Client::connect(options).await?.write(request, send).await?;
+    let answer = options.call(request).await?;
     let version = &answer.version;
     let simple = || format!("Downgrade {name} success, cluster version {version}\n");
     options.output.print("DowngradeResponse", &answer, simple, |_| {});

@@ -299,7 +299,7 @@ mod tests {
     use super::*;
     use crate::finding::Severity::{self, Unknown};
     use crate::obstacle::Obstacle;
-    use crate::status_page::StatusPage;
+    use detcd_client::StatusPage;
     use detcd_proto::etcdserverpb::{Member, ResponseHeader, StatusResponse};
 
     /// A member without a status page, such as one of etcd.

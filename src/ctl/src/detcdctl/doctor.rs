@@ -2,7 +2,6 @@
 //! documentation about it.
 
 use crate::args::{Args, command};
-use crate::client::{Client, auth};
 use crate::diagnosis::judge;
 use crate::failure::{BAD_CONNECTION, ERROR, Failure, Result};
 use crate::finding::{Finding, Severity};
@@ -11,9 +10,9 @@ use crate::output::{Format, json};
 use crate::peer_port::open_to_clients;
 use crate::probe::{Seen, look};
 use clap::{ArgMatches, Command};
+use detcd_client::Client;
 use detcd_proto::etcdserverpb::AuthStatusRequest;
 use std::io::IsTerminal;
-use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub fn doctor_command() -> Command {
@@ -22,7 +21,7 @@ pub fn doctor_command() -> Command {
     )
 }
 
-pub async fn doctor(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn doctor(matches: &ArgMatches, options: &Options) -> Result<()> {
     Args(matches).no_words("doctor takes no arguments: name the members with --endpoints")?;
     let forms = [Format::Table, Format::Fields, Format::Protobuf];
     options.output.refuse(&forms)?;
@@ -30,16 +29,18 @@ pub async fn doctor(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
     let mut needs_login = None;
     // This call needs a leader.
     for one in seen.iter().filter(|one| one.answers.is_ok() && one.has_leader() == Some(true)) {
-        let Ok(mut client) = Client::attempt(&one.address, options).await else { continue };
-        let send = |channel, request| async { auth(channel).auth_status(request).await };
-        needs_login = client.read(AuthStatusRequest {}, send).await.ok().map(|auth| auth.enabled);
+        let Ok(mut client) = Client::connect_once(options.client.with_endpoint(&one.address)).await
+        else {
+            continue;
+        };
+        needs_login = client.call(AuthStatusRequest {}).await.ok().map(|auth| auth.enabled);
         break;
     }
     // This connection shows a certificate, so others may need one too.
-    let needs_login = needs_login.filter(|needs| *needs || options.cert.is_empty());
+    let needs_login = needs_login.filter(|needs| *needs || options.client.cert.is_empty());
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |now| now.as_secs_f64());
     let mut findings = judge(&seen, needs_login, now);
-    let is_guarded = needs_login == Some(true) || !options.cert.is_empty();
+    let is_guarded = needs_login == Some(true) || !options.client.cert.is_empty();
     findings.extend(open_to_clients(&seen, options, is_guarded).await);
     findings.sort_by_key(|finding| finding.severity);
     if options.output.format == Format::Json {

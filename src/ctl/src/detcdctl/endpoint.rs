@@ -2,21 +2,19 @@
 
 use crate::args::{Args, command, group, number, switch};
 use crate::backups::table::{size, table};
-use crate::client::{Client, kv, maintenance, within};
-use crate::cluster::members;
-use crate::failure::{ERROR, Failure, Result};
+use crate::failure::{ERROR, Failure, Result, with_timeout};
 use crate::options::Options;
 use crate::output::duration::duration;
 use crate::output::fields::Fields;
 use crate::output::{Format, json};
 use clap::{ArgMatches, Command};
+use detcd_client::Rpc;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, HashKvRequest, HashKvResponse,
+    AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, HashKvResponse, MemberListRequest,
     RangeRequest, StatusRequest, StatusResponse,
 };
 use futures::future::join_all;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub fn endpoint_command() -> Command {
@@ -45,19 +43,19 @@ pub fn alarm_command() -> Command {
 }
 
 /// The members to ask: those of `--endpoints`, or all with `--cluster`.
-async fn addresses(args: Args<'_>, options: &Arc<Options>) -> Result<Vec<String>> {
+async fn addresses(args: Args<'_>, options: &Options) -> Result<Vec<String>> {
     if !args.is("cluster") {
-        return Ok(options.endpoints.clone());
+        return Ok(options.client.endpoints.clone());
     }
     // Without a leader the list of a single member is better than none.
-    let listed = members(&mut Client::connect(options).await?, false).await;
-    let listed = listed.map_err(|failure| {
-        failure.within("failed to fetch endpoints from etcd cluster member list: {}")
+    let listed = options.connect().await?.call(MemberListRequest { linearizable: false }).await;
+    let listed = listed.map_err(|error| {
+        Failure::from(error).within("failed to fetch endpoints from etcd cluster member list: {}")
     })?;
     Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
-pub async fn endpoint(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn endpoint(matches: &ArgMatches, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Protobuf])?;
     let (name, matches) = matches.subcommand().expect("it is required");
     let args = Args(matches);
@@ -76,7 +74,7 @@ struct Health {
     error: String,
 }
 
-async fn health(addresses: &[String], options: &Arc<Options>) -> Result<()> {
+async fn health(addresses: &[String], options: &Options) -> Result<()> {
     let all = join_all(addresses.iter().map(|address| health_of(address, options))).await;
     let is_healthy = |health: &Health| health.error.is_empty();
     match options.output.format {
@@ -130,18 +128,19 @@ async fn health(addresses: &[String], options: &Arc<Options>) -> Result<()> {
 }
 
 /// A member is healthy if a read with a quorum succeeds and no alarm is raised.
-async fn health_of(address: &str, options: &Arc<Options>) -> Health {
+async fn health_of(address: &str, options: &Options) -> Health {
     let begin = Instant::now();
-    let asked = within(options.command_timeout, async {
-        let mut client = Client::connect_to(&[address.to_string()], options).await?;
+    let asked = with_timeout(options.client.command_timeout, async {
+        let mut client = options.connect_to(address).await?;
         let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
-        let send = |channel, request| async { kv(channel, options).range(request).await };
-        match client.read(request, send).await {
+        match client.call(request).await {
             // A member that knows who may do what has a leader.
-            Err(failure) if !failure.text.ends_with("permission denied") => return Err(failure),
+            Err(error) if !error.to_string().ends_with("permission denied") => {
+                return Err(error.into());
+            }
             _ => {}
         }
-        Ok((begin.elapsed(), alarms(&mut client, AlarmAction::Get).await))
+        Ok((begin.elapsed(), client.call(list_alarms()).await))
     });
     let (took, error) = match asked.await {
         Ok((took, Ok(answer))) if answer.alarms.is_empty() => (took, String::new()),
@@ -156,21 +155,16 @@ async fn health_of(address: &str, options: &Arc<Options>) -> Health {
     Health { address: address.to_string(), took, error }
 }
 
-/// Asks each member with `ask`. Members that don't answer are named on the error output.
-async fn ask_each<A>(
+/// Sends the request to each member. Members that don't answer are named on the error output.
+async fn ask_each<R: Rpc>(
     addresses: &[String],
-    options: &Arc<Options>,
+    options: &Options,
     what: &str,
-    ask: impl AsyncFn(&mut Client) -> Result<A>,
-) -> (Vec<(String, A)>, Option<Failure>) {
+    request: R,
+) -> (Vec<(String, R::Response)>, Option<Failure>) {
     let (mut answers, mut failure) = (Vec::new(), None);
     for address in addresses {
-        let connected = Client::connect_to(std::slice::from_ref(address), options).await;
-        let answer = match connected {
-            Ok(mut client) => ask(&mut client).await,
-            Err(failure) => Err(failure),
-        };
-        match answer {
+        match call_at(address, options, request.clone()).await {
             Ok(answer) => answers.push((address.clone(), answer)),
             Err(reason) => {
                 eprintln!("Failed to get the {what} of endpoint {address} ({})", reason.text);
@@ -191,13 +185,12 @@ fn listed(name: &str, answers: impl Iterator<Item = (String, String)>) -> String
     if all.is_empty() { "null".to_string() } else { json::list(all.into_iter()) }
 }
 
-async fn status_of(client: &mut Client) -> Result<StatusResponse> {
-    let send = |channel, request| async { maintenance(channel).status(request).await };
-    client.read(StatusRequest {}, send).await
+async fn call_at<R: Rpc>(address: &str, options: &Options, request: R) -> Result<R::Response> {
+    Ok(options.connect_to(address).await?.call(request).await?)
 }
 
-async fn status(addresses: &[String], options: &Arc<Options>) -> Result<()> {
-    let (answers, failure) = ask_each(addresses, options, "status", status_of).await;
+async fn status(addresses: &[String], options: &Options) -> Result<()> {
+    let (answers, failure) = ask_each(addresses, options, "status", StatusRequest {}).await;
     let rows: Vec<Vec<String>> = answers.iter().map(status_row).collect();
     match options.output.format {
         Format::Json => {
@@ -285,12 +278,8 @@ fn status_fields(fields: &mut Fields, address: &str, status: &StatusResponse) {
     fields.end();
 }
 
-async fn hash(revision: i64, addresses: &[String], options: &Arc<Options>) -> Result<()> {
-    let ask = async |client: &mut Client| {
-        let send = |channel, request| async { maintenance(channel).hash_kv(request).await };
-        client.read(HashKvRequest { revision }, send).await
-    };
-    let (answers, failure) = ask_each(addresses, options, "hash", ask).await;
+async fn hash(revision: i64, addresses: &[String], options: &Options) -> Result<()> {
+    let (answers, failure) = ask_each(addresses, options, "hash", HashKvRequest { revision }).await;
     let row = |(address, answer): &(String, HashKvResponse)| {
         vec![address.clone(), answer.hash.to_string(), answer.hash_revision.to_string()]
     };
@@ -319,16 +308,11 @@ async fn hash(revision: i64, addresses: &[String], options: &Arc<Options>) -> Re
     failure.map_or(Ok(()), Err)
 }
 
-pub async fn defrag(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn defrag(matches: &ArgMatches, options: &Options) -> Result<()> {
     let mut failed = false;
     for address in addresses(Args(matches), options).await? {
         let begin = Instant::now();
-        let asked = async {
-            let mut client = Client::connect_to(std::slice::from_ref(&address), options).await?;
-            let send = |channel, request| async { maintenance(channel).defragment(request).await };
-            client.write(DefragmentRequest {}, send).await
-        };
-        let asked = asked.await;
+        let asked = call_at(&address, options, DefragmentRequest {}).await;
         let took = duration(begin.elapsed());
         match asked {
             Ok(_) => println!("Finished defragmenting etcd member[{address}]. took {took}"),
@@ -342,19 +326,17 @@ pub async fn defrag(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
     if failed { Err(Failure::new(ERROR, "")) } else { Ok(()) }
 }
 
-pub async fn alarms(client: &mut Client, action: AlarmAction) -> Result<AlarmResponse> {
-    let request = AlarmRequest { action: action.into(), ..AlarmRequest::default() };
-    let send = |channel, request| async { maintenance(channel).alarm(request).await };
-    client.read(request, send).await
+fn list_alarms() -> AlarmRequest {
+    AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() }
 }
 
-pub async fn alarm(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn alarm(matches: &ArgMatches, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let (name, matches) = matches.subcommand().expect("it is required");
     let args = Args(matches);
     args.no_words(&format!("alarm {name} command accepts no arguments"))?;
-    let mut client = Client::connect(options).await?;
-    let mut answer = alarms(&mut client, AlarmAction::Get).await?;
+    let mut client = options.connect().await?;
+    let mut answer = client.call(list_alarms()).await?;
     if name == "disarm" {
         let raised = std::mem::take(&mut answer.alarms);
         answer.header = None;
@@ -364,8 +346,7 @@ pub async fn alarm(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
                 member_id: one.member_id,
                 alarm: one.alarm,
             };
-            let send = |channel, request| async { maintenance(channel).alarm(request).await };
-            let mut ended = client.write(request, send).await?;
+            let mut ended = client.call(request).await?;
             answer.header = ended.header;
             answer.alarms.append(&mut ended.alarms);
         }

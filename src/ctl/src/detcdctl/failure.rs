@@ -1,7 +1,9 @@
 //! A failed command: a text for people and an exit code for scripts, both as in etcdctl.
 
+use detcd_client::Error;
 use std::fmt::Display;
-use tonic::{Code, Status};
+use std::time::Duration;
+use tonic::Status;
 
 /// The exit codes of etcdctl.
 pub const ERROR: u8 = 1;
@@ -33,10 +35,6 @@ impl Failure {
         Failure::new(ERROR, error.to_string())
     }
 
-    pub fn timeout() -> Failure {
-        Failure::new(ERROR, "context deadline exceeded")
-    }
-
     /// Puts the text into a sentence, in which `{}` stands for it.
     pub fn within(self, sentence: &str) -> Failure {
         Failure { text: sentence.replace("{}", &self.text), ..self }
@@ -47,17 +45,25 @@ impl Failure {
     }
 }
 
+/// Fails with etcdctl's text if the work takes longer than `limit`.
+pub async fn with_timeout<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(limit, work).await.map_err(|_| Error::Timeout)?
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let code = match error {
+            Error::Config(_) => BAD_ARGUMENTS,
+            Error::Login(_) => BAD_CONNECTION,
+            Error::Dial(_) | Error::Status(_) | Error::Timeout => ERROR,
+        };
+        Failure::new(code, error.to_string())
+    }
+}
+
 impl From<Status> for Failure {
-    /// The texts of etcd stand for themselves. Others are shown with their code, as in Go.
     fn from(status: Status) -> Failure {
-        let text = status.message();
-        if status.code() == Code::DeadlineExceeded {
-            return Failure::timeout();
-        }
-        if text.starts_with("etcdserver: ") || text.starts_with("auth: ") {
-            return Failure::new(ERROR, text);
-        }
-        Failure::new(ERROR, format!("rpc error: code = {:?} desc = {text}", status.code()))
+        Error::Status(status).into()
     }
 }
 

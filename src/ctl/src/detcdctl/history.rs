@@ -1,19 +1,16 @@
 //! `history`: the versions of a key that were not compacted yet, with what changed.
 
 use crate::args::{Args, command, number};
-use crate::client::{Client, kv};
 use crate::failure::{Failure, Result};
 use crate::options::Options;
 use crate::output::{Format, json, print};
-use crate::watch::open;
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
+use detcd_client::Client;
 use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::event::EventType;
 use detcd_proto::mvccpb::{Event, KeyValue};
 use similar::TextDiff;
-use std::sync::Arc;
-use tokio::sync::mpsc;
 
 /// The shortest text that is shown of a value in a binary form, such as the objects of Kubernetes.
 const TEXT_BYTES_MIN: usize = 4;
@@ -24,12 +21,12 @@ pub fn history_command() -> Command {
         .after_help("Versions before the last compaction are gone.")
 }
 
-pub async fn history(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn history(matches: &ArgMatches, options: &Options) -> Result<()> {
     let args = Args(matches);
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let [key] = <[Bytes; 1]>::try_from(args.bytes())
         .map_err(|_| Failure::misuse("history takes one key"))?;
-    let client = Client::connect(options).await?;
+    let client = options.connect().await?;
     let events = read(client, key).await?;
     let limit = usize::try_from(args.number("limit")).unwrap_or(0);
     let skipped = if limit == 0 { 0 } else { events.len().saturating_sub(limit) };
@@ -53,10 +50,8 @@ pub async fn history(matches: &ArgMatches, options: &Arc<Options>) -> Result<()>
 
 /// Reads all changes since the last compaction, up to now.
 async fn read(mut client: Client, key: Bytes) -> Result<Vec<Event>> {
-    let options = client.options.clone();
-    let send = |channel, request| async { kv(channel, &options).range(request).await };
     let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    let now = client.read(request, send).await?;
+    let now = client.call(request).await?;
     // Without a change after this one, nothing would come that tells the end.
     let last = now.kvs.first().map(|kv| kv.mod_revision);
     let revision = now.header.unwrap_or_default().revision;
@@ -68,8 +63,7 @@ async fn read(mut client: Client, key: Bytes) -> Result<Vec<Event>> {
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
-        let (questions, asked) = mpsc::unbounded_channel();
-        let mut answers = open(&client, create, asked).await?;
+        let mut answers = client.watch(create).await?;
         let mut events: Vec<Event> = Vec::new();
         loop {
             let Some(answer) = answers.message().await? else {
@@ -90,7 +84,7 @@ async fn read(mut client: Client, key: Bytes) -> Result<Vec<Event>> {
             if has_last || is_report && reached >= revision {
                 return Ok(events);
             }
-            drop(questions.send(crate::watch::progress_request()));
+            answers.request_progress();
         }
     }
 }

@@ -1,19 +1,18 @@
 //! `get`, `put`, `del` and `compaction`. The first three are also the operations of a transaction.
 
 use crate::args::{Args, command, number, parse_decimal, switch, text};
-use crate::client::{Client, kv};
 use crate::failure::{BAD_FEATURE, ERROR, Failure, Result};
 use crate::options::Options;
 use crate::output::simple::Texts;
 use crate::output::{Format, Output};
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
+use detcd_client::Client;
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
 };
 use std::io::Read;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The time in which one can still stop a deletion of two words, as in etcdctl.
@@ -177,7 +176,7 @@ pub fn range_request(args: Args) -> Result<RangeRequest> {
     })
 }
 
-pub async fn get(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn get(matches: &ArgMatches, options: &Options) -> Result<()> {
     let args = Args(matches);
     let (request, output) = (range_request(args)?, options.output);
     if request.count_only && output.format != Format::Fields {
@@ -187,12 +186,11 @@ pub async fn get(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
         return Err(Failure::misuse("print-value-only is only for `--write-out=simple`"));
     }
     output.refuse_table()?;
-    let mut client = Client::connect(options).await?;
+    let mut client = options.connect().await?;
     let answer = if args.is("stream") {
         streamed(&mut client, request).await?
     } else {
-        let send = |channel, request| async { kv(channel, options).range(request).await };
-        client.read(request, send).await?
+        client.call(request).await?
     };
     print_range(output, &answer, args.is("print-value-only"));
     Ok(())
@@ -262,12 +260,10 @@ pub fn put_request(args: Args, may_read_input: bool) -> Result<PutRequest> {
     })
 }
 
-pub async fn put(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn put(matches: &ArgMatches, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = put_request(Args(matches), true)?;
-    let mut client = Client::connect(options).await?;
-    let send = |channel, request| async { kv(channel, options).put(request).await };
-    let answer = client.write(request, send).await?;
+    let answer = options.call(request).await?;
     let simple = || {
         let mut texts = Texts::new(options.output);
         texts.put(&answer);
@@ -293,7 +289,7 @@ pub fn delete_request(args: Args) -> Result<DeleteRangeRequest> {
     Ok(DeleteRangeRequest { key, range_end, prev_kv: args.is("prev-kv") })
 }
 
-pub async fn del(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn del(matches: &ArgMatches, options: &Options) -> Result<()> {
     let args = Args(matches);
     options.output.refuse_table()?;
     let request = delete_request(args)?;
@@ -307,9 +303,7 @@ pub async fn del(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
         );
         tokio::time::sleep(SECOND_THOUGHTS).await;
     }
-    let mut client = Client::connect(options).await?;
-    let send = |channel, request| async { kv(channel, options).delete_range(request).await };
-    let answer = client.write(request, send).await?;
+    let answer = options.call(request).await?;
     let simple = || {
         let mut texts = Texts::new(options.output);
         texts.deletion(&answer);
@@ -319,14 +313,12 @@ pub async fn del(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
     Ok(())
 }
 
-pub async fn compaction(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn compaction(matches: &ArgMatches, options: &Options) -> Result<()> {
     let args = Args(matches);
     let revision = args.only_word("compaction command needs 1 argument")?;
     let revision = parse_decimal(&revision).map_err(|text| Failure::new(ERROR, text))?;
-    let mut client = Client::connect(options).await?;
     let request = CompactionRequest { revision, physical: args.is("physical") };
-    let send = |channel, request| async { kv(channel, options).compact(request).await };
-    client.write(request, send).await?;
+    options.call(request).await?;
     println!("compacted revision {revision}");
     Ok(())
 }

@@ -1,19 +1,14 @@
 //! `lease`: grants leases, renews them, and shows them.
 
 use crate::args::{Args, command, group, parse_decimal, switch};
-use crate::client::{Client, as_bad_connection, lease};
-use crate::failure::{Failure, Result};
+use crate::failure::{BAD_CONNECTION, Failure, Result};
 use crate::options::Options;
 use crate::output::{Format, json, print};
 use clap::{ArgMatches, Command};
 use detcd_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseRevokeRequest, LeaseTimeToLiveRequest, ResponseHeader,
+    LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, ResponseHeader,
 };
-use futures::stream;
-use std::sync::Arc;
-use std::time::Duration;
-use tonic::Status;
 
 const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
@@ -41,6 +36,11 @@ fn id(text: &str) -> Result<i64> {
     })
 }
 
+/// etcdctl reports any failure of some calls as a bad connection.
+fn bad_connection(error: detcd_client::Error) -> Failure {
+    Failure::new(BAD_CONNECTION, error.to_string())
+}
+
 /// etcdctl prints types of its library here, with the fields of the header beside their own.
 fn flat(header: Option<&ResponseHeader>, fields: &[(&str, String)]) -> String {
     let (header, fields) = (json::header_fields(header), json::object(fields));
@@ -48,7 +48,7 @@ fn flat(header: Option<&ResponseHeader>, fields: &[(&str, String)]) -> String {
     format!("{{{header}{separator}{}\n", &fields[1..])
 }
 
-pub async fn run(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn run(matches: &ArgMatches, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let (name, matches) = matches.subcommand().expect("it is required");
     let args = Args(matches);
@@ -61,14 +61,14 @@ pub async fn run(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
     }
 }
 
-async fn grant(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+async fn grant(args: Args<'_>, options: &Options) -> Result<()> {
     let ttl = args.only_word("lease grant command needs TTL argument")?;
     let ttl = parse_decimal(&ttl).map_err(|text| Failure::misuse(format!("bad TTL ({text})")))?;
-    let mut client = Client::connect(options).await?;
+    let mut client = options.connect().await?;
     let request = LeaseGrantRequest { ttl, id: 0 };
-    let send = |channel, request| async { lease(channel).lease_grant(request).await };
-    let answer = client.write(request, send).await;
-    let answer = answer.map_err(|failure| failure.within("failed to grant lease ({})"))?;
+    let answer = client.call(request).await;
+    let answer =
+        answer.map_err(|error| Failure::from(error).within("failed to grant lease ({})"))?;
     if options.output.format == Format::Json {
         let fields = [
             ("ID", answer.id.to_string()),
@@ -87,12 +87,12 @@ async fn grant(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
     Ok(())
 }
 
-async fn revoke(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+async fn revoke(args: Args<'_>, options: &Options) -> Result<()> {
     let id = id(&args.only_word("lease revoke command needs 1 argument")?)?;
-    let mut client = Client::connect(options).await?;
-    let send = |channel, request| async { lease(channel).lease_revoke(request).await };
-    let answer = client.write(LeaseRevokeRequest { id }, send).await;
-    let answer = answer.map_err(|failure| failure.within("failed to revoke lease ({})"))?;
+    let mut client = options.connect().await?;
+    let answer = client.call(LeaseRevokeRequest { id }).await;
+    let answer =
+        answer.map_err(|error| Failure::from(error).within("failed to revoke lease ({})"))?;
     let simple = || format!("lease {id:016x} revoked\n");
     let fields = |fields: &mut crate::output::fields::Fields| {
         fields.header(answer.header.as_ref());
@@ -101,12 +101,11 @@ async fn revoke(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
     Ok(())
 }
 
-async fn time_to_live(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+async fn time_to_live(args: Args<'_>, options: &Options) -> Result<()> {
     let id = id(&args.only_word("lease timetolive command needs lease ID as argument")?)?;
-    let mut client = Client::connect(options).await?;
+    let mut client = options.connect().await?;
     let request = LeaseTimeToLiveRequest { id, keys: args.is("keys") };
-    let send = |channel, request| async { lease(channel).lease_time_to_live(request).await };
-    let answer = client.read(request, send).await.map_err(as_bad_connection)?;
+    let answer = client.call(request).await.map_err(bad_connection)?;
     if options.output.format == Format::Json {
         let keys = json::list(answer.keys.iter().map(|key| json::base64(key)));
         let fields = [
@@ -144,10 +143,9 @@ async fn time_to_live(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
     Ok(())
 }
 
-async fn list(options: &Arc<Options>) -> Result<()> {
-    let mut client = Client::connect(options).await?;
-    let send = |channel, request| async { lease(channel).lease_leases(request).await };
-    let answer = client.read(LeaseLeasesRequest {}, send).await.map_err(as_bad_connection)?;
+async fn list(options: &Options) -> Result<()> {
+    let mut client = options.connect().await?;
+    let answer = client.call(LeaseLeasesRequest {}).await.map_err(bad_connection)?;
     if options.output.format == Format::Json {
         let leases = answer.leases.iter();
         let leases = leases.map(|lease| json::object(&[("id", lease.id.to_string())]));
@@ -167,35 +165,10 @@ async fn list(options: &Arc<Options>) -> Result<()> {
     Ok(())
 }
 
-/// Renews a lease once. Returns `None` if it does not exist any more.
-pub async fn renew(client: &Client, id: i64) -> Result<Option<LeaseKeepAliveResponse>> {
-    let requests = stream::once(async move { LeaseKeepAliveRequest { id } });
-    let mut leases = lease(client.channel());
-    let mut answers = leases.lease_keep_alive(client.request(requests)).await?.into_inner();
-    let answer = answers.message().await?;
-    Ok(answer.filter(|answer| answer.ttl > 0))
-}
-
-/// Renews a lease three times in each life, until it ends.
-pub async fn renew_until_end(client: &mut Client, id: i64, each: impl Fn(&LeaseKeepAliveResponse)) {
-    loop {
-        match renew(client, id).await {
-            Ok(Some(answer)) => {
-                each(&answer);
-                let ttl = Duration::from_secs(u64::try_from(answer.ttl).unwrap_or(0));
-                tokio::time::sleep(ttl / 3).await;
-            }
-            Ok(None) => return,
-            // Another member may know more.
-            Err(_) => client.reconnect().await,
-        }
-    }
-}
-
-async fn keep_alive(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
+async fn keep_alive(args: Args<'_>, options: &Options) -> Result<()> {
     let id = id(&args.only_word("lease keep-alive command needs lease ID as argument")?)?;
     let output = options.output;
-    let mut client = Client::connect(options).await?;
+    let mut client = options.connect().await?;
     let show = |answer: &LeaseKeepAliveResponse| {
         if output.format == Format::Json {
             let fields = [("ID", answer.id.to_string()), ("TTL", answer.ttl.to_string())];
@@ -209,11 +182,11 @@ async fn keep_alive(args: Args<'_>, options: &Arc<Options>) -> Result<()> {
         });
     };
     if args.is("once") {
-        let missing = || as_bad_connection(Status::not_found(NOT_FOUND).into());
-        show(&renew(&client, id).await.map_err(as_bad_connection)?.ok_or_else(missing)?);
+        let missing = || Failure::new(BAD_CONNECTION, NOT_FOUND);
+        show(&client.renew_lease(id).await.map_err(bad_connection)?.ok_or_else(missing)?);
         return Ok(());
     }
-    renew_until_end(&mut client, id, show).await;
+    client.keep_alive(id, show).await;
     if output.format == Format::Simple {
         println!("lease {id:016x} expired or revoked.");
     }

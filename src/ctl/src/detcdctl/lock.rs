@@ -1,13 +1,13 @@
 //! `lock` and `elect`: only one holder at a time, for as long as this command runs.
 
 use crate::args::{Args, command, number};
-use crate::client::{Client, kv, lease};
 use crate::failure::{ERROR, Failure, Result};
 use crate::keys::print_range;
-use crate::lease::renew_until_end;
 use crate::options::Options;
+use crate::output::Output;
 use bytes::Bytes;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use detcd_client::Client;
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, RangeResponse,
 };
@@ -16,7 +16,6 @@ use detcd_proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
 use detcd_proto::v3lockpb::lock_client::LockClient;
 use detcd_proto::v3lockpb::{LockRequest, UnlockRequest};
 use std::os::unix::process::ExitStatusExt;
-use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The seconds for which an election is kept when this process dies.
@@ -45,18 +44,16 @@ struct Session {
 impl Session {
     async fn begin(client: &Client, ttl: i64) -> Result<Session> {
         let mut client = client.clone();
-        let send = |channel, request| async { lease(channel).lease_grant(request).await };
-        let id = client.write(LeaseGrantRequest { ttl, id: 0 }, send).await?.id;
+        let id = client.call(LeaseGrantRequest { ttl, id: 0 }).await?.id;
         let mut renewing = client.clone();
-        let end = tokio::spawn(async move { renew_until_end(&mut renewing, id, |_| {}).await });
+        let end = tokio::spawn(async move { renewing.keep_alive(id, |_| {}).await });
         Ok(Session { client, lease: id, end })
     }
 
     /// Ends the lease, so that nobody waits for it.
     async fn finish(mut self) {
         self.end.abort();
-        let send = |channel, request| async { lease(channel).lease_revoke(request).await };
-        drop(self.client.write(LeaseRevokeRequest { id: self.lease }, send).await);
+        drop(self.client.call(LeaseRevokeRequest { id: self.lease }).await);
     }
 }
 
@@ -73,19 +70,17 @@ async fn stopped() {
 }
 
 /// Prints a key as `get` does.
-async fn show(client: &mut Client, key: &Bytes, lost: &str) -> Result<()> {
-    let options = client.options.clone();
+async fn show(client: &mut Client, key: &Bytes, lost: &str, output: Output) -> Result<()> {
     let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    let send = |channel, request| async { kv(channel, &options).range(request).await };
-    let answer = client.read(request, send).await?;
+    let answer = client.call(request).await?;
     if answer.kvs.is_empty() {
         return Err(Failure::new(ERROR, lost));
     }
-    print_range(options.output, &answer, false);
+    print_range(output, &answer, false);
     Ok(())
 }
 
-pub async fn lock(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn lock(matches: &ArgMatches, options: &Options) -> Result<()> {
     let args = Args(matches);
     let mut words = args.bytes().into_iter();
     let Some(name) = words.next() else {
@@ -94,7 +89,7 @@ pub async fn lock(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
     };
     options.output.refuse_table()?;
     let program: Vec<String> = args.words().split_off(1);
-    let mut client = Client::connect(options).await?;
+    let mut client = options.connect().await?;
     let mut session = Session::begin(&client, args.number("ttl")).await?;
     let request = client.request(LockRequest { name, lease: session.lease });
     let mut locks = LockClient::new(client.channel());
@@ -116,7 +111,7 @@ pub async fn lock(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
     let revision = locked.header.map_or(0, |header| header.revision);
     let outcome = match program.is_empty() {
         false => run(&program, &locked.key, revision).await,
-        true => hold(&mut client, &locked.key, &mut session).await,
+        true => hold(&mut client, &locked.key, &mut session, options.output).await,
     };
     let unlock = client.request(UnlockRequest { key: locked.key });
     drop(locks.unlock(unlock).await);
@@ -125,8 +120,13 @@ pub async fn lock(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
 }
 
 /// Holds the lock until somebody stops this process.
-async fn hold(client: &mut Client, key: &Bytes, session: &mut Session) -> Result<()> {
-    show(client, key, "lock lost on init").await?;
+async fn hold(
+    client: &mut Client,
+    key: &Bytes,
+    session: &mut Session,
+    output: Output,
+) -> Result<()> {
+    show(client, key, "lock lost on init", output).await?;
     tokio::select! {
         biased;
         () = stopped() => Ok(()),
@@ -153,7 +153,7 @@ async fn run(program: &[String], key: &Bytes, revision: i64) -> Result<()> {
     Err(Failure::new(u8::try_from(status.code().unwrap_or(1)).unwrap_or(ERROR), text))
 }
 
-pub async fn elect(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn elect(matches: &ArgMatches, options: &Options) -> Result<()> {
     let (words, listens) = (Args(matches).bytes(), matches.get_flag("listen"));
     let refusal = match words.len() {
         1 if !listens => "no proposal argument but -l not set",
@@ -165,14 +165,14 @@ pub async fn elect(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
         return Err(Failure::misuse(refusal));
     }
     options.output.refuse_table()?;
-    let client = Client::connect(options).await?;
+    let client = options.connect().await?;
     if listens {
-        return observe(&client, words[0].clone()).await;
+        return observe(&client, words[0].clone(), options.output).await;
     }
-    campaign(client, words[0].clone(), words[1].clone()).await
+    campaign(client, words[0].clone(), words[1].clone(), options.output).await
 }
 
-async fn observe(client: &Client, name: Bytes) -> Result<()> {
+async fn observe(client: &Client, name: Bytes, output: Output) -> Result<()> {
     let mut elections = ElectionClient::new(client.channel());
     let request = client.request(LeaderRequest { name });
     let mut leaders = elections.observe(request).await?.into_inner();
@@ -185,11 +185,11 @@ async fn observe(client: &Client, name: Bytes) -> Result<()> {
         let Some(leader) = leader else { return Err(Failure::of("elect: observer lost")) };
         let kvs = leader.kv.into_iter().collect();
         let answer = RangeResponse { header: leader.header, kvs, ..RangeResponse::default() };
-        print_range(client.options.output, &answer, false);
+        print_range(output, &answer, false);
     }
 }
 
-async fn campaign(mut client: Client, name: Bytes, value: Bytes) -> Result<()> {
+async fn campaign(mut client: Client, name: Bytes, value: Bytes, output: Output) -> Result<()> {
     let mut session = Session::begin(&client, ELECTION_TTL).await?;
     let mut elections = ElectionClient::new(client.channel());
     let request = client.request(CampaignRequest { name, lease: session.lease, value });
@@ -208,7 +208,7 @@ async fn campaign(mut client: Client, name: Bytes, value: Bytes) -> Result<()> {
             return Err(status.into());
         }
     };
-    let shown = show(&mut client, &leader.key, "elect: session expired").await;
+    let shown = show(&mut client, &leader.key, "elect: session expired", output).await;
     let ended = tokio::select! {
         biased;
         () = stopped() => Ok(()),

@@ -1,8 +1,7 @@
 //! `detcdctl` reads and writes keys, and looks after a cluster. It has all commands of etcdctl,
 //! with the same options, output and exit codes, and some of its own.
 //!
-//! Each file has the commands of one subject. `client` finds a member that answers, `output` prints
-//! answers in each form.
+//! Each file has the commands of one subject. `output` prints responses in each format.
 
 mod access;
 mod args;
@@ -11,16 +10,13 @@ mod backup;
 #[path = "../backups/mod.rs"]
 mod backups;
 mod check;
-mod client;
 mod cluster;
-mod connector;
 mod diagnosis;
 mod doctor;
 mod endpoint;
 mod failure;
 mod files;
 mod finding;
-mod greeting;
 mod history;
 mod keys;
 mod lease;
@@ -35,7 +31,6 @@ mod probe;
 mod progress;
 mod quoting;
 mod snapshot;
-mod status_page;
 mod top;
 mod txn;
 mod usage;
@@ -48,7 +43,6 @@ use detcd_proto::ETCD_VERSION;
 use failure::{Failure, Result};
 use options::Options;
 use std::process::ExitCode;
-use std::sync::Arc;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -206,7 +200,7 @@ fn run() -> Result<()> {
     {
         return files::on_backup(verb, args, options::last_text(innermost, "write-out"));
     }
-    let options = Arc::new(Options::read(innermost)?);
+    let options = Options::read(innermost)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let outcome = runtime.block_on(dispatch(name, matches, &options));
     // A read of the input can't be stopped.
@@ -219,7 +213,7 @@ fn innermost(matches: &ArgMatches) -> &ArgMatches {
     matches.subcommand().map_or(matches, |(_, inner)| innermost(inner))
 }
 
-async fn dispatch(name: &str, matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+async fn dispatch(name: &str, matches: &ArgMatches, options: &Options) -> Result<()> {
     match name {
         "get" => keys::get(matches, options).await,
         "put" => keys::put(matches, options).await,

@@ -1,6 +1,6 @@
 //! The metrics of one member, from `/metrics` on its client port.
 
-use crate::connector::Connector;
+use detcd_client::Connector;
 use std::error::Error;
 
 pub struct Metrics {

@@ -1,13 +1,12 @@
 //! `make-mirror`: copies keys to another cluster, and then every change.
 
 use crate::args::{Args, command, number, switch, text};
-use crate::client::{Client, kv};
 use crate::failure::{Failure, Result};
 use crate::keys::below;
 use crate::options::{Options, split_user};
-use crate::watch::open;
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
+use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
@@ -16,7 +15,6 @@ use detcd_proto::mvccpb::event::EventType;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::mpsc;
 
 /// Keys in one read of the first copy.
 const PAGE_KEYS: i64 = 1000;
@@ -48,7 +46,7 @@ struct Mirror {
     copied: Arc<AtomicU64>,
 }
 
-pub async fn mirror(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn mirror(matches: &ArgMatches, options: &Options) -> Result<()> {
     let args = Args(matches);
     let address = args.only_word("make-mirror takes one destination argument")?;
     let (prefix, to) = (args.text("prefix"), args.text("dest-prefix"));
@@ -60,7 +58,7 @@ pub async fn mirror(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
     let text = |name: &str| args.text(name).to_string();
     let (user, password) =
         split_user(text("dest-user"), text("dest-password"), "Destination Password: ")?;
-    let there = Options {
+    let there = Config {
         endpoints: vec![address],
         cert: text("dest-cert"),
         key: text("dest-key"),
@@ -69,12 +67,12 @@ pub async fn mirror(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
         user,
         password,
         token: String::new(),
-        ..(**options).clone()
+        ..options.client.clone()
     };
     let to = if args.is("no-dest-prefix") || !to.is_empty() { to } else { prefix };
     let copied = Arc::new(AtomicU64::new(0));
     let mut mirror = Mirror {
-        client: Client::connect(&Arc::new(there)).await?,
+        client: Client::connect(there).await?,
         from: prefix.to_string().into(),
         to: to.to_string().into(),
         ops_max: usize::try_from(args.number("max-txn-ops")).unwrap_or(0).max(1),
@@ -86,7 +84,7 @@ pub async fn mirror(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> 
             println!("{}", copied.load(Ordering::Relaxed));
         }
     });
-    let mut client = Client::connect(options).await?;
+    let mut client = options.connect().await?;
     let next = match args.number("rev") {
         revision if revision > 1 => revision,
         _ => mirror.copy_all(&mut client).await? + 1,
@@ -101,7 +99,6 @@ impl Mirror {
 
     /// Copies all keys as they are at one revision, and returns it.
     async fn copy_all(&mut self, client: &mut Client) -> Result<i64> {
-        let options = client.options.clone();
         let (mut key, range_end) = below(&self.from);
         let mut revision = 0;
         loop {
@@ -112,8 +109,7 @@ impl Mirror {
                 revision,
                 ..RangeRequest::default()
             };
-            let send = |channel, request| async { kv(channel, &options).range(request).await };
-            let page = client.read(request, send).await?;
+            let page = client.call(request).await?;
             if revision == 0 {
                 revision = page.header.unwrap_or_default().revision;
             }
@@ -133,12 +129,10 @@ impl Mirror {
     }
 
     async fn write(&mut self, requests: Vec<Request>) -> Result<()> {
-        let options = self.client.options.clone();
         for part in requests.chunks(self.ops_max) {
             let ops = part.iter().map(|request| RequestOp { request: Some(request.clone()) });
             let request = TxnRequest { success: ops.collect(), ..TxnRequest::default() };
-            let send = |channel, request| async { kv(channel, &options).txn(request).await };
-            self.client.write(request, send).await?;
+            self.client.call(request).await?;
             self.copied.fetch_add(part.len() as u64, Ordering::Relaxed);
         }
         Ok(())
@@ -154,8 +148,7 @@ impl Mirror {
                 start_revision: next,
                 ..WatchCreateRequest::default()
             };
-            let (_questions, asked) = mpsc::unbounded_channel();
-            if let Ok(mut answers) = open(client, create, asked).await {
+            if let Ok(mut answers) = client.watch(create).await {
                 while let Ok(Some(answer)) = answers.message().await {
                     if answer.canceled {
                         let text = "etcdserver: mvcc: required revision has been compacted";

@@ -6,6 +6,7 @@ use crate::failure::{BAD_FEATURE, Failure, Result};
 use crate::output::{Format, Output};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches};
+use detcd_client::{Client, Config, Rpc};
 use detcd_config::duration;
 use std::env;
 use std::time::Duration;
@@ -99,30 +100,28 @@ pub fn args(are_shown: bool) -> impl Iterator<Item = Arg> {
 }
 
 /// The value of each option.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Options {
-    pub endpoints: Vec<String>,
+    pub client: Config,
     pub output: Output,
-    pub user: String,
-    pub password: String,
-    pub token: String,
-    pub cacert: String,
-    pub cert: String,
-    pub key: String,
-    pub skips_verification: bool,
-    pub insecure_transport: bool,
-    pub command_timeout: Duration,
-    /// Whether the time limit was given, so that it holds for long commands too.
+    /// Whether the command timeout was given, so that it holds for long commands too.
     pub limits_long_commands: bool,
-    pub dial_timeout: Duration,
-    pub keepalive_time: Duration,
-    pub keepalive_timeout: Duration,
-    pub request_bytes_max: usize,
-    pub answer_bytes_max: usize,
-    pub debug: bool,
 }
 
 impl Options {
+    pub async fn connect(&self) -> Result<Client> {
+        Ok(Client::connect(self.client.clone()).await?)
+    }
+
+    pub async fn connect_to(&self, endpoint: &str) -> Result<Client> {
+        Ok(Client::connect(self.client.with_endpoint(endpoint)).await?)
+    }
+
+    /// Connects, and sends one request.
+    pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response> {
+        Ok(self.connect().await?.call(request).await?)
+    }
+
     pub fn read(matches: &ArgMatches) -> Result<Options> {
         let given = Given(matches);
         if given.switch("debug")? {
@@ -154,29 +153,28 @@ impl Options {
         };
         let (user, password) =
             split_user(given.text("user"), given.text("password"), "Password: ")?;
-        Ok(Options {
+        let format = Format::parse(&given.text("write-out"))?;
+        let output = Output { format, hex: given.switch("hex")? };
+        let client = Config {
             endpoints,
-            output: Output {
-                format: Format::parse(&given.text("write-out"))?,
-                hex: given.switch("hex")?,
-            },
             user,
             password,
             token: given.text("auth-jwt-token"),
             cacert: given.text("cacert"),
             cert: given.text("cert"),
             key: given.text("key"),
-            skips_verification: given.switch("insecure-skip-tls-verify")?,
+            insecure_skip_tls_verify: given.switch("insecure-skip-tls-verify")?,
             insecure_transport: given.switch("insecure-transport")?,
             command_timeout: given.duration("command-timeout")?,
-            limits_long_commands: given.is_given("command-timeout"),
             dial_timeout: given.duration("dial-timeout")?,
             keepalive_time: given.duration("keepalive-time")?,
             keepalive_timeout: given.duration("keepalive-timeout")?,
-            request_bytes_max: size("max-request-bytes", 2 << 20)?,
-            answer_bytes_max: size("max-recv-bytes", i32::MAX as usize)?,
-            debug: given.switch("debug")?,
-        })
+            max_request_bytes: size("max-request-bytes", 2 << 20)?,
+            max_recv_bytes: size("max-recv-bytes", i32::MAX as usize)?,
+            on_warning: |line| eprintln!("Warning: {line}"),
+            on_dial: if given.switch("debug")? { |line| eprintln!("{line}") } else { |_| {} },
+        };
+        Ok(Options { client, output, limits_long_commands: given.is_given("command-timeout") })
     }
 }
 

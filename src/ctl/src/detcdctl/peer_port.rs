@@ -1,10 +1,10 @@
 //! Finds out for `doctor` whether a client can connect to the peer ports. Members trust whoever
 //! can, so such a client may do everything, whatever its permissions are.
 
-use crate::connector::Connector;
 use crate::finding::{Finding, Severity};
 use crate::options::Options;
 use crate::probe::Seen;
+use detcd_client::{Config, Connector};
 use detcd_net::tls::certificate::{Certificate, read_all};
 use futures::future::join_all;
 
@@ -21,7 +21,7 @@ pub async fn open_to_clients(seen: &[Seen], options: &Options, is_guarded: bool)
     let members = seen.iter().filter_map(|one| one.member.as_ref());
     let urls: Vec<&String> = members.flat_map(|member| &member.peer_ur_ls).collect();
     let tried = urls.into_iter().filter(|_| is_guarded).map(async |url| {
-        let port = tokio::time::timeout(options.dial_timeout, try_port(url, options)).await;
+        let port = tokio::time::timeout(options.client.dial_timeout, try_port(url, options)).await;
         (url.as_str(), port.unwrap_or(Port::Unreachable))
     });
     let tried = join_all(tried).await;
@@ -30,8 +30,11 @@ pub async fn open_to_clients(seen: &[Seen], options: &Options, is_guarded: bool)
         let what = format!("{what}: {}.", urls.join(", "));
         (!urls.is_empty()).then_some(Finding { severity, what, cure, page: "docs/secure.md" })
     };
-    let how =
-        if options.cert.is_empty() { "without a certificate" } else { "with this certificate" };
+    let how = if options.client.cert.is_empty() {
+        "without a certificate"
+    } else {
+        "with this certificate"
+    };
     let open = finding(
         Port::Open,
         Severity::Warning,
@@ -61,7 +64,13 @@ pub async fn open_to_clients(seen: &[Seen], options: &Options, is_guarded: bool)
 /// With TLS 1.3, a refusal comes only in place of the first response.
 async fn try_port(url: &str, options: &Options) -> Port {
     const PAGE_BYTES_MAX: usize = 4096;
-    let Ok(connector) = Connector::trusting_any(url, options) else { return Port::Unreachable };
+    // The server is not verified, so nothing secret may be sent.
+    let config = Config {
+        insecure_skip_tls_verify: true,
+        insecure_transport: false,
+        ..options.client.clone()
+    };
+    let Ok(connector) = Connector::new(url, &config) else { return Port::Unreachable };
     match connector.get("/version", PAGE_BYTES_MAX).await {
         Ok(_) => Port::Open,
         Err(_) if connector.socket().await.is_ok() => Port::Closed,
@@ -72,7 +81,7 @@ async fn try_port(url: &str, options: &Options) -> Port {
 /// Whether this client has no issuer left to send: a peer port may trust a root that is further up.
 fn sends_all_issuers(options: &Options) -> bool {
     let read = |path| std::fs::read(path).ok().and_then(|pem| read_all(&pem).ok());
-    let (sent, trusted) = (read(&options.cert), read(&options.cacert));
+    let (sent, trusted) = (read(&options.client.cert), read(&options.client.cacert));
     let [sent, trusted]: [Vec<Certificate<'_>>; 2] = [&sent, &trusted]
         .map(|file| file.iter().flatten().filter_map(|der| Certificate::parse(der).ok()).collect());
     let issuers = || sent.iter().chain(trusted.iter().filter(|one| one.is_self_issued()));

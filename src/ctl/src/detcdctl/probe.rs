@@ -1,18 +1,15 @@
 //! Looks at all members of a cluster at once: their status, their metrics and their clocks. It
 //! needs no leader, and no more than one member that answers.
 
-use crate::client::{Client, cluster, maintenance, within};
-use crate::connector::{Connector, connectors};
-use crate::failure::Result;
+use crate::failure::{Result, with_timeout};
 use crate::metrics::Metrics;
 use crate::obstacle::Obstacle;
 use crate::options::Options;
-use crate::status_page::{StatusPage, id};
+use detcd_client::{Client, Connector, StatusPage};
 use detcd_proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
 use futures::future::{join, join_all};
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 
@@ -88,7 +85,7 @@ impl Seen {
 
     /// Whether it has said why it takes no calls.
     pub fn is_excused(&self) -> bool {
-        self.page.as_ref().is_some_and(|page| !page.serves())
+        self.page.as_ref().is_some_and(|page| page.refusal().is_some())
     }
 
     /// What the member itself says; `None` if it says nothing, or is in no position to know.
@@ -109,8 +106,8 @@ impl Seen {
 ///
 /// # Errors
 /// When the options are wrong.
-pub async fn look(options: &Arc<Options>) -> Result<Vec<Seen>> {
-    let given = connectors(&options.endpoints, options)?;
+pub async fn look(options: &Options) -> Result<Vec<Seen>> {
+    let given = Connector::all(&options.client)?;
     let mut seen = join_all(given.iter().map(|connector| ask(connector, options))).await;
     // A member that is cut off may have an old list.
     let answers = seen.iter().filter_map(|one| one.answers.as_ref().ok());
@@ -138,6 +135,11 @@ pub async fn look(options: &Arc<Options>) -> Result<Vec<Seen>> {
     Ok(seen)
 }
 
+/// An id of the status page; `None` if it is missing.
+fn id(hex: &str) -> Option<u64> {
+    u64::from_str_radix(hex, 16).ok()
+}
+
 /// Whether an endpoint means this URL. It may lack the scheme, or have the wrong one.
 fn is_same_port(url: &str, endpoint: &str) -> bool {
     let bare = |text: &str| text.trim_end_matches('/').rsplit("://").next().map(str::to_string);
@@ -145,11 +147,11 @@ fn is_same_port(url: &str, endpoint: &str) -> bool {
 }
 
 /// Asks a member at all its client URLs.
-async fn ask_member(member: &Member, options: &Arc<Options>) -> Seen {
+async fn ask_member(member: &Member, options: &Options) -> Seen {
     let asked = member.client_ur_ls.iter().map(async |url| {
-        let seen = match connectors(std::slice::from_ref(url), options) {
-            Ok(connectors) => ask(&connectors[0], options).await,
-            Err(failure) => Seen::unreached(url, Obstacle::UnknownHost, &failure.text),
+        let seen = match Connector::new(url, &options.client) {
+            Ok(connector) => ask(&connector, options).await,
+            Err(error) => Seen::unreached(url, Obstacle::UnknownHost, &error.to_string()),
         };
         match seen.own_id().is_some_and(|id| id != member.id) {
             true => Seen::unreached(url, Obstacle::OtherMember, "another member is at its URL"),
@@ -163,11 +165,11 @@ async fn ask_member(member: &Member, options: &Arc<Options>) -> Seen {
     Seen { member: Some(member.clone()), ..best.unwrap_or_else(unstarted) }
 }
 
-async fn ask(connector: &Connector, options: &Arc<Options>) -> Seen {
-    let limit = options.command_timeout;
+async fn ask(connector: &Connector, options: &Options) -> Seen {
+    let limit = options.client.command_timeout;
     let calls = async {
         let failed = |text: String| Unreached { obstacle: Obstacle::of(&text), text };
-        within(limit, call(&connector.address, options)).await.map_err(|e| failed(e.text))
+        with_timeout(limit, call(connector.address(), options)).await.map_err(|e| failed(e.text))
     };
     let status = async {
         let mut page = pin!(async { timeout(limit, StatusPage::read(connector)).await.ok()? });
@@ -178,10 +180,8 @@ async fn ask(connector: &Connector, options: &Arc<Options>) -> Seen {
             page = &mut page => (page, None),
             answers = &mut calls => (page.await, Some(answers)),
         };
-        match (page.as_ref().filter(|page| !page.serves()), answers) {
-            (Some(it), _) => {
-                (Err(Unreached { obstacle: Obstacle::NotServing, text: it.excuse() }), page)
-            }
+        match (page.as_ref().and_then(StatusPage::refusal), answers) {
+            (Some(text), _) => (Err(Unreached { obstacle: Obstacle::NotServing, text }), page),
             (None, Some(answers)) => (answers, page),
             (None, None) => (calls.await, page),
         }
@@ -193,17 +193,15 @@ async fn ask(connector: &Connector, options: &Arc<Options>) -> Seen {
     };
     let ((answers, page), metrics) = join(status, metrics).await;
     let (clock_ahead, metrics) = metrics.unzip();
-    let (address, clock_ahead) = (connector.address.clone(), clock_ahead.flatten());
+    let (address, clock_ahead) = (connector.address().to_string(), clock_ahead.flatten());
     Seen { address, member: None, answers, page, metrics, clock_ahead }
 }
 
 /// Makes each call once, so that its own error shows.
-async fn call(address: &str, options: &Arc<Options>) -> Result<Answers> {
-    let mut client = Client::attempt(address, options).await?;
-    let send = |channel, request| async { maintenance(channel).status(request).await };
-    let status = client.write(StatusRequest {}, send).await?;
-    let send = |channel, request| async { cluster(channel).member_list(request).await };
-    let listed = client.write(MemberListRequest { linearizable: false }, send).await;
+async fn call(address: &str, options: &Options) -> Result<Answers> {
+    let mut client = Client::connect_once(options.client.with_endpoint(address)).await?;
+    let status = client.call_without_failover(StatusRequest {}).await?;
+    let listed = client.call_without_failover(MemberListRequest { linearizable: false }).await;
     // A learner of etcd tells its status, and refuses the list.
     let members = match listed {
         Err(_) if status.is_learner => Vec::new(),

@@ -1,17 +1,17 @@
 //! `snapshot save`: writes a backup to a file.
 
 use crate::args::{Args, command};
-use crate::client::{Client, maintenance, within};
-use crate::failure::{Failure, INTERRUPTED, Result};
+use crate::failure::{Failure, INTERRUPTED, Result, with_timeout};
 use crate::options::Options;
 use crate::progress::Progress;
 use clap::{ArgMatches, Command};
+use detcd_client::Client;
 use detcd_proto::etcdserverpb::SnapshotRequest;
+use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::Arc;
 
 /// A backup ends with a checksum of this length, after a multiple of `SECTOR_BYTES`.
 const CHECKSUM_BYTES: u64 = 32;
@@ -21,15 +21,15 @@ pub fn save_command() -> Command {
     command("save", "FILE", "Writes a backup of one member to a file")
 }
 
-pub async fn save(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn save(matches: &ArgMatches, options: &Options) -> Result<()> {
     let path = Args(matches).only_word("snapshot save expects one argument <filename>")?;
-    if options.endpoints.len() != 1 {
-        let endpoints = options.endpoints.join(" ");
+    if options.client.endpoints.len() != 1 {
+        let endpoints = options.client.endpoints.join(" ");
         let text =
             format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
         return Err(Failure::new(INTERRUPTED, text));
     }
-    let client = Client::connect(options).await?;
+    let client = options.connect().await?;
     // A member that stops during the backup leaves no file that looks complete.
     let part = format!("{path}.part");
     let written = async {
@@ -38,7 +38,7 @@ pub async fn save(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
         Ok(version)
     };
     let version = match options.limits_long_commands {
-        true => within(options.command_timeout, written).await,
+        true => with_timeout(options.client.command_timeout, written).await,
         false => written.await,
     };
     let version = version.map_err(|failure| {
@@ -55,7 +55,8 @@ pub async fn save(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
 /// Writes a backup of the member to a file. Returns the version of its format.
 pub async fn write(client: &Client, part: &Path) -> Result<String> {
     let named = |error: std::io::Error| Failure::of(format!("{}: {error}", part.display()));
-    let mut pieces = maintenance(client.channel())
+    let mut pieces = MaintenanceClient::new(client.channel())
+        .max_decoding_message_size(i32::MAX as usize)
         .snapshot(client.request(SnapshotRequest {}))
         .await?
         .into_inner();

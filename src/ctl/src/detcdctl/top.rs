@@ -2,14 +2,12 @@
 
 use crate::args::{Args, command, number, switch};
 use crate::backups::table::size;
-use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::metrics::{Histogram, Metrics};
 use crate::obstacle::Obstacle;
 use crate::options::Options;
 use crate::output::{Format, print};
 use crate::probe::{Seen, Unreached, look};
-use crate::watch::open;
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
 use detcd_proto::etcdserverpb::WatchCreateRequest;
@@ -19,7 +17,6 @@ use std::fmt::Write;
 use std::io::IsTerminal;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
 
 const PREFIXES: usize = 8;
 const BAR: usize = 20;
@@ -70,7 +67,7 @@ impl Counted {
 /// Changes of keys since the last look, by the beginning of their names.
 type Changes = Arc<Mutex<BTreeMap<Vec<u8>, u64>>>;
 
-pub async fn top(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn top(matches: &ArgMatches, options: &Options) -> Result<()> {
     let args = Args(matches);
     args.no_words("top takes no arguments: name the members with --endpoints")?;
     let forms = [Format::Json, Format::Table, Format::Fields, Format::Protobuf];
@@ -138,14 +135,13 @@ fn check_login(seen: &[Seen]) -> Result<()> {
 const EXPECTATION: &str = "no holder panics and goes on";
 
 /// Watches all keys, and counts their changes.
-async fn count_changes(options: Arc<Options>, changes: Changes, refusal: Arc<Mutex<String>>) {
+async fn count_changes(options: Options, changes: Changes, refusal: Arc<Mutex<String>>) {
     let counted = async {
-        let client = Client::connect(&options).await?;
+        let client = options.connect().await?;
         let all = Bytes::from_static(b"\0");
         let (key, range_end) = (all.clone(), all);
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-        let (_questions, asked) = mpsc::unbounded_channel();
-        let mut answers = open(&client, create, asked).await?;
+        let mut answers = client.watch(create).await?;
         while let Some(answer) = answers.message().await? {
             if answer.canceled {
                 return Err(Failure::of(answer.cancel_reason));

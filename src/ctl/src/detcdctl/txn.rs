@@ -6,7 +6,6 @@
 //! after any section.
 
 use crate::args::{Args, command, parse_words};
-use crate::client::{Client, kv};
 use crate::failure::{BAD_INPUT, Failure, Result};
 use crate::keys;
 use crate::options::Options;
@@ -18,7 +17,6 @@ use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUni
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use std::io::BufRead;
-use std::sync::Arc;
 
 const EXAMPLE: &str = "\
 Reads comparisons, operations if all of them hold, and operations otherwise; an empty line ends \
@@ -48,13 +46,11 @@ pub fn txn_command() -> Command {
         .after_help(EXAMPLE)
 }
 
-pub async fn txn(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn txn(matches: &ArgMatches, options: &Options) -> Result<()> {
     Args(matches).no_words("txn command does not accept argument")?;
     options.output.refuse_table()?;
     let request = read(&mut std::io::stdin().lock(), matches.get_flag("interactive"))?;
-    let mut client = Client::connect(options).await?;
-    let send = |channel, request| async { kv(channel, options).txn(request).await };
-    let answer = client.write(request, send).await?;
+    let answer = options.call(request).await?;
     let simple = || {
         let mut texts = Texts::new(options.output);
         texts.transaction(&answer);

@@ -2,7 +2,6 @@
 
 use crate::args::{Args, command, number};
 use crate::backups::table::size;
-use crate::client::{Client, kv};
 use crate::failure::{Failure, Result};
 use crate::keys::below;
 use crate::options::Options;
@@ -10,10 +9,10 @@ use crate::output::{Format, json, print};
 use crate::progress::Progress;
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
+use detcd_client::Client;
 use detcd_proto::etcdserverpb::RangeRequest;
 use detcd_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// Keys in one read.
 const PAGE_KEYS: i64 = 1000;
@@ -69,7 +68,7 @@ fn shown(all: &Shares, prefix: usize, depth: usize) -> Shares {
     summed
 }
 
-pub async fn usage(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn usage(matches: &ArgMatches, options: &Options) -> Result<()> {
     let args = Args(matches);
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let prefix = match &args.bytes()[..] {
@@ -78,7 +77,7 @@ pub async fn usage(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
         _ => return Err(Failure::misuse("du takes one prefix")),
     };
     let depth = usize::try_from(args.number("depth")).unwrap_or(0).max(1);
-    let mut client = Client::connect(options).await?;
+    let mut client = options.connect().await?;
     let all = read(&mut client, &prefix, depth + MORE_PARTS).await?;
     let shares = shown(&all, prefix.len(), depth);
     let mut sum = Share::default();
@@ -115,7 +114,6 @@ pub async fn usage(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
 
 /// Reads all keys page by page, at the revision of the first page.
 async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Shares> {
-    let options = client.options.clone();
     let (mut key, range_end) = below(prefix);
     let (mut shares, mut revision, mut seen) = (Shares::new(), 0, 0);
     let mut progress = Progress::begin("keys");
@@ -129,8 +127,7 @@ async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Share
             serializable: true,
             ..RangeRequest::default()
         };
-        let send = |channel, request| async { kv(channel, &options).range(request).await };
-        let page = client.read(request, send).await?;
+        let page = client.call(request).await?;
         if revision == 0 {
             revision = page.header.unwrap_or_default().revision;
         }

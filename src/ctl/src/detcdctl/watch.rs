@@ -1,7 +1,6 @@
 //! `watch`: prints the changes of keys as they happen, or runs a program for each.
 
 use crate::args::{Args, command, number, parse_words, switch};
-use crate::client::Client;
 use crate::failure::{BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
 use crate::keys::below;
 use crate::options::Options;
@@ -11,21 +10,16 @@ use crate::quoting::{quote, split};
 use bytes::Bytes;
 use clap::builder::OsStringValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use detcd_proto::etcdserverpb::watch_client::WatchClient;
-use detcd_proto::etcdserverpb::watch_request::RequestUnion;
-use detcd_proto::etcdserverpb::{
-    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-};
+use detcd_client::{Client, Error};
+use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::Event;
 use detcd_proto::mvccpb::event::EventType;
-use futures::{StreamExt, stream};
 use prost::Message;
 use std::env;
 use std::ffi::OsString;
-use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::mpsc;
-use tonic::{Code, Status, Streaming};
+use tonic::Code;
 
 const PROGRAM: &str = "program";
 
@@ -99,7 +93,7 @@ fn wanted(matches: &ArgMatches, key: Option<&str>, end: Option<&str>) -> Result<
     Ok(Wanted { create, program: program.unwrap_or_default() })
 }
 
-pub async fn watch(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
+pub async fn watch(matches: &ArgMatches, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
     let (key, end) = (variable("ETCDCTL_WATCH_KEY"), variable("ETCDCTL_WATCH_RANGE_END"));
@@ -111,16 +105,16 @@ pub async fn watch(matches: &ArgMatches, options: &Arc<Options>) -> Result<()> {
         return interactive(options, key.as_deref(), end.as_deref()).await;
     }
     let wanted = wanted(matches, key.as_deref(), end.as_deref())?;
-    let client = Client::connect(options).await?;
-    follow(client, wanted, None).await?;
+    let client = options.connect().await?;
+    follow(client, options.output, wanted, None).await?;
     Err(Failure::new(INTERRUPTED, "watch is canceled by the server"))
 }
 
 /// Asks all open watches for their progress.
 type Progress = mpsc::UnboundedSender<()>;
 
-async fn interactive(options: &Arc<Options>, key: Option<&str>, end: Option<&str>) -> Result<()> {
-    let client = Client::connect(options).await?;
+async fn interactive(options: &Options, key: Option<&str>, end: Option<&str>) -> Result<()> {
+    let client = options.connect().await?;
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let mut watches: Vec<Progress> = Vec::new();
     while let Some(line) = lines.next_line().await? {
@@ -134,7 +128,7 @@ async fn interactive(options: &Arc<Options>, key: Option<&str>, end: Option<&str
                     Ok(wanted) => {
                         let (progress, asked) = mpsc::unbounded_channel();
                         watches.push(progress);
-                        tokio::spawn(follow(client.clone(), wanted, Some(asked)));
+                        tokio::spawn(follow(client.clone(), options.output, wanted, Some(asked)));
                     }
                     Err(failure) => eprintln!("Invalid command {line} ({})", failure.text),
                 }
@@ -146,48 +140,29 @@ async fn interactive(options: &Arc<Options>, key: Option<&str>, end: Option<&str
     Err(Failure::new(BAD_INPUT, "error reading watch request line: EOF"))
 }
 
-/// Opens a stream with one watch. Also sends a question for each element of `asked`.
-pub async fn open(
-    client: &Client,
-    create: WatchCreateRequest,
-    mut asked: mpsc::UnboundedReceiver<WatchRequest>,
-) -> std::result::Result<Streaming<WatchResponse>, Status> {
-    let first = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let others = stream::poll_fn(move |cx| asked.poll_recv(cx));
-    let requests = stream::once(async { first }).chain(others);
-    let mut watches = WatchClient::new(client.channel()).max_decoding_message_size(usize::MAX);
-    Ok(watches.watch(client.request_with_leader(requests)).await?.into_inner())
-}
-
-pub fn progress_request() -> WatchRequest {
-    let request = WatchProgressRequest {};
-    WatchRequest { request_union: Some(RequestUnion::ProgressRequest(request)) }
-}
-
 /// Prints the events of a watch until the server ends it. After a lost connection it continues at
 /// another member, behind the last event.
 async fn follow(
     mut client: Client,
+    output: Output,
     mut wanted: Wanted,
     mut asked: Option<mpsc::UnboundedReceiver<()>>,
 ) -> Result<()> {
     loop {
-        let (questions, receiver) = mpsc::unbounded_channel();
-        let opened = open(&client, wanted.create.clone(), receiver).await;
-        let mut answers = match opened {
+        let mut answers = match client.watch(wanted.create.clone()).await {
             Ok(answers) => answers,
-            Err(status) if status.code() == Code::Unavailable => {
+            Err(Error::Status(status)) if status.code() == Code::Unavailable => {
                 client.reconnect().await;
                 continue;
             }
-            Err(status) => return Err(status.into()),
+            Err(error) => return Err(error.into()),
         };
         loop {
             let answer = tokio::select! {
                 biased;
                 Some(()) = async { asked.as_mut()?.recv().await }, if asked.is_some() => {
                     // If the stream has ended, the next one reports its progress by itself.
-                    drop(questions.send(progress_request()));
+                    answers.request_progress();
                     continue;
                 }
                 answer = answers.message() => answer,
@@ -195,7 +170,7 @@ async fn follow(
             let Ok(Some(answer)) = answer else { break };
             if answer.canceled {
                 show_end(&answer);
-                show(client.options.output, &answer);
+                show(output, &answer);
                 return Ok(());
             }
             if answer.created && answer.events.is_empty() {
@@ -205,7 +180,7 @@ async fn follow(
                 }
                 continue;
             }
-            show(client.options.output, &answer);
+            show(output, &answer);
             if !wanted.program.is_empty() {
                 run(&wanted.program, &answer)?;
             }

@@ -10,18 +10,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
 /// Takes the outcome of the first read of a connection. It is dropped if nobody waits for it.
-pub type Greeted = mpsc::Sender<Result<(), String>>;
+pub(crate) type Greeted = mpsc::Sender<Result<(), String>>;
 
-pub const CLOSED: &str = "the server closed the connection without an answer";
+pub(crate) const CLOSED: &str = "the server closed the connection without an answer";
 
 /// A connection that reports its first read.
-pub struct Greeting {
+pub(crate) struct Greeting {
     stream: Stream,
     greeted: Option<Greeted>,
 }
 
 impl Greeting {
-    pub fn new(stream: Stream, greeted: Greeted) -> Greeting {
+    pub(crate) fn new(stream: Stream, greeted: Greeted) -> Greeting {
         Greeting { stream, greeted: Some(greeted) }
     }
 }

@@ -1,8 +1,8 @@
 //! Opens connections to members: over TCP or a socket in the file system, with TLS or without.
 
-use crate::failure::{Failure, Result};
+use crate::config::Config;
+use crate::error::{Error, Result};
 use crate::greeting::{CLOSED, Greeted, Greeting};
-use crate::options::Options;
 use detcd_config::tls::{PortTls, Tls};
 use detcd_config::url::{Scheme, Url};
 use detcd_net::tls::checks::Checks;
@@ -15,7 +15,6 @@ use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
-use std::error::Error;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -33,89 +32,62 @@ use tonic::transport::{Channel, Endpoint};
 /// more often; Go's library has the same limit.
 const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 
-/// Opens connections to one address.
+/// Opens connections to one endpoint.
 #[derive(Clone)]
 pub struct Connector {
-    /// As the user wrote it.
-    pub address: String,
+    address: String,
     url: Url,
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
 
-/// The way to all addresses of a cluster.
-pub fn connectors(addresses: &[String], options: &Options) -> Result<Vec<Connector>> {
-    if addresses.is_empty() {
-        return Err(Failure::misuse("no endpoint: name the members with --endpoints"));
-    }
-    let tls = Arc::new(client_config(options, options.skips_verification)?);
-    let has_files = !options.cacert.is_empty() || !options.cert.is_empty();
-    let prefers_tls = has_files || !options.insecure_transport;
-    addresses.iter().map(|address| Connector::new(address, prefers_tls, &tls)).collect()
-}
-
-fn client_config(options: &Options, trusts_any: bool) -> Result<ClientConfig> {
-    for (flag, file) in
-        [("cacert", &options.cacert), ("cert", &options.cert), ("key", &options.key)]
-    {
-        if !file.is_empty() && !Path::new(file).exists() {
-            return Err(Failure::misuse(format!("--{flag}: there is no file {file}")));
-        }
-    }
-    if options.cert.is_empty() != options.key.is_empty() {
-        let text = "KeyFile and CertFile must both be present";
-        let (key, cert) = (&options.key, &options.cert);
-        return Err(Failure::misuse(format!("{text}[key: {key}, cert: {cert}]")));
-    }
-    let mut trust = PortTls { trusted_ca_file: options.cacert.clone(), ..PortTls::default() };
-    if trusts_any {
-        // The settings of a port that trusts everybody.
-        trust = PortTls { prefix: "peer-", auto: true, ..PortTls::default() };
-    }
-    let checks =
-        Checks::new(&trust).map_err(|error| Failure::misuse(format!("--cacert: {error}")))?;
-    let all = Tls::default();
-    let builder = ClientConfig::builder_with_provider(provider::chosen(&all));
-    let builder = builder.with_protocol_versions(&provider::versions(&all)).map_err(Failure::of)?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(checks));
-    Ok(if options.cert.is_empty() {
-        builder.with_no_client_auth()
-    } else {
-        let identity = Identity::open("--cert", &options.cert, &options.key);
-        builder.with_client_cert_resolver(identity.map_err(Failure::misuse)?)
-    })
-}
-
 impl Connector {
-    /// Without a scheme, the other options decide about TLS.
-    fn new(address: &str, prefers_tls: bool, tls: &Arc<ClientConfig>) -> Result<Connector> {
-        let is_whole = address.contains("://") || address.starts_with("unix");
-        let scheme = if prefers_tls { "https" } else { "http" };
-        let full = if is_whole { address.to_string() } else { format!("{scheme}://{address}") };
-        let url = Url::parse(full.trim_end_matches('/')).map_err(Failure::misuse)?;
+    /// Makes a connector for `address` with the TLS settings of `config` ([`Error::Config`]).
+    pub fn new(address: &str, config: &Config) -> Result<Connector> {
+        Ok(Connector::all(&config.with_endpoint(address))?.remove(0))
+    }
+
+    /// Makes one connector for each endpoint of `config`, which must have at least one.
+    pub fn all(config: &Config) -> Result<Vec<Connector>> {
+        if config.endpoints.is_empty() {
+            return Err(Error::Config("no endpoint: name the members with --endpoints".into()));
+        }
+        let tls = Arc::new(tls_config(config).map_err(Error::Config)?);
+        let has_files = !config.cacert.is_empty() || !config.cert.is_empty();
+        let scheme = if has_files || !config.insecure_transport { "https" } else { "http" };
+        let parse = |address: &String| Connector::parse(address, scheme, &tls);
+        config.endpoints.iter().map(parse).collect()
+    }
+
+    /// `scheme` is for an address that has none.
+    fn parse(address: &str, scheme: &str, tls: &Arc<ClientConfig>) -> Result<Connector> {
+        let is_url = address.contains("://") || address.starts_with("unix");
+        let url = if is_url { address.to_string() } else { format!("{scheme}://{address}") };
+        let url = Url::parse(url.trim_end_matches('/')).map_err(Error::Config)?;
         let name = match url.socket_path() {
             Some(_) => "localhost",
             None => url.host.split('%').next().unwrap_or_default(),
         };
         let tls = if url.is_secure() {
-            let wrong = |_| Failure::misuse(format!("{name:?} is no host name"));
-            Some((tls.clone(), ServerName::try_from(name.to_string()).map_err(wrong)?))
+            let invalid = |_| Error::Config(format!("{name:?} is no host name"));
+            Some((tls.clone(), ServerName::try_from(name.to_string()).map_err(invalid)?))
         } else {
             None
         };
         Ok(Connector { address: address.to_string(), url, tls })
     }
 
-    /// Does not verify the server, so nothing secret may be sent.
-    pub fn trusting_any(url: &str, options: &Options) -> Result<Connector> {
-        Connector::new(url, true, &Arc::new(client_config(options, true)?))
+    /// The endpoint, as it was configured.
+    pub fn address(&self) -> &str {
+        &self.address
     }
 
+    /// Whether connections use TLS.
     pub fn is_secure(&self) -> bool {
         self.tls.is_some()
     }
 
     /// The host and the port, as requests name them.
-    pub fn host(&self) -> String {
+    fn host(&self) -> String {
         let Url { scheme, host, port, .. } = &self.url;
         match scheme {
             Scheme::Unix | Scheme::Unixs => "localhost".to_string(),
@@ -124,13 +96,13 @@ impl Connector {
         }
     }
 
-    /// Connects now and waits for the server's first bytes, so that an error shows.
-    pub async fn channel(&self, options: &Options) -> std::result::Result<Channel, String> {
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.host()));
-        let endpoint = endpoint.map_err(|error| error.to_string())?;
-        let endpoint = endpoint
-            .http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_MIN))
-            .keep_alive_timeout(options.keepalive_timeout)
+    /// Opens a gRPC connection within the dial timeout, and waits for the server's first bytes
+    /// ([`Error::Dial`]).
+    pub async fn channel(&self, config: &Config) -> Result<Channel> {
+        let endpoint = Endpoint::from_shared(format!("http://{}", self.host()))
+            .map_err(|error| Error::Dial(error.to_string()))?
+            .http2_keep_alive_interval(config.keepalive_time.max(KEEPALIVE_MIN))
+            .keep_alive_timeout(config.keepalive_timeout)
             .keep_alive_while_idle(true);
         let (greeted, mut greeting) = mpsc::channel(1);
         let connected = async {
@@ -140,15 +112,16 @@ impl Connector {
             greeting.recv().await.unwrap_or_else(|| Err(CLOSED.to_string())).map(|()| channel)
         };
         let late = |_| Err("no connection within the limit (--dial-timeout)".to_string());
-        tokio::time::timeout(options.dial_timeout, connected).await.unwrap_or_else(late)
+        let connected = tokio::time::timeout(config.dial_timeout, connected).await;
+        connected.unwrap_or_else(late).map_err(Error::Dial)
     }
 
-    /// Gets a page of at most `bytes_max` over HTTP/1. The caller limits the time.
+    /// Gets a page of at most `bytes_max` over HTTP/1. It has no timeout.
     pub async fn get(
         &self,
         path: &str,
         bytes_max: usize,
-    ) -> std::result::Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
+    ) -> std::result::Result<Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
         let stream = self.open("http/1.1").await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
@@ -158,7 +131,7 @@ impl Connector {
         Ok(Response::from_parts(head, Limited::new(body, bytes_max).collect().await?.to_bytes()))
     }
 
-    /// Connects, and sends nothing.
+    /// Opens a TCP or Unix socket, without TLS and without a timeout.
     pub async fn socket(&self) -> io::Result<Socket> {
         Ok(match self.url.socket_path() {
             Some(path) => Socket::Unix(UnixStream::connect(path).await?),
@@ -186,8 +159,36 @@ impl Connector {
     }
 }
 
+fn tls_config(config: &Config) -> std::result::Result<ClientConfig, String> {
+    let Config { cacert, cert, key, .. } = config;
+    for (flag, file) in [("cacert", cacert), ("cert", cert), ("key", key)] {
+        if !file.is_empty() && !Path::new(file).exists() {
+            return Err(format!("--{flag}: there is no file {file}"));
+        }
+    }
+    if cert.is_empty() != key.is_empty() {
+        return Err(format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]"));
+    }
+    let trust = match config.insecure_skip_tls_verify {
+        // The settings of a port that trusts everybody.
+        true => PortTls { prefix: "peer-", auto: true, ..PortTls::default() },
+        false => PortTls { trusted_ca_file: cacert.clone(), ..PortTls::default() },
+    };
+    let checks = Checks::new(&trust).map_err(|error| format!("--cacert: {error}"))?;
+    let all = Tls::default();
+    let builder = ClientConfig::builder_with_provider(provider::chosen(&all))
+        .with_protocol_versions(&provider::versions(&all))
+        .map_err(|error| error.to_string())?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(checks));
+    Ok(match cert.is_empty() {
+        true => builder.with_no_client_auth(),
+        false => builder.with_client_cert_resolver(Identity::open("--cert", cert, key)?),
+    })
+}
+
 /// The innermost error: the others only say that the transport failed.
-fn cause(error: &dyn Error) -> String {
+fn cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {
         cause = inner;

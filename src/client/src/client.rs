@@ -1,0 +1,212 @@
+//! A client of a cluster: failover between endpoints, the login, and retries.
+
+use crate::config::Config;
+use crate::connector::Connector;
+use crate::error::{Error, Result};
+use crate::rpc::{self, Rpc};
+use crate::status_page::StatusPage;
+use detcd_proto::etcdserverpb::AuthenticateRequest;
+use detcd_proto::etcdserverpb::auth_client::AuthClient;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use futures::future::select_ok;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
+
+/// The pause before the endpoints are dialed again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The time in which a member that refuses gRPC connections may give its reason.
+const STATUS_PAGE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The errors for a token that is out of date. The server has applied nothing.
+const STALE_TOKEN: [&str; 2] =
+    ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old"];
+/// How often a write is retried after such an error.
+const STALE_TOKEN_RETRIES: usize = 10;
+
+/// A connection to one member of a cluster. Clones share the connection until one reconnects.
+#[derive(Clone)]
+pub struct Client {
+    config: Arc<Config>,
+    connectors: Vec<Connector>,
+    /// The index of the connector that `channel` came from.
+    current: usize,
+    channel: Channel,
+    token: String,
+}
+
+impl Client {
+    /// Dials all endpoints until one serves, and logs in if a user is set.
+    ///
+    /// # Errors
+    /// [`Error::Config`], [`Error::Timeout`] or [`Error::Login`].
+    pub async fn connect(config: Config) -> Result<Client> {
+        let connectors = Connector::all(&config)?;
+        let dialed = timeout(config.command_timeout, dial_any(&connectors, None, &config)).await;
+        Client::start(config, connectors, dialed.map_err(|_| Error::Timeout)?).await
+    }
+
+    /// Like [`Client::connect`], with a single attempt at the first endpoint ([`Error::Dial`]).
+    pub async fn connect_once(config: Config) -> Result<Client> {
+        let connectors = Connector::all(&config)?;
+        let channel = connectors[0].channel(&config).await?;
+        Client::start(config, connectors, (0, channel)).await
+    }
+
+    async fn start(
+        config: Config,
+        connectors: Vec<Connector>,
+        (current, channel): (usize, Channel),
+    ) -> Result<Client> {
+        let token = config.token.clone();
+        let mut client = Client { config: Arc::new(config), connectors, current, channel, token };
+        client.log_in().await?;
+        Ok(client)
+    }
+
+    /// Sends a request within the command timeout, and logs in again if the token is stale. A read
+    /// fails over to another member on the code `Unavailable`; a write returns that error.
+    pub async fn call<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
+        if !message.is_read_only() {
+            return self.call_without_failover(message).await;
+        }
+        let mut last_failure = None;
+        let result = timeout(self.config.command_timeout, async {
+            loop {
+                match self.send(message.clone()).await {
+                    Err(Error::Status(status)) if status.code() == Code::Unavailable => {
+                        let address = self.connector().address();
+                        last_failure = Some(format!("{address}: {}", Error::Status(status)));
+                        self.reconnect().await;
+                    }
+                    Err(Error::Status(status)) if is_stale(&status) => self.log_in().await?,
+                    result => return result,
+                }
+            }
+        });
+        let result = result.await.unwrap_or(Err(Error::Timeout));
+        if let (Err(_), Some(failure)) = (&result, last_failure) {
+            (self.config.on_warning)(&failure);
+        }
+        result
+    }
+
+    /// Like [`Client::call`], but a read stays with this member too.
+    pub async fn call_without_failover<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
+        let result = timeout(self.config.command_timeout, self.call_without_timeout(message));
+        result.await.unwrap_or(Err(Error::Timeout))
+    }
+
+    /// Like [`Client::call_without_failover`], for requests that may take any time.
+    pub async fn call_without_timeout<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
+        for _ in 0..STALE_TOKEN_RETRIES {
+            match self.send(message.clone()).await {
+                Err(Error::Status(status)) if is_stale(&status) => self.log_in().await?,
+                result => return result,
+            }
+        }
+        self.send(message).await
+    }
+
+    /// Connects again after a short pause, to another endpoint if there is one. It has no timeout.
+    pub async fn reconnect(&mut self) {
+        sleep(RETRY_PAUSE).await;
+        let skipped = (self.connectors.len() > 1).then_some(self.current);
+        (self.current, self.channel) = dial_any(&self.connectors, skipped, &self.config).await;
+    }
+
+    /// The connector of the current endpoint.
+    pub fn connector(&self) -> &Connector {
+        &self.connectors[self.current]
+    }
+
+    /// The current connection, for a generated stub. Calls of a stub have no timeout and no retry.
+    pub fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
+    /// The stub of the KV service, with the configured size limits.
+    pub fn kv(&self) -> KvClient<Channel> {
+        rpc::kv(self.channel(), &self.config)
+    }
+
+    /// Wraps a message for a generated stub, and adds the user's token.
+    pub fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if !self.token.is_empty()
+            && let Ok(token) = self.token.parse()
+        {
+            request.metadata_mut().insert("token", token);
+        }
+        request
+    }
+
+    async fn send<R: Rpc>(&self, message: R) -> Result<R::Response> {
+        Ok(R::send(self.request(message), self.channel(), &self.config).await?.into_inner())
+    }
+
+    async fn log_in(&mut self) -> Result<()> {
+        let Config { user, password, token, command_timeout, .. } = &*self.config;
+        if user.is_empty() || !token.is_empty() {
+            return Ok(());
+        }
+        let request = AuthenticateRequest { name: user.clone(), password: password.clone() };
+        let mut auth = AuthClient::new(self.channel());
+        match timeout(*command_timeout, auth.authenticate(request)).await {
+            Ok(Ok(response)) => self.token = response.into_inner().token,
+            // As in etcd's clients: then no user is needed.
+            Ok(Err(status)) if status.message().ends_with("authentication is not enabled") => {}
+            Ok(Err(status)) => return Err(Error::Login(status)),
+            Err(_) => return Err(Error::Timeout),
+        }
+        Ok(())
+    }
+}
+
+fn is_stale(status: &Status) -> bool {
+    STALE_TOKEN.contains(&status.message())
+}
+
+/// Dials all endpoints at once, until one connects. Returns its index and its connection.
+async fn dial_any(
+    connectors: &[Connector],
+    skipped: Option<usize>,
+    config: &Config,
+) -> (usize, Channel) {
+    let mut reported = Vec::new();
+    loop {
+        let failures = &Mutex::new(Vec::new());
+        let others = connectors.iter().enumerate().filter(|(index, _)| Some(*index) != skipped);
+        let attempts = others.map(|(index, connector)| {
+            Box::pin(async move {
+                let dialed = dial(connector, config).await;
+                let outcome = dialed.as_ref().err().map_or("connected", String::as_str);
+                let line = format!("{}: {outcome}", connector.address());
+                (config.on_dial)(&line);
+                let failed = |_| failures.lock().expect("no holder panics").push(line);
+                dialed.map(|channel| (index, channel)).map_err(failed)
+            })
+        });
+        if let Ok((connected, _)) = select_ok(attempts).await {
+            return connected;
+        }
+        for failure in failures.lock().expect("no holder panics").drain(..) {
+            if !reported.contains(&failure) {
+                (config.on_warning)(&failure);
+                reported.push(failure);
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Dials one endpoint. If the member serves no clients, the error is the reason that it gives.
+async fn dial(connector: &Connector, config: &Config) -> std::result::Result<Channel, String> {
+    let error = match connector.channel(config).await {
+        Ok(channel) => return Ok(channel),
+        Err(error) => error.to_string(),
+    };
+    let page = timeout(STATUS_PAGE_TIMEOUT, StatusPage::read(connector)).await;
+    Err(page.ok().flatten().and_then(|page| page.refusal()).unwrap_or(error))
+}

@@ -1,0 +1,46 @@
+//! A client of the etcd v3 API, for detcd and for etcd. It follows etcd's `client/v3`.
+//!
+//! A [`Client`] dials all endpoints of its [`Config`] at once, keeps the first connection that a
+//! member serves, and logs in. It sends a read again to another member if its own is unavailable.
+//! It never repeats a write that may have been applied.
+//!
+//! ```no_run
+//! use detcd_client::{Client, Config};
+//! use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
+//!
+//! # async fn example() -> detcd_client::Result<()> {
+//! let endpoints = vec!["10.0.0.1:2379".to_string(), "10.0.0.2:2379".to_string()];
+//! let mut client = Client::connect(Config { endpoints, ..Config::default() }).await?;
+//! let put = PutRequest { key: "color".into(), value: "blue".into(), ..PutRequest::default() };
+//! client.call(put).await?;
+//! let found = client.call(RangeRequest { key: "color".into(), ..Default::default() }).await?;
+//! assert_eq!(found.kvs[0].value, "blue");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! | to | use |
+//! |---|---|
+//! | send a unary request | [`Client::call`], with any [`Rpc`] |
+//! | watch keys | [`Client::watch`] |
+//! | keep a lease | [`Client::renew_lease`], [`Client::keep_alive`] |
+//! | use a generated stub | [`Client::channel`] and [`Client::request`] |
+//! | reach one endpoint, without a login or retries | [`Connector`], [`StatusPage`] |
+
+mod client;
+mod config;
+mod connector;
+mod error;
+mod greeting;
+mod lease;
+mod rpc;
+mod status_page;
+mod watch;
+
+pub use client::Client;
+pub use config::Config;
+pub use connector::Connector;
+pub use error::{Error, Result};
+pub use rpc::Rpc;
+pub use status_page::StatusPage;
+pub use watch::Watch;

@@ -1,0 +1,47 @@
+//! A stream with one watch.
+
+use crate::client::Client;
+use crate::error::Result;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::{
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use futures::{StreamExt, stream};
+use tokio::sync::mpsc;
+use tonic::Streaming;
+
+/// An open watch. Dropping it cancels it.
+pub struct Watch {
+    progress_requests: mpsc::UnboundedSender<()>,
+    responses: Streaming<WatchResponse>,
+}
+
+impl Client {
+    /// Opens a watch, which fails when the member has no leader. To resume it, call
+    /// [`Client::reconnect`] and watch from the revision after the last event.
+    pub async fn watch(&self, create: WatchCreateRequest) -> Result<Watch> {
+        let (progress_requests, mut receiver) = mpsc::unbounded_channel();
+        let progress = stream::poll_fn(move |cx| receiver.poll_recv(cx))
+            .map(|()| RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(progress);
+        let mut request =
+            self.request(requests.map(|request| WatchRequest { request_union: Some(request) }));
+        request.metadata_mut().insert("hasleader", "true".parse().expect("it is ASCII"));
+        let mut stub = WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX);
+        Ok(Watch { progress_requests, responses: stub.watch(request).await?.into_inner() })
+    }
+}
+
+impl Watch {
+    /// The next response, or `None` at the end of the stream. The first one has `created` set.
+    pub async fn message(&mut self) -> Result<Option<WatchResponse>> {
+        Ok(self.responses.message().await?)
+    }
+
+    /// Asks for a progress notification: a response without events, with the current revision.
+    pub fn request_progress(&self) {
+        // `message` reports a stream that has ended.
+        let _ended = self.progress_requests.send(());
+    }
+}
