@@ -3,7 +3,7 @@
 
 pub mod table;
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Args, Subcommand};
 use detcd_config::settings::parse_cluster;
 use detcd_config::url::Url;
 use detcd_env::disk::Disk;
@@ -14,93 +14,79 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use table::{size, table};
 
-fn file() -> Arg {
-    Arg::new("file").required(true).value_name("FILE").help("The backup")
+#[derive(Args)]
+pub struct WriteOut {
+    /// How to print.
+    #[arg(short, long, global = true, default_value = "simple")]
+    #[arg(value_parser = ["simple", "fields", "json", "table"])]
+    pub write_out: String,
 }
 
-/// The form of the output, for all commands.
-pub fn format_arg() -> Arg {
-    Arg::new("write-out")
-        .short('w')
-        .long("write-out")
-        .global(true)
-        .default_value("simple")
-        .value_parser(["simple", "fields", "json", "table"])
-        .help("How to print")
+#[derive(Subcommand)]
+pub enum Snapshot {
+    /// Prints the hash, revision, keys and size of a backup.
+    Status {
+        /// The backup.
+        file: PathBuf,
+    },
+    Restore(Restore),
 }
 
-pub fn status_command() -> Command {
-    Command::new("status").about("Prints the hash, revision, keys and size of a backup").arg(file())
+/// Prints the hash of a backup's keys, as `etcdctl endpoint hashkv` does.
+#[derive(Args)]
+pub struct Hashkv {
+    /// The backup.
+    file: PathBuf,
+    /// The revision up to which keys count; 0 for the last.
+    #[arg(long, default_value_t = 0)]
+    rev: i64,
 }
 
-pub fn hashkv_command() -> Command {
-    Command::new("hashkv")
-        .about("Prints the hash of a backup's keys, as `etcdctl endpoint hashkv` does")
-        .arg(file())
-        .arg(
-            Arg::new("rev")
-                .long("rev")
-                .default_value("0")
-                .value_parser(value_parser!(i64))
-                .help("The revision up to which keys count; 0 for the last"),
-        )
+/// Makes a member's data directory from a backup of detcd or of etcd 3.4 or later.
+#[derive(Args)]
+pub struct Restore {
+    /// The backup.
+    file: PathBuf,
+    /// The name of this member.
+    #[arg(long, default_value = "default")]
+    name: String,
+    /// All members of the new cluster.
+    #[arg(long, default_value = "default=http://localhost:2380")]
+    initial_cluster: String,
+    /// Part of the ids of the new cluster; restoring one backup twice needs a new token.
+    #[arg(long, default_value = "etcd-cluster")]
+    initial_cluster_token: String,
+    /// URLs at which the other members reach this one.
+    #[arg(long, default_value = "http://localhost:2380")]
+    initial_advertise_peer_urls: String,
+    /// The directory to make; NAME.etcd if it is not given.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
+    /// A separate directory for the log; DATA_DIR/member/wal if not given.
+    #[arg(long)]
+    wal_dir: Option<PathBuf>,
+    /// Accept a file without a checksum, copied from a data directory.
+    #[arg(long)]
+    skip_hash_check: bool,
+    /// Raise the revision by this number, so that no client has seen a later one.
+    #[arg(long, default_value_t = 0)]
+    bump_revision: u64,
+    /// Compact at the raised revision (goes with --bump-revision).
+    #[arg(long)]
+    mark_compacted: bool,
+    #[arg(long, hide = true)]
+    initial_memory_map_size: Option<String>,
 }
 
-pub fn restore_command() -> Command {
-    let text = |name: &'static str, default: &'static str, help: &'static str| {
-        Arg::new(name).long(name).default_value(default).help(help)
-    };
-    let flag = |name: &'static str, help: &'static str| {
-        Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
-    };
-    Command::new("restore")
-        .about("Makes a member's data directory from a backup of detcd or of etcd 3.4 or later")
-        .arg(file())
-        .arg(text("name", "default", "The name of this member"))
-        .arg(text(
-            "initial-cluster",
-            "default=http://localhost:2380",
-            "All members of the new cluster",
-        ))
-        .arg(text(
-            "initial-cluster-token",
-            "etcd-cluster",
-            "Part of the ids of the new cluster; restoring one backup twice needs a new token",
-        ))
-        .arg(text(
-            "initial-advertise-peer-urls",
-            "http://localhost:2380",
-            "URLs at which the other members reach this one",
-        ))
-        .arg(
-            Arg::new("data-dir")
-                .long("data-dir")
-                .value_parser(value_parser!(PathBuf))
-                .help("The directory to make; <name>.etcd if it is not given"),
-        )
-        .arg(
-            Arg::new("wal-dir")
-                .long("wal-dir")
-                .value_parser(value_parser!(PathBuf))
-                .help("A separate directory for the log; <data-dir>/member/wal if not given"),
-        )
-        .arg(flag(
-            "skip-hash-check",
-            "Accept a file without a checksum, copied from a data directory",
-        ))
-        .arg(
-            Arg::new("bump-revision")
-                .long("bump-revision")
-                .default_value("0")
-                .value_parser(value_parser!(u64))
-                .help("Raise the revision by this number, so that no client has seen a later one"),
-        )
-        .arg(flag("mark-compacted", "Compact at the raised revision (goes with --bump-revision)"))
-        .arg(Arg::new("initial-memory-map-size").long("initial-memory-map-size").hide(true))
+pub async fn snapshot(args: Snapshot, format: &str) -> Result<(), String> {
+    match args {
+        Snapshot::Status { file } => print_status(&file, format),
+        Snapshot::Restore(args) => restore_member(args).await,
+    }
 }
 
-pub fn print_status(args: &ArgMatches, format: &str) -> Result<(), String> {
-    let backup = BackupFile::open(&RealDisk::default(), path(args), true)?;
+fn print_status(file: &Path, format: &str) -> Result<(), String> {
+    let backup = BackupFile::open(&RealDisk::default(), file, true)?;
     let BackupStatus { hash, revision, total_key, total_size } = backup.status()?;
     let row = [format!("{hash:x}"), revision.to_string(), total_key.to_string(), size(total_size)];
     match format {
@@ -120,9 +106,9 @@ pub fn print_status(args: &ArgMatches, format: &str) -> Result<(), String> {
     Ok(())
 }
 
-pub fn print_hash(args: &ArgMatches, format: &str) -> Result<(), String> {
-    let backup = BackupFile::open(&RealDisk::default(), path(args), true)?;
-    let revision = *args.get_one::<i64>("rev").expect("it has a default");
+pub fn print_hash(args: &Hashkv, format: &str) -> Result<(), String> {
+    let backup = BackupFile::open(&RealDisk::default(), &args.file, true)?;
+    let revision = args.rev;
     let hashed = backup.store()?.hash_kv(revision);
     let (hash, compacted, revision) =
         hashed.map_err(|error| format!("revision {revision}: {error}"))?;
@@ -142,46 +128,34 @@ pub fn print_hash(args: &ArgMatches, format: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn path(args: &ArgMatches) -> &Path {
-    Path::new(args.get_one::<String>("file").expect("it is required"))
-}
-
-pub fn block_on<T>(work: impl Future<Output = T>) -> Result<T, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    Ok(runtime.map_err(|error| format!("cannot start: {error}"))?.block_on(work))
-}
-
-pub fn restore_member(args: &ArgMatches) -> Result<(), String> {
-    let text = |name: &str| args.get_one::<String>(name).expect("it has a default").clone();
-    let bump = *args.get_one::<u64>("bump-revision").expect("it has a default");
-    if (bump > 0) != args.get_flag("mark-compacted") {
+async fn restore_member(args: Restore) -> Result<(), String> {
+    let (name, bump) = (args.name, args.bump_revision);
+    if (bump > 0) != args.mark_compacted {
         return Err(
             "--mark-compacted required if --bump-revision is set, and disallowed otherwise"
                 .to_string(),
         );
     }
-    let name = text("name");
-    let data_dir = args.get_one::<PathBuf>("data-dir").cloned();
-    let data_dir = data_dir.unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
-    let wal_dir = args.get_one::<PathBuf>("wal-dir").map(std::path::absolute).transpose();
+    let data_dir = args.data_dir.unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
+    let wal_dir = args.wal_dir.map(std::path::absolute).transpose();
     let wal_dir = wal_dir.map_err(|error| format!("--wal-dir: {error}"))?;
-    let urls = text("initial-advertise-peer-urls");
+    let urls = args.initial_advertise_peer_urls;
     let urls = urls.split(',').map(|url| Url::parse(url).map(|url| url.text));
     let urls = urls.collect::<Result<Vec<_>, _>>();
     let options = RestoreOptions {
         name,
-        initial_cluster: parse_cluster(&text("initial-cluster"))?,
-        initial_cluster_token: text("initial-cluster-token"),
+        initial_cluster: parse_cluster(&args.initial_cluster)?,
+        initial_cluster_token: args.initial_cluster_token,
         initial_advertise_peer_urls: urls
             .map_err(|error| format!("--initial-advertise-peer-urls: {error}"))?,
         data_dir,
         wal_dir,
-        skip_hash_check: args.get_flag("skip-hash-check"),
+        skip_hash_check: args.skip_hash_check,
         bump_revision: (bump > 0).then_some(bump),
     };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-    let backup = BackupFile::open(&*disk, path(args), options.skip_hash_check)?;
-    let made = block_on(restore(disk, &backup, &options))??;
+    let backup = BackupFile::open(&*disk, &args.file, options.skip_hash_check)?;
+    let made = restore(disk, &backup, &options).await?;
     println!(
         "restored {} records up to revision {} (compacted: {}) as member {:x} of cluster {:x} \
          in {}",

@@ -1,13 +1,12 @@
 //! `auth`, `user` and `role`: who may read and write what.
 
-use crate::args::{Args, command, group, switch, text};
+use crate::args::{bytes, exactly, lossy};
 use crate::failure::{Failure, Result};
 use crate::keys::prefix_end;
 use crate::options::Options;
 use crate::output::Format;
 use bytes::Bytes;
-use clap::{ArgMatches, Command};
-use detcd_client::Rpc;
+use clap::{Args, Subcommand};
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::authpb::{Permission, UserAddOptions};
 use detcd_proto::etcdserverpb::{
@@ -23,67 +22,124 @@ use std::io::BufRead;
 const ROOT: &str = "root";
 const MISSING: [Format; 2] = [Format::Table, Format::Fields];
 
-pub fn auth_command() -> Command {
-    group(
-        "auth",
-        "Authentication: whether clients must log in",
-        vec![
-            command("enable", "", "Turns authentication on; needs a user named root"),
-            command("disable", "", "Turns authentication off"),
-            command("status", "", "Prints whether authentication is on"),
-        ],
-    )
+/// Authentication: whether clients must log in.
+#[derive(Subcommand)]
+pub enum Auth {
+    /// Turns authentication on; needs a user named root.
+    Enable {
+        #[arg(hide = true)]
+        words: Vec<String>,
+    },
+    /// Turns authentication off.
+    Disable {
+        #[arg(hide = true)]
+        words: Vec<String>,
+    },
+    /// Prints whether authentication is on.
+    Status {
+        #[arg(hide = true)]
+        words: Vec<String>,
+    },
 }
 
-pub fn user_command() -> Command {
-    group(
-        "user",
-        "Users, and the roles that they have",
-        vec![
-            command("add", "NAME[:PASSWORD]", "Adds a user; asks for a password that is missing")
-                .arg(text("new-user-password", "", "The password"))
-                .arg(switch("no-password", "The user has a certificate, and no password"))
-                .arg(from_terminal()),
-            command("delete", "NAME", "Deletes a user"),
-            command("get", "NAME", "Prints the roles of a user")
-                .arg(switch("detail", "Print the permissions of these roles too")),
-            command("list", "", "Lists all users"),
-            command("passwd", "NAME", "Changes the password of a user").arg(from_terminal()),
-            command("grant-role", "USER ROLE", "Gives a role to a user"),
-            command("revoke-role", "USER ROLE", "Takes a role from a user"),
-        ],
-    )
+/// Users, and the roles that they have.
+#[derive(Subcommand)]
+pub enum User {
+    /// Adds a user; asks for a password that is missing.
+    Add(AddUser),
+    /// Deletes a user.
+    Delete {
+        #[arg(value_name = "NAME")]
+        words: Vec<String>,
+    },
+    /// Prints the roles of a user.
+    Get {
+        #[arg(value_name = "NAME")]
+        words: Vec<String>,
+        /// Print the permissions of these roles too.
+        #[arg(long)]
+        detail: bool,
+    },
+    /// Lists all users.
+    List {
+        #[arg(hide = true)]
+        words: Vec<String>,
+    },
+    /// Changes the password of a user.
+    Passwd {
+        #[arg(value_name = "NAME")]
+        words: Vec<String>,
+        /// Ask for the password; --interactive=false reads it from the input.
+        #[arg(long, default_value_t = true)]
+        interactive: bool,
+    },
+    /// Gives a role to a user.
+    GrantRole {
+        #[arg(value_name = "USER ROLE")]
+        words: Vec<String>,
+    },
+    /// Takes a role from a user.
+    RevokeRole {
+        #[arg(value_name = "USER ROLE")]
+        words: Vec<String>,
+    },
 }
 
-fn from_terminal() -> clap::Arg {
-    let help = "Ask for the password; --interactive=false reads it from the input";
-    switch("interactive", help).default_value("true")
+#[derive(Args)]
+pub struct AddUser {
+    #[arg(value_name = "NAME[:PASSWORD]")]
+    words: Vec<String>,
+    /// The password.
+    #[arg(long, default_value = "")]
+    new_user_password: String,
+    /// The user has a certificate, and no password.
+    #[arg(long)]
+    no_password: bool,
+    /// Ask for the password; --interactive=false reads it from the input.
+    #[arg(long, default_value_t = true)]
+    interactive: bool,
 }
 
-pub fn role_command() -> Command {
-    let range = |command: Command| {
-        command
-            .arg(switch("prefix", "All keys that begin with KEY"))
-            .arg(switch("from-key", "All keys from KEY on"))
-    };
-    let grant = "ROLE read|write|readwrite KEY [END]";
-    group(
-        "role",
-        "Roles, and what they permit",
-        vec![
-            command("add", "ROLE", "Adds a role"),
-            command("delete", "ROLE", "Deletes a role"),
-            command("get", "ROLE", "Prints the permissions of a role"),
-            command("list", "", "Lists all roles"),
-            range(command("grant-permission", grant, "Permits a role to use some keys")),
-            range(command("revoke-permission", "ROLE KEY [END]", "Takes a permission back")),
-        ],
-    )
+/// Roles, and what they permit.
+#[derive(Subcommand)]
+pub enum Role {
+    /// Adds a role.
+    Add {
+        #[arg(value_name = "ROLE")]
+        words: Vec<String>,
+    },
+    /// Deletes a role.
+    Delete {
+        #[arg(value_name = "ROLE")]
+        words: Vec<String>,
+    },
+    /// Prints the permissions of a role.
+    Get {
+        #[arg(value_name = "ROLE")]
+        words: Vec<String>,
+    },
+    /// Lists all roles.
+    List {
+        #[arg(hide = true)]
+        words: Vec<String>,
+    },
+    /// Permits a role to use some keys.
+    #[command(mut_arg("words", |arg| arg.value_name("ROLE read|write|readwrite KEY [END]")))]
+    GrantPermission(Keys),
+    /// Takes a permission back.
+    RevokePermission(Keys),
 }
 
-/// Connects, and sends one request. As for a write, an unavailable member is an error.
-async fn call<R: Rpc>(options: &Options, request: R) -> Result<R::Response> {
-    Ok(options.connect().await?.call_without_failover(request).await?)
+#[derive(Args)]
+pub struct Keys {
+    #[arg(value_name = "ROLE KEY [END]", value_parser = bytes())]
+    words: Vec<Bytes>,
+    /// All keys that begin with KEY.
+    #[arg(long)]
+    prefix: bool,
+    /// All keys from KEY on.
+    #[arg(long)]
+    from_key: bool,
 }
 
 /// Prints an answer that has only a header.
@@ -97,34 +153,35 @@ fn done<M: Message>(
     options.output.print(name, answer, || text + "\n", |fields| fields.header(header.as_ref()));
 }
 
-pub async fn authentication(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let (name, matches) = matches.subcommand().expect("it is required");
-    Args(matches).no_words(&format!("auth {name} command does not accept any arguments"))?;
-    if name == "status" {
-        options.output.refuse(&MISSING)?;
-    }
-    let mut client = options.connect().await?;
-    match name {
-        "enable" => {
-            let mut enabled = client.call_without_failover(AuthEnableRequest {}).await;
+pub async fn authentication(args: Auth, options: &Options) -> Result<()> {
+    let connect = async |name: &str, words: Vec<String>, missing: &[Format]| {
+        let [] = exactly(words, &format!("auth {name} command does not accept any arguments"))?;
+        options.output.refuse(missing)?;
+        options.connect().await
+    };
+    match args {
+        Auth::Enable { words } => {
+            let mut client = connect("enable", words, &[]).await?;
+            let mut enabled = client.call(AuthEnableRequest {}).await;
             if enabled
                 .as_ref()
                 .is_err_and(|e| e.to_string().ends_with("root user does not have root role"))
             {
                 // It may exist already.
-                drop(client.call_without_failover(AuthRoleAddRequest { name: ROOT.into() }).await);
+                drop(client.call(AuthRoleAddRequest { name: ROOT.into() }).await);
                 let (user, role) = (ROOT.to_string(), ROOT.to_string());
-                client.call_without_failover(AuthUserGrantRoleRequest { user, role }).await?;
-                enabled = client.call_without_failover(AuthEnableRequest {}).await;
+                client.call(AuthUserGrantRoleRequest { user, role }).await?;
+                enabled = client.call(AuthEnableRequest {}).await;
             }
             enabled?;
             println!("Authentication Enabled");
         }
-        "disable" => {
-            client.call_without_failover(AuthDisableRequest {}).await?;
+        Auth::Disable { words } => {
+            connect("disable", words, &[]).await?.call(AuthDisableRequest {}).await?;
             println!("Authentication Disabled");
         }
-        _ => {
+        Auth::Status { words } => {
+            let mut client = connect("status", words, &MISSING).await?;
             let answer = client.call_without_failover(AuthStatusRequest {}).await?;
             let (enabled, revision) = (answer.enabled, answer.auth_revision);
             let simple = || format!("Authentication Status: {enabled}\nAuthRevision: {revision}\n");
@@ -155,17 +212,17 @@ pub fn new_password(user: &str, from_terminal: bool) -> Result<String> {
     Ok(password)
 }
 
-async fn add_user(args: Args<'_>, options: &Options) -> Result<()> {
-    let word = args.only_word("user add command requires user name as its argument")?;
-    let no_password = args.is("no-password");
-    let given = args.text("new-user-password");
+async fn add_user(args: AddUser, options: &Options) -> Result<()> {
+    let word = only_name(args.words, "user", "add")?;
+    let no_password = args.no_password;
+    let given = args.new_user_password;
     let (name, password) = match word.split_once(':') {
         _ if no_password => (word, String::new()),
-        _ if !given.is_empty() => (word, given.to_string()),
+        _ if !given.is_empty() => (word, given),
         Some(("", _)) => return Err(Failure::misuse("empty user name is not allowed")),
         Some((name, password)) => (name.to_string(), password.to_string()),
         None => {
-            let password = new_password(&word, args.is("interactive"))?;
+            let password = new_password(&word, args.interactive)?;
             (word, password)
         }
     };
@@ -176,63 +233,65 @@ async fn add_user(args: Args<'_>, options: &Options) -> Result<()> {
         options: user_options,
         ..AuthUserAddRequest::default()
     };
-    let answer = call(options, request).await?;
+    let answer = options.call(request).await?;
     done(options, "AuthUserAddResponse", &answer, answer.header, format!("User {name} created"));
     Ok(())
 }
 
-pub async fn user(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let (name, matches) = matches.subcommand().expect("it is required");
-    let args = Args(matches);
-    options.output.refuse(if matches!(name, "get" | "list") { &MISSING } else { &MISSING[..1] })?;
-    let needs_name = format!("user {name} command requires user name as its argument");
-    match name {
-        "add" => add_user(args, options).await?,
-        "delete" => {
-            let name = args.only_word(&needs_name)?;
+pub async fn user(args: User, options: &Options) -> Result<()> {
+    let only_reads = matches!(args, User::Get { .. } | User::List { .. });
+    options.output.refuse(if only_reads { &MISSING } else { &MISSING[..1] })?;
+    match args {
+        User::Add(args) => add_user(args, options).await?,
+        User::Delete { words } => {
+            let name = only_name(words, "user", "delete")?;
             let request = AuthUserDeleteRequest { name: name.clone() };
-            let answer = call(options, request).await?;
+            let answer = options.call(request).await?;
             let text = format!("User {name} deleted");
             done(options, "AuthUserDeleteResponse", &answer, answer.header, text);
         }
-        "get" => get_user(args.only_word(&needs_name)?, args.is("detail"), options).await?,
-        "list" => {
-            args.no_words("user list command requires no arguments")?;
-            let answer = call(options, AuthUserListRequest {}).await?;
+        User::Get { words, detail } => {
+            get_user(only_name(words, "user", "get")?, detail, options).await?
+        }
+        User::List { words } => {
+            let [] = exactly(words, "user list command requires no arguments")?;
+            let answer =
+                options.connect().await?.call_without_failover(AuthUserListRequest {}).await?;
             let simple = || answer.users.iter().map(|user| format!("{user}\n")).collect::<String>();
             options.output.print("AuthUserListResponse", &answer, simple, |_| {});
         }
-        "passwd" => {
-            let name = args.only_word(&needs_name)?;
-            let password = new_password(&name, args.is("interactive"))?;
+        User::Passwd { words, interactive } => {
+            let name = only_name(words, "user", "passwd")?;
+            let password = new_password(&name, interactive)?;
             let request =
                 AuthUserChangePasswordRequest { name, password, hashed_password: String::new() };
-            let answer = call(options, request).await?;
+            let answer = options.call(request).await?;
             let text = "Password updated".to_string();
             done(options, "AuthUserChangePasswordResponse", &answer, answer.header, text);
         }
-        "grant-role" => {
+        User::GrantRole { words } => {
             let refusal = "user grant command requires user name and role name as its argument";
-            let [user, role] = two_words(args, refusal)?;
+            let [user, role] = exactly(words, refusal)?;
             let text = format!("Role {role} is granted to user {user}");
             let request = AuthUserGrantRoleRequest { user, role };
-            let answer = call(options, request).await?;
+            let answer = options.call(request).await?;
             done(options, "AuthUserGrantRoleResponse", &answer, answer.header, text);
         }
-        _ => {
+        User::RevokeRole { words } => {
             let refusal = "user revoke-role requires user name and role name as its argument";
-            let [name, role] = two_words(args, refusal)?;
+            let [name, role] = exactly(words, refusal)?;
             let text = format!("Role {role} is revoked from user {name}");
             let request = AuthUserRevokeRoleRequest { name, role };
-            let answer = call(options, request).await?;
+            let answer = options.call(request).await?;
             done(options, "AuthUserRevokeRoleResponse", &answer, answer.header, text);
         }
     }
     Ok(())
 }
 
-fn two_words(args: Args, refusal: &str) -> Result<[String; 2]> {
-    <[String; 2]>::try_from(args.words()).map_err(|_| Failure::misuse(refusal))
+fn only_name(words: Vec<String>, noun: &str, verb: &str) -> Result<String> {
+    let error = format!("{noun} {verb} command requires {noun} name as its argument");
+    exactly(words, &error).map(|[name]| name)
 }
 
 async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<()> {
@@ -255,8 +314,8 @@ async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<(
 }
 
 /// The keys that the words name, as (key, end). The end of an empty key is open.
-fn permitted(args: Args, words: &[Bytes]) -> Result<(Bytes, Bytes)> {
-    let (prefix, from_key) = (args.is("prefix"), args.is("from-key"));
+fn permitted(args: &Keys, words: &[Bytes]) -> Result<(Bytes, Bytes)> {
+    let (prefix, from_key) = (args.prefix, args.from_key);
     let all = || Bytes::from_static(b"\0");
     if prefix && from_key {
         return Err(Failure::misuse("--from-key and --prefix flags are mutually exclusive"));
@@ -280,32 +339,31 @@ fn permitted(args: Args, words: &[Bytes]) -> Result<(Bytes, Bytes)> {
     Ok((key, end))
 }
 
-pub async fn role(matches: &ArgMatches, options: &Options) -> Result<()> {
+pub async fn role(args: Role, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
-    let (command, matches) = matches.subcommand().expect("it is required");
-    let args = Args(matches);
-    let needs_name = format!("role {command} command requires role name as its argument");
-    match command {
-        "add" => {
-            let name = args.only_word(&needs_name)?;
+    match args {
+        Role::Add { words } => {
+            let name = only_name(words, "role", "add")?;
             let text = format!("Role {name} created");
-            let answer = call(options, AuthRoleAddRequest { name }).await?;
+            let answer = options.call(AuthRoleAddRequest { name }).await?;
             done(options, "AuthRoleAddResponse", &answer, answer.header, text);
         }
-        "delete" => {
-            let role = args.only_word(&needs_name)?;
+        Role::Delete { words } => {
+            let role = only_name(words, "role", "delete")?;
             let text = format!("Role {role} deleted");
-            let answer = call(options, AuthRoleDeleteRequest { role }).await?;
+            let answer = options.call(AuthRoleDeleteRequest { role }).await?;
             done(options, "AuthRoleDeleteResponse", &answer, answer.header, text);
         }
-        "get" => {
-            let role = args.only_word(&needs_name)?;
+        Role::Get { words } => {
+            let role = only_name(words, "role", "get")?;
             let request = AuthRoleGetRequest { role: role.clone() };
-            print_role(options, &role, &call(options, request).await?);
+            let answer = options.connect().await?.call_without_failover(request).await?;
+            print_role(options, &role, &answer);
         }
-        "list" => {
-            args.no_words("role list command requires no arguments")?;
-            let answer = call(options, AuthRoleListRequest {}).await?;
+        Role::List { words } => {
+            let [] = exactly(words, "role list command requires no arguments")?;
+            let answer =
+                options.connect().await?.call_without_failover(AuthRoleListRequest {}).await?;
             let simple = || answer.roles.iter().map(|role| format!("{role}\n")).collect::<String>();
             options.output.print("AuthRoleListResponse", &answer, simple, |fields| {
                 fields.header(answer.header.as_ref());
@@ -313,45 +371,45 @@ pub async fn role(matches: &ArgMatches, options: &Options) -> Result<()> {
                 fields.line("Roles", roles.collect::<Vec<_>>().join(" "));
             });
         }
-        "grant-permission" => grant(args, options).await?,
-        _ => revoke(args, options).await?,
+        Role::GrantPermission(args) => grant(args, options).await?,
+        Role::RevokePermission(args) => revoke(args, options).await?,
     }
     Ok(())
 }
 
-async fn grant(args: Args<'_>, options: &Options) -> Result<()> {
-    let words = args.bytes();
+async fn grant(args: Keys, options: &Options) -> Result<()> {
+    let words = &args.words;
     if words.len() < 3 {
         return Err(Failure::misuse(
             "role grant command requires role name, permission type, and key [endkey] as its \
              argument",
         ));
     }
-    let name = args.words().swap_remove(0);
-    let kind = args.words().swap_remove(1);
+    let name = lossy(&words[0]);
+    let kind = lossy(&words[1]);
     let Some(perm_type) = Type::from_str_name(&kind.to_uppercase()) else {
         return Err(Failure::misuse(format!("invalid permission type: {kind}")));
     };
-    let (key, range_end) = permitted(args, &words[2..])?;
+    let (key, range_end) = permitted(&args, &words[2..])?;
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
     let text = format!("Role {name} updated");
     let request = AuthRoleGrantPermissionRequest { name, perm };
-    let answer = call(options, request).await?;
+    let answer = options.call(request).await?;
     done(options, "AuthRoleGrantPermissionResponse", &answer, answer.header, text);
     Ok(())
 }
 
-async fn revoke(args: Args<'_>, options: &Options) -> Result<()> {
-    let words = args.bytes();
+async fn revoke(args: Keys, options: &Options) -> Result<()> {
+    let words = &args.words;
     if words.len() < 2 {
         return Err(Failure::misuse(
             "role revoke-permission command requires role name and key [endkey] as its argument",
         ));
     }
-    let role = args.words().swap_remove(0);
-    let shown = args.words().swap_remove(1);
-    let (key, range_end) = permitted(args, &words[1..])?;
-    let end = String::from_utf8_lossy(&range_end).into_owned();
+    let role = lossy(&words[0]);
+    let shown = lossy(&words[1]);
+    let (key, range_end) = permitted(&args, &words[1..])?;
+    let end = lossy(&range_end);
     let text = match &end[..] {
         "" => format!("Permission of key {shown} is revoked from role {role}"),
         "\0" => {
@@ -360,7 +418,7 @@ async fn revoke(args: Args<'_>, options: &Options) -> Result<()> {
         end => format!("Permission of range [{shown}, {end}) is revoked from role {role}"),
     };
     let request = AuthRoleRevokePermissionRequest { role, key, range_end };
-    let answer = call(options, request).await?;
+    let answer = options.call(request).await?;
     done(options, "AuthRoleRevokePermissionResponse", &answer, answer.header, text);
     Ok(())
 }

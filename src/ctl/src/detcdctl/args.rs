@@ -3,54 +3,43 @@
 
 use crate::failure::{Failure, Result};
 use bytes::Bytes;
-use clap::builder::OsStringValueParser;
-use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command, value_parser};
-use std::any::Any;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::{Arg, ArgAction, Command, Parser};
+use std::any::TypeId;
 use std::ffi::OsString;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStringExt;
 
-/// The name of the words that are not flags.
-const WORDS: &str = "words";
+/// Applies these rules to a derived command and to all its subcommands.
+pub fn go_style(command: Command) -> Command {
+    command.args_override_self(true).mut_args(go_flag).mut_subcommands(|inner| {
+        // As in etcdctl, a command such as `lease list` ignores positional arguments.
+        let ignore_words = |leaf: Command| match leaf.get_positionals().count() {
+            0 => leaf.arg(Arg::new("words").num_args(0..).hide(true)),
+            _ => leaf,
+        };
+        go_style(inner).disable_help_subcommand(true).mut_subcommands(ignore_words)
+    })
+}
 
-/// A command with its words. `usage` lists them as they appear in the help.
-pub fn command(name: &'static str, usage: &'static str, about: &'static str) -> Command {
-    let command = Command::new(name).about(about);
-    if usage.is_empty() {
-        return command.arg(words().hide(true));
+fn go_flag(arg: Arg) -> Arg {
+    let has_default = arg.get_default_values().iter().any(|value| !value.is_empty());
+    let arg = arg.hide_default_value(!has_default);
+    let is_switch = matches!(arg.get_action(), ArgAction::SetTrue);
+    if arg.is_positional() || is_switch && arg.get_short().is_some() {
+        arg
+    } else if is_switch {
+        let arg = if has_default { arg } else { arg.default_value("false") };
+        let arg = arg.action(ArgAction::Set).value_parser(parse_bool).value_name("BOOL");
+        arg.num_args(0..=1).require_equals(true).default_missing_value("true")
+    } else if arg.get_value_parser().type_id() == TypeId::of::<i64>() {
+        arg.value_name("N").allow_negative_numbers(true)
+    } else {
+        arg.value_name("TEXT").allow_hyphen_values(true)
     }
-    command.arg(words().value_name(usage))
-}
-
-/// A command that only contains others.
-pub fn group(name: &'static str, about: &'static str, commands: Vec<Command>) -> Command {
-    Command::new(name)
-        .about(about)
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .disable_help_subcommand(true)
-        .subcommands(commands)
-}
-
-fn words() -> Arg {
-    Arg::new(WORDS).num_args(0..).value_parser(OsStringValueParser::new())
-}
-
-/// A flag that is on or off.
-pub fn switch(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name)
-        .long(name)
-        .num_args(0..=1)
-        .require_equals(true)
-        .default_missing_value("true")
-        .value_parser(parse_bool)
-        .hide_possible_values(true)
-        .value_name("BOOL")
-        .help(help)
 }
 
 /// The words that Go accepts.
-pub fn parse_bool(text: &str) -> std::result::Result<bool, String> {
+fn parse_bool(text: &str) -> std::result::Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
@@ -58,71 +47,27 @@ pub fn parse_bool(text: &str) -> std::result::Result<bool, String> {
     }
 }
 
-/// A flag with a text.
-pub fn text(name: &'static str, default: &'static str, help: &'static str) -> Arg {
-    let arg = Arg::new(name).long(name).value_name("TEXT").allow_hyphen_values(true).help(help);
-    if default.is_empty() { arg } else { arg.default_value(default) }
+/// The parser of keys and values, which need not be UTF-8.
+pub fn bytes() -> impl TypedValueParser<Value = Bytes> {
+    OsStringValueParser::new().map(|word| Bytes::from(word.into_vec()))
 }
 
-/// A flag with a number.
-pub fn number(name: &'static str, default: &'static str, help: &'static str) -> Arg {
-    let arg = Arg::new(name).long(name).value_name("N").help(help).allow_negative_numbers(true);
-    arg.value_parser(value_parser!(i64)).default_value(default)
+pub fn lossy(word: &[u8]) -> String {
+    String::from_utf8_lossy(word).into_owned()
 }
 
-/// The options and words of a command line.
-#[derive(Clone, Copy)]
-pub struct Args<'a>(pub &'a ArgMatches);
-
-impl<'a> Args<'a> {
-    pub fn is(&self, name: &str) -> bool {
-        self.0.get_one::<bool>(name).copied().unwrap_or(false)
-    }
-
-    pub fn text(&self, name: &str) -> &'a str {
-        self.0.get_one::<String>(name).map_or("", String::as_str)
-    }
-
-    pub fn number(&self, name: &str) -> i64 {
-        self.0.get_one::<i64>(name).copied().unwrap_or(0)
-    }
-
-    /// The value of a flag, if it was given on the command line.
-    pub fn given<T: Any + Clone + Send + Sync>(&self, name: &str) -> Option<&'a T> {
-        let is_given = self.0.value_source(name) == Some(ValueSource::CommandLine);
-        is_given.then(|| self.0.get_one(name)).flatten()
-    }
-
-    /// The words as bytes: a key may be any of them.
-    pub fn bytes(&self) -> Vec<Bytes> {
-        let words = self.0.get_many::<OsString>(WORDS).unwrap_or_default();
-        words.map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
-    }
-
-    pub fn words(&self) -> Vec<String> {
-        let words = self.bytes();
-        words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
-    }
-
-    /// The only word; otherwise `refusal` says which one is missing.
-    pub fn only_word(&self, refusal: &str) -> Result<String> {
-        match <[String; 1]>::try_from(self.words()) {
-            Ok([word]) => Ok(word),
-            Err(_) => Err(Failure::misuse(refusal)),
-        }
-    }
-
-    pub fn no_words(&self, refusal: &str) -> Result<()> {
-        if self.bytes().is_empty() { Ok(()) } else { Err(Failure::misuse(refusal)) }
-    }
+/// Checks the number of positional arguments. clap does not, because etcdctl has a text for each
+/// command and the exit code 128.
+pub fn exactly<T, const N: usize>(words: Vec<T>, error: &str) -> Result<[T; N]> {
+    words.try_into().map_err(|_| Failure::misuse(error))
 }
 
 /// The command line with the names of the command first. etcdctl accepts the options of a command
 /// even before its name: `--consistency s get KEY`.
-pub fn command_first(command: Command) -> Vec<OsString> {
+pub fn command_first(command: &Command) -> Vec<OsString> {
     let mut words = std::env::args_os();
     let program = words.next().unwrap_or_default();
-    [vec![program], reordered(&command, words.collect())].concat()
+    [vec![program], reordered(command, words.collect())].concat()
 }
 
 fn reordered(command: &Command, words: Vec<OsString>) -> Vec<OsString> {
@@ -151,8 +96,9 @@ fn reordered(command: &Command, words: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// Parses a line of another input as if it was a command line.
-pub fn parse_words(command: Command, words: Vec<Vec<u8>>) -> clap::error::Result<ArgMatches> {
-    command.no_binary_name(true).try_get_matches_from(words.into_iter().map(OsString::from_vec))
+pub fn parse_words<P: Parser>(words: Vec<Vec<u8>>) -> clap::error::Result<P> {
+    let command = go_style(P::command()).no_binary_name(true);
+    P::from_arg_matches(&command.try_get_matches_from(words.into_iter().map(OsString::from_vec))?)
 }
 
 /// Parses a number in hexadecimal; errors are worded as in Go.
@@ -175,9 +121,10 @@ mod tests {
 
     #[test]
     fn options_of_a_command_may_stand_before_its_name() {
-        let get = command("get", "KEY", "").arg(text("consistency", "l", ""));
-        let member = group("member", "", vec![command("add", "NAME", "")]);
-        let program = Command::new("x").arg(switch("hex", "")).subcommands([get, member]);
+        let member = Command::new("member").subcommand(Command::new("add"));
+        let hex = Arg::new("hex").long("hex").action(ArgAction::SetTrue);
+        let program =
+            go_style(Command::new("x").arg(hex).subcommands([Command::new("get"), member]));
         for (line, expected) in [
             ("--consistency s get a", "get --consistency s a"),
             ("--hex -w json get a --hex", "get --hex -w json a --hex"),

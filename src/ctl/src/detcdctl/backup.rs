@@ -1,10 +1,10 @@
 //! `backup`: writes backups to a directory, checks each, and keeps the last ones.
 
-use crate::args::{Args, command, number, text};
+use crate::args::exactly;
 use crate::failure::{Failure, Result};
 use crate::options::Options;
 use crate::snapshot;
-use clap::{ArgMatches, Command};
+use clap::Args;
 use detcd_client::Client;
 use detcd_config::duration;
 use detcd_env::real_disk::RealDisk;
@@ -17,21 +17,27 @@ use std::time::SystemTime;
 const PREFIX: &str = "detcd-";
 const SUFFIX: &str = ".db";
 
-pub fn backup_command() -> Command {
-    let about = "Writes a backup to a directory, checks it, and deletes old ones";
-    command("backup", "DIRECTORY", about)
-        .arg(number("keep", "7", "Keep so many backups; 0 for all"))
-        .arg(text("every", "", "Go on, with a backup after each such time: 6h, 30m"))
-        .after_help(
-            "A backup counts when it can be restored and has the hash of the member's own data.",
-        )
+/// Writes a backup to a directory, checks it, and deletes old ones.
+#[derive(Args)]
+#[command(
+    after_help = "A backup counts when it can be restored and has the hash of the member's own \
+                  data."
+)]
+pub struct Backup {
+    #[arg(value_name = "DIRECTORY")]
+    words: Vec<String>,
+    /// Keep so many backups; 0 for all.
+    #[arg(long, default_value_t = 7)]
+    keep: i64,
+    /// Go on, with a backup after each such time: 6h, 30m.
+    #[arg(long, default_value = "")]
+    every: String,
 }
 
-pub async fn backup(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let args = Args(matches);
-    let dir = PathBuf::from(args.only_word("backup takes one directory")?);
-    let keep = usize::try_from(args.number("keep")).unwrap_or(0);
-    let every = match args.text("every") {
+pub async fn backup(args: Backup, options: &Options) -> Result<()> {
+    let [dir] = exactly(args.words, "backup takes one directory")?.map(PathBuf::from);
+    let keep = usize::try_from(args.keep).unwrap_or(0);
+    let every = match args.every.as_str() {
         "" => None,
         text => {
             let every = duration::parse(text).filter(|every| !every.is_zero());

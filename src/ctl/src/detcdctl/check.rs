@@ -1,13 +1,12 @@
 //! `check`: puts load on a cluster, and says whether it bears it.
 
-use crate::args::{Args, command, group, switch, text};
 use crate::failure::{BAD_FEATURE, BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
 use crate::keys::prefix_end;
 use crate::metrics::Metrics;
 use crate::options::Options;
 use crate::progress::Progress;
 use bytes::Bytes;
-use clap::{ArgMatches, Command};
+use clap::{Args, Subcommand};
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
@@ -23,43 +22,49 @@ const TEST_SECONDS: u64 = 60;
 /// As many connections as etcdctl opens would only measure this process.
 const CLIENTS_OF_A_CONNECTION: usize = 10;
 
-pub fn check_command() -> Command {
-    let options = |command: Command, prefix| {
-        command
-            .arg(text("load", "s", "s, m, l or xl"))
-            .arg(text("prefix", prefix, "The keys that it writes begin with this"))
-            .arg(switch("auto-compact", "Compact the cluster at the end"))
-            .arg(switch("auto-defrag", "Defragment the members at the end"))
-    };
-    let perf = "Writes for a minute: 150 (s), 1000 (m), 8000 (l) or 15000 (xl) times a second";
-    let scale = "Prints the memory for 10000 (s), 100000 (m), 1 million (l) or 3 million keys (xl)";
-    group(
-        "check",
-        "Whether a cluster bears some load",
-        vec![
-            options(command("perf", "", perf), "/etcdctl-check-perf/"),
-            options(command("datascale", "", scale), "/etcdctl-check-datascale/"),
-        ],
-    )
+/// Whether a cluster bears some load.
+#[derive(Subcommand)]
+pub enum Check {
+    /// Writes for a minute: 150 (s), 1000 (m), 8000 (l) or 15000 (xl) times a second.
+    #[command(mut_arg("prefix", |arg| arg.default_value("/etcdctl-check-perf/")))]
+    Perf(Load),
+    /// Prints the memory for 10000 (s), 100000 (m), 1 million (l) or 3 million keys (xl).
+    #[command(mut_arg("prefix", |arg| arg.default_value("/etcdctl-check-datascale/")))]
+    Datascale(Load),
+}
+
+#[derive(Args)]
+pub struct Load {
+    /// s, m, l or xl.
+    #[arg(long, default_value = "s")]
+    load: String,
+    /// The keys that it writes begin with this.
+    #[arg(long, default_value = "")]
+    prefix: String,
+    /// Compact the cluster at the end.
+    #[arg(long)]
+    auto_compact: bool,
+    /// Defragment the members at the end.
+    #[arg(long)]
+    auto_defrag: bool,
 }
 
 /// The number of a load in the tables of writes and clients.
-fn load(args: Args) -> Result<usize> {
+fn load(args: &Load) -> Result<usize> {
     let names = [["s", "small"], ["m", "medium"], ["l", "large"], ["xl", "xLarge"]];
-    let load = args.text("load");
+    let load = args.load.as_str();
     let found = names.iter().position(|names| names.contains(&load));
     found.ok_or_else(|| Failure::new(BAD_FEATURE, format!("unknown load option {load}")))
 }
 
-pub async fn check(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let (name, matches) = matches.subcommand().expect("it is required");
-    let args = Args(matches);
+pub async fn check(command: Check, options: &Options) -> Result<()> {
+    let (Check::Perf(args) | Check::Datascale(args)) = &command;
     let load = load(args)?;
     let mut client = options.connect().await?;
-    refuse_used_prefix(&mut client, args.text("prefix")).await?;
-    let outcome = match name {
-        "perf" => perf(load, args, options).await,
-        _ => scale(load, args, &client, options).await,
+    refuse_used_prefix(&mut client, &args.prefix).await?;
+    let outcome = match command {
+        Check::Perf(_) => perf(load, args, options).await,
+        Check::Datascale(_) => scale(load, args, &client, options).await,
     };
     // A second interrupt ends the command without the cleaning.
     tokio::select! {
@@ -84,19 +89,19 @@ async fn refuse_used_prefix(client: &mut Client, prefix: &str) -> Result<()> {
 }
 
 /// Deletes what the check has written.
-async fn clean_up(client: &mut Client, args: Args<'_>, options: &Options) -> Result<()> {
-    let prefix = args.text("prefix");
+async fn clean_up(client: &mut Client, args: &Load, options: &Options) -> Result<()> {
+    let prefix = &args.prefix;
     let (key, range_end) = (prefix.to_string().into(), prefix_end(prefix.as_bytes()));
     let request = DeleteRangeRequest { key, range_end, prev_kv: false };
     let deleted = client.call_without_timeout(request).await?;
-    if args.is("auto-compact") {
+    if args.auto_compact {
         let revision = deleted.header.unwrap_or_default().revision;
         println!("Compacting with revision {revision}");
         let request = CompactionRequest { revision, physical: true };
         client.call_without_timeout(request).await?;
         println!("Compacted with revision {revision}");
     }
-    if args.is("auto-defrag") {
+    if args.auto_defrag {
         for address in &options.client.endpoints {
             println!("Defragmenting {address:?}");
             let mut member = options.connect_to(address).await?;
@@ -203,10 +208,10 @@ async fn collect(mut writes: Writes, all: u64) -> Result<(Vec<f64>, bool)> {
     Ok((times, errors.is_empty()))
 }
 
-async fn perf(load: usize, args: Args<'_>, options: &Options) -> Result<bool> {
+async fn perf(load: usize, args: &Load, options: &Options) -> Result<bool> {
     let (rate, clients) = ([150, 1000, 8000, 15_000][load], [50, 200, 500, 1000][load]);
     let begun = Instant::now();
-    let writes = write(options, clients, args.text("prefix"), Some(rate), None).await?;
+    let writes = write(options, clients, &args.prefix, Some(rate), None).await?;
     let (times, mut passed) = collect(writes, rate * TEST_SECONDS).await?;
     let count = times.len().max(1) as f64;
     let reached = times.len() as f64 / begun.elapsed().as_secs_f64();
@@ -238,7 +243,7 @@ async fn perf(load: usize, args: Args<'_>, options: &Options) -> Result<bool> {
     Ok(passed)
 }
 
-async fn scale(load: usize, args: Args<'_>, client: &Client, options: &Options) -> Result<bool> {
+async fn scale(load: usize, args: &Load, client: &Client, options: &Options) -> Result<bool> {
     let keys = [10_000, 100_000, 1_000_000, 3_000_000][load];
     let clients = [50, 200, 500, 1000][load];
     let memory = async |when: &str| {
@@ -252,7 +257,7 @@ async fn scale(load: usize, args: Args<'_>, client: &Client, options: &Options) 
         "Start data scale check for work load [{keys} key-value pairs, {VALUE_BYTES} bytes per \
          key-value, {clients} concurrent clients]."
     );
-    let writes = write(options, clients, args.text("prefix"), None, Some(keys)).await?;
+    let writes = write(options, clients, &args.prefix, None, Some(keys)).await?;
     let (_, passed) = collect(writes, keys).await?;
     let used = memory("after the put operations").await? - before;
     if passed {

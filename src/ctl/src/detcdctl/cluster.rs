@@ -1,12 +1,12 @@
 //! `member`, `move-leader` and `downgrade`.
 
-use crate::args::{Args, command, group, parse_hex, switch, text};
+use crate::args::{exactly, parse_hex};
 use crate::backups::table::table;
 use crate::failure::{Failure, Result};
 use crate::keys::is_serializable;
 use crate::options::Options;
 use crate::output::{Format, json, print};
-use clap::{ArgMatches, Command};
+use clap::{Args, Subcommand};
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use detcd_proto::etcdserverpb::{
     DowngradeRequest, Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
@@ -17,92 +17,113 @@ use prost::Message;
 /// The forms that etcdctl does not have for a change of the members.
 const MISSING: [Format; 2] = [Format::Table, Format::Fields];
 
-pub fn member_command() -> Command {
-    let urls = |help| text("peer-urls", "", help);
-    group(
-        "member",
-        "The members of the cluster",
-        vec![
-            command("list", "", "Lists the members").arg(text(
-                "consistency",
-                "l",
-                "l: the latest list; s: what this member has",
-            )),
-            command("add", "NAME", "Adds a member, and prints the settings to start it with")
-                .arg(urls("Addresses at which the other members reach it"))
-                .arg(switch("learner", "Let it catch up before it has a vote")),
-            command("remove", "ID", "Removes a member for good"),
-            command("update", "ID", "Changes the addresses of a member")
-                .arg(urls("The new addresses")),
-            command("promote", "ID", "Gives a learner its vote"),
-        ],
-    )
+/// The members of the cluster.
+#[derive(Subcommand)]
+pub enum Members {
+    /// Lists the members.
+    List {
+        /// l: the latest list; s: what this member has.
+        #[arg(long, default_value = "l")]
+        consistency: String,
+    },
+    /// Adds a member, and prints the settings to start it with.
+    Add {
+        #[arg(value_name = "NAME")]
+        words: Vec<String>,
+        /// Addresses at which the other members reach it.
+        #[arg(long, default_value = "")]
+        peer_urls: String,
+        /// Let it catch up before it has a vote.
+        #[arg(long)]
+        learner: bool,
+    },
+    /// Removes a member for good.
+    Remove {
+        #[arg(value_name = "ID")]
+        words: Vec<String>,
+    },
+    /// Changes the addresses of a member.
+    Update {
+        #[arg(value_name = "ID")]
+        words: Vec<String>,
+        /// The new addresses.
+        #[arg(long, default_value = "")]
+        peer_urls: String,
+    },
+    /// Gives a learner its vote.
+    Promote {
+        #[arg(value_name = "ID")]
+        words: Vec<String>,
+    },
 }
 
-pub fn move_leader_command() -> Command {
-    command("move-leader", "ID", "Makes another member the leader")
+/// Makes another member the leader.
+#[derive(Args)]
+pub struct MoveLeader {
+    #[arg(value_name = "ID")]
+    words: Vec<String>,
 }
 
-pub fn downgrade_command() -> Command {
-    group(
-        "downgrade",
-        "Prepares the cluster for an older version",
-        vec![
-            command("validate", "VERSION", "Checks whether the cluster can go back to a version"),
-            command("enable", "VERSION", "Lets members of an older version join"),
-            command("cancel", "", "Stops a downgrade that was enabled"),
-        ],
-    )
+/// Prepares the cluster for an older version.
+#[derive(Subcommand)]
+pub enum Downgrade {
+    /// Checks whether the cluster can go back to a version.
+    Validate {
+        #[arg(value_name = "VERSION")]
+        words: Vec<String>,
+    },
+    /// Lets members of an older version join.
+    Enable {
+        #[arg(value_name = "VERSION")]
+        words: Vec<String>,
+    },
+    /// Stops a downgrade that was enabled.
+    Cancel,
 }
 
-fn member_id(args: Args) -> Result<u64> {
-    let word = args.only_word("member ID is not provided")?;
+fn member_id(words: Vec<String>) -> Result<u64> {
+    let [word] = exactly(words, "member ID is not provided")?;
     let parsed = parse_hex(&word, "strconv.ParseUint");
     parsed
         .map_err(|text| Failure::misuse(format!("bad member ID arg ({text}), expecting ID in Hex")))
 }
 
-fn peer_urls(args: Args) -> Result<Vec<String>> {
-    match args.text("peer-urls") {
+fn split_urls(urls: &str) -> Result<Vec<String>> {
+    match urls {
         "" => Err(Failure::misuse("member peer urls not provided")),
         urls => Ok(urls.split(',').map(str::to_string).collect()),
     }
 }
 
-pub async fn member(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let (name, matches) = matches.subcommand().expect("it is required");
-    let args = Args(matches);
-    if name == "list" {
-        return list(args, options).await;
+pub async fn member(args: Members, options: &Options) -> Result<()> {
+    if !matches!(args, Members::List { .. }) {
+        options.output.refuse(&MISSING)?;
     }
-    options.output.refuse(&MISSING)?;
-    match name {
-        "add" => add(args, options).await,
-        "remove" => {
-            let id = member_id(args)?;
+    match args {
+        Members::List { consistency } => list(&consistency, options).await?,
+        Members::Add { words, peer_urls, learner } => {
+            add(&words, &peer_urls, learner, options).await?
+        }
+        Members::Remove { words } => {
+            let id = member_id(words)?;
             let answer = options.call(MemberRemoveRequest { id }).await?;
-            let (header, members) = (answer.header, &answer.members);
             let done = format!("Member {id:16x} removed from cluster");
-            show(options, "MemberRemoveResponse", &answer, header, members, &done);
-            Ok(())
+            show(options, "MemberRemoveResponse", &answer, answer.header, &answer.members, &done);
         }
-        "update" => {
-            let (id, peer_ur_ls) = (member_id(args)?, peer_urls(args)?);
+        Members::Update { words, peer_urls } => {
+            let (id, peer_ur_ls) = (member_id(words)?, split_urls(&peer_urls)?);
             let answer = options.call(MemberUpdateRequest { id, peer_ur_ls }).await?;
-            let (header, members) = (answer.header, &answer.members);
             let done = format!("Member {id:16x} updated in cluster");
-            show(options, "MemberUpdateResponse", &answer, header, members, &done);
-            Ok(())
+            show(options, "MemberUpdateResponse", &answer, answer.header, &answer.members, &done);
         }
-        _ => {
-            let id = member_id(args)?;
+        Members::Promote { words } => {
+            let id = member_id(words)?;
             let answer = options.call(MemberPromoteRequest { id }).await?;
-            let (header, members) = (answer.header, &answer.members);
             let done = format!("Member {id:16x} promoted in cluster");
-            show(options, "MemberPromoteResponse", &answer, header, members, &done);
-            Ok(())
+            show(options, "MemberPromoteResponse", &answer, answer.header, &answer.members, &done);
         }
     }
+    Ok(())
 }
 
 /// Prints the answer to a change of the members.
@@ -145,8 +166,7 @@ fn in_hex(header: Option<ResponseHeader>, added: Option<&Member>, members: &[Mem
     format!("{}\n", json::object(&fields))
 }
 
-async fn add(args: Args<'_>, options: &Options) -> Result<()> {
-    let words = args.words();
+async fn add(words: &[String], peer_urls: &str, is_learner: bool, options: &Options) -> Result<()> {
     let Some(name) = words.first() else {
         return Err(Failure::misuse("member name not provided"));
     };
@@ -155,7 +175,7 @@ async fn add(args: Args<'_>, options: &Options) -> Result<()> {
         let hints = urls.map(|url| format!(", did you mean --peer-urls={url}"));
         return Err(Failure::misuse(format!("too many arguments{}", hints.collect::<String>())));
     }
-    let request = MemberAddRequest { peer_ur_ls: peer_urls(args)?, is_learner: args.is("learner") };
+    let request = MemberAddRequest { peer_ur_ls: split_urls(peer_urls)?, is_learner };
     let answer = options.call(request).await?;
     let added = answer.member.clone().unwrap_or_default();
     if options.output.format == Format::Json && options.output.hex {
@@ -175,15 +195,15 @@ async fn add(args: Args<'_>, options: &Options) -> Result<()> {
              ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
             added.id,
             all.collect::<Vec<_>>().join(","),
-            args.text("peer-urls"),
+            peer_urls,
         )
     };
     options.output.print("MemberAddResponse", &answer, simple, |_| {});
     Ok(())
 }
 
-async fn list(args: Args<'_>, options: &Options) -> Result<()> {
-    let linearizable = !is_serializable(args)?;
+async fn list(consistency: &str, options: &Options) -> Result<()> {
+    let linearizable = !is_serializable(consistency)?;
     let answer = options.call(MemberListRequest { linearizable }).await?;
     let rows: Vec<Vec<String>> = answer.members.iter().map(row).collect();
     match options.output.format {
@@ -224,9 +244,9 @@ fn row(member: &Member) -> Vec<String> {
     ]
 }
 
-pub async fn move_leader(matches: &ArgMatches, options: &Options) -> Result<()> {
+pub async fn move_leader(args: MoveLeader, options: &Options) -> Result<()> {
     options.output.refuse(&MISSING)?;
-    let target = Args(matches).only_word("move-leader command needs 1 argument")?;
+    let [target] = exactly(args.words, "move-leader command needs 1 argument")?;
     let target_id = parse_hex(&target, "strconv.ParseUint").map_err(Failure::misuse)?;
     for address in &options.client.endpoints {
         let mut client = options.connect_to(address).await?;
@@ -244,29 +264,20 @@ pub async fn move_leader(matches: &ArgMatches, options: &Options) -> Result<()> 
     Err(Failure::misuse(format!("no leader endpoint given at [{endpoints}]")))
 }
 
-pub async fn downgrade(matches: &ArgMatches, options: &Options) -> Result<()> {
+pub async fn downgrade(args: Downgrade, options: &Options) -> Result<()> {
     options.output.refuse(&MISSING)?;
-    let (name, matches) = matches.subcommand().expect("it is required");
-    let (action, version) = match name {
-        "cancel" => (DowngradeAction::Cancel, String::new()),
-        name => {
-            let words = Args(matches).words();
-            let version = match &words[..] {
-                [] => return Err(Failure::misuse("TARGET_VERSION not provided")),
-                [version] if version.is_empty() => {
-                    return Err(Failure::misuse("target version not provided"));
-                }
-                [version] => version.clone(),
-                _ => return Err(Failure::misuse("too many arguments")),
-            };
-            let is_question = name == "validate";
-            let action = match is_question {
-                true => DowngradeAction::Validate,
-                false => DowngradeAction::Enable,
-            };
-            (action, version)
-        }
+    let target = |words: Vec<String>| match &words[..] {
+        [] => Err(Failure::misuse("TARGET_VERSION not provided")),
+        [version] if version.is_empty() => Err(Failure::misuse("target version not provided")),
+        [version] => Ok(version.clone()),
+        _ => Err(Failure::misuse("too many arguments")),
     };
+    let (action, version) = match args {
+        Downgrade::Validate { words } => (DowngradeAction::Validate, target(words)?),
+        Downgrade::Enable { words } => (DowngradeAction::Enable, target(words)?),
+        Downgrade::Cancel => (DowngradeAction::Cancel, String::new()),
+    };
+    let name = action.as_str_name().to_lowercase();
     let request = DowngradeRequest { action: action.into(), version };
     let answer = options.call(request).await?;
     let version = &answer.version;

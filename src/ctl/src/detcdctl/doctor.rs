@@ -1,7 +1,7 @@
 //! `doctor`: what is wrong with a cluster, the worst first, each with its cure and the page of the
 //! documentation about it.
 
-use crate::args::{Args, command};
+use crate::args::exactly;
 use crate::diagnosis::judge;
 use crate::failure::{BAD_CONNECTION, ERROR, Failure, Result};
 use crate::finding::{Finding, Severity};
@@ -9,20 +9,24 @@ use crate::options::Options;
 use crate::output::{Format, json};
 use crate::peer_port::open_to_clients;
 use crate::probe::{Seen, look};
-use clap::{ArgMatches, Command};
+use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::AuthStatusRequest;
 use std::io::IsTerminal;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub fn doctor_command() -> Command {
-    command("doctor", "", "Says what is wrong with the cluster, and what to do").after_help(
-        "Exits with 1 if something needs help now, and with 2 if it can't see the cluster.",
-    )
+/// Says what is wrong with the cluster, and what to do.
+#[derive(Args)]
+#[command(
+    after_help = "Exits with 1 if something needs help now, and with 2 if it can't see the cluster."
+)]
+pub struct Doctor {
+    #[arg(hide = true)]
+    words: Vec<String>,
 }
 
-pub async fn doctor(matches: &ArgMatches, options: &Options) -> Result<()> {
-    Args(matches).no_words("doctor takes no arguments: name the members with --endpoints")?;
+pub async fn doctor(args: Doctor, options: &Options) -> Result<()> {
+    let [] = exactly(args.words, "doctor takes no arguments: name the members with --endpoints")?;
     let forms = [Format::Table, Format::Fields, Format::Protobuf];
     options.output.refuse(&forms)?;
     let seen = look(options).await?;

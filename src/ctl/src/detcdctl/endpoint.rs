@@ -1,13 +1,13 @@
 //! Commands that ask each member by itself: `endpoint`, `defrag`, and `alarm`.
 
-use crate::args::{Args, command, group, number, switch};
+use crate::args::exactly;
 use crate::backups::table::{size, table};
 use crate::failure::{ERROR, Failure, Result, with_timeout};
 use crate::options::Options;
 use crate::output::duration::duration;
 use crate::output::fields::Fields;
 use crate::output::{Format, json};
-use clap::{ArgMatches, Command};
+use clap::{Args, Subcommand};
 use detcd_client::Rpc;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{
@@ -17,34 +17,58 @@ use detcd_proto::etcdserverpb::{
 use futures::future::join_all;
 use std::time::{Duration, Instant};
 
-pub fn endpoint_command() -> Command {
-    let commands = vec![
-        command("health", "", "Checks whether members answer, and whether an alarm is raised"),
-        command("status", "", "Prints the version, the size and the place in the log of members"),
-        command("hashkv", "", "Prints a hash of all data, to compare members").arg(number(
-            "rev",
-            "0",
-            "The data at this revision; 0 for now",
-        )),
-    ];
-    let cluster = switch("cluster", "Ask all members of the cluster").global(true);
-    group("endpoint", "The state of single members", commands).arg(cluster)
+/// The state of single members.
+#[derive(Args)]
+pub struct Endpoint {
+    /// Ask all members of the cluster.
+    #[arg(long, global = true)]
+    cluster: bool,
+    #[command(subcommand)]
+    query: Query,
 }
 
-pub fn defrag_command() -> Command {
-    command("defrag", "", "Asks members to give unused space back (detcd has none)")
-        .arg(switch("cluster", "Ask all members of the cluster"))
+#[derive(Subcommand)]
+enum Query {
+    /// Checks whether members respond, and whether an alarm is raised.
+    Health,
+    /// Prints the version, the size and the log position of members.
+    Status,
+    /// Prints a hash of all data, to compare members.
+    Hashkv {
+        /// The data at this revision; 0 for now.
+        #[arg(long, default_value_t = 0)]
+        rev: i64,
+    },
 }
 
-pub fn alarm_command() -> Command {
-    let list = command("list", "", "Lists the alarms that are raised");
-    let disarm = command("disarm", "", "Ends all alarms");
-    group("alarm", "Alarms: no space, or damaged data", vec![list, disarm])
+/// Asks members to give unused space back (detcd has none).
+#[derive(Args)]
+pub struct Defrag {
+    #[arg(hide = true)]
+    words: Vec<String>,
+    /// Ask all members of the cluster.
+    #[arg(long)]
+    cluster: bool,
+}
+
+/// Alarms: no space, or corrupt data.
+#[derive(Subcommand)]
+pub enum Alarm {
+    /// Lists the alarms that are raised.
+    List {
+        #[arg(hide = true)]
+        words: Vec<String>,
+    },
+    /// Ends all alarms.
+    Disarm {
+        #[arg(hide = true)]
+        words: Vec<String>,
+    },
 }
 
 /// The members to ask: those of `--endpoints`, or all with `--cluster`.
-async fn addresses(args: Args<'_>, options: &Options) -> Result<Vec<String>> {
-    if !args.is("cluster") {
+async fn addresses(cluster: bool, options: &Options) -> Result<Vec<String>> {
+    if !cluster {
         return Ok(options.client.endpoints.clone());
     }
     // Without a leader the list of a single member is better than none.
@@ -55,15 +79,13 @@ async fn addresses(args: Args<'_>, options: &Options) -> Result<Vec<String>> {
     Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
-pub async fn endpoint(matches: &ArgMatches, options: &Options) -> Result<()> {
+pub async fn endpoint(args: Endpoint, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Protobuf])?;
-    let (name, matches) = matches.subcommand().expect("it is required");
-    let args = Args(matches);
-    let addresses = addresses(args, options).await?;
-    match name {
-        "health" => health(&addresses, options).await,
-        "status" => status(&addresses, options).await,
-        _ => hash(args.number("rev"), &addresses, options).await,
+    let addresses = addresses(args.cluster, options).await?;
+    match args.query {
+        Query::Health => health(&addresses, options).await,
+        Query::Status => status(&addresses, options).await,
+        Query::Hashkv { rev } => hash(rev, &addresses, options).await,
     }
 }
 
@@ -308,9 +330,9 @@ async fn hash(revision: i64, addresses: &[String], options: &Options) -> Result<
     failure.map_or(Ok(()), Err)
 }
 
-pub async fn defrag(matches: &ArgMatches, options: &Options) -> Result<()> {
+pub async fn defrag(args: Defrag, options: &Options) -> Result<()> {
     let mut failed = false;
-    for address in addresses(Args(matches), options).await? {
+    for address in addresses(args.cluster, options).await? {
         let begin = Instant::now();
         let asked = call_at(&address, options, DefragmentRequest {}).await;
         let took = duration(begin.elapsed());
@@ -330,11 +352,13 @@ fn list_alarms() -> AlarmRequest {
     AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() }
 }
 
-pub async fn alarm(matches: &ArgMatches, options: &Options) -> Result<()> {
+pub async fn alarm(args: Alarm, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
-    let (name, matches) = matches.subcommand().expect("it is required");
-    let args = Args(matches);
-    args.no_words(&format!("alarm {name} command accepts no arguments"))?;
+    let (name, words) = match args {
+        Alarm::List { words } => ("list", words),
+        Alarm::Disarm { words } => ("disarm", words),
+    };
+    let [] = exactly(words, &format!("alarm {name} command accepts no arguments"))?;
     let mut client = options.connect().await?;
     let mut answer = client.call(list_alarms()).await?;
     if name == "disarm" {

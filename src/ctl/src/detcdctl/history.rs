@@ -1,11 +1,11 @@
 //! `history`: the versions of a key that were not compacted yet, with what changed.
 
-use crate::args::{Args, command, number};
+use crate::args::{bytes, exactly};
 use crate::failure::{Failure, Result};
 use crate::options::Options;
 use crate::output::{Format, json, print};
 use bytes::Bytes;
-use clap::{ArgMatches, Command};
+use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::event::EventType;
@@ -15,20 +15,23 @@ use similar::TextDiff;
 /// The shortest text that is shown of a value in a binary form, such as the objects of Kubernetes.
 const TEXT_BYTES_MIN: usize = 4;
 
-pub fn history_command() -> Command {
-    command("history", "KEY", "Prints the versions of a key, with what changed")
-        .arg(number("limit", "10", "Only the last changes; 0 for all"))
-        .after_help("Versions before the last compaction are gone.")
+/// Prints the versions of a key, with what changed.
+#[derive(Args)]
+#[command(after_help = "Versions before the last compaction are gone.")]
+pub struct History {
+    #[arg(value_name = "KEY", value_parser = bytes())]
+    words: Vec<Bytes>,
+    /// Only the last changes; 0 for all.
+    #[arg(long, default_value_t = 10)]
+    limit: i64,
 }
 
-pub async fn history(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let args = Args(matches);
+pub async fn history(args: History, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
-    let [key] = <[Bytes; 1]>::try_from(args.bytes())
-        .map_err(|_| Failure::misuse("history takes one key"))?;
+    let [key] = exactly(args.words, "history takes one key")?;
     let client = options.connect().await?;
     let events = read(client, key).await?;
-    let limit = usize::try_from(args.number("limit")).unwrap_or(0);
+    let limit = usize::try_from(args.limit).unwrap_or(0);
     let skipped = if limit == 0 { 0 } else { events.len().saturating_sub(limit) };
     if options.output.format == Format::Json {
         let events =

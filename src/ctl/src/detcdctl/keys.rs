@@ -1,12 +1,12 @@
 //! `get`, `put`, `del` and `compaction`. The first three are also the operations of a transaction.
 
-use crate::args::{Args, command, number, parse_decimal, switch, text};
+use crate::args::{bytes, exactly, lossy, parse_decimal};
 use crate::failure::{BAD_FEATURE, ERROR, Failure, Result};
 use crate::options::Options;
 use crate::output::simple::Texts;
 use crate::output::{Format, Output};
 use bytes::Bytes;
-use clap::{ArgMatches, Command};
+use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::{
@@ -18,49 +18,105 @@ use std::time::Duration;
 /// The time in which one can still stop a deletion of two words, as in etcdctl.
 const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
 
-pub fn get_command() -> Command {
-    command("get", "KEY [END]", "Prints a key, or the keys from KEY up to END")
-        .arg(switch("prefix", "All keys that begin with KEY"))
-        .arg(switch("from-key", "All keys from KEY on"))
-        .arg(number("limit", "0", "At most so many keys; 0 for all"))
-        .arg(number("rev", "0", "As it was at this revision; 0 for now"))
-        .arg(text("order", "", "ASCEND or DESCEND"))
-        .arg(text("sort-by", "", "CREATE, KEY, MODIFY, VALUE or VERSION"))
-        .arg(text(
-            "consistency",
-            "l",
-            "l: the latest state; s: what this member has, without a quorum",
-        ))
-        .arg(switch("keys-only", "Without the values"))
-        .arg(switch("count-only", "Only the number of keys (with -w fields)"))
-        .arg(switch("print-value-only", "Without the keys"))
-        .arg(number("min-create-rev", "0", "Only keys created at this revision or later"))
-        .arg(number("max-create-rev", "0", "Only keys created at this revision or earlier"))
-        .arg(number("min-mod-rev", "0", "Only keys changed at this revision or later"))
-        .arg(number("max-mod-rev", "0", "Only keys changed at this revision or earlier"))
-        .arg(switch("stream", "Get the answer in pieces (RangeStream)"))
+/// Prints a key, or the keys from KEY up to END.
+#[derive(Args)]
+pub struct Get {
+    #[arg(value_name = "KEY [END]", value_parser = bytes())]
+    words: Vec<Bytes>,
+    /// All keys that begin with KEY.
+    #[arg(long)]
+    prefix: bool,
+    /// All keys from KEY on.
+    #[arg(long)]
+    from_key: bool,
+    /// At most so many keys; 0 for all.
+    #[arg(long, default_value_t = 0)]
+    limit: i64,
+    /// As it was at this revision; 0 for now.
+    #[arg(long, default_value_t = 0)]
+    rev: i64,
+    /// ASCEND or DESCEND.
+    #[arg(long, default_value = "")]
+    order: String,
+    /// CREATE, KEY, MODIFY, VALUE or VERSION.
+    #[arg(long, default_value = "")]
+    sort_by: String,
+    /// l: the latest state; s: what this member has, without a quorum.
+    #[arg(long, default_value = "l")]
+    consistency: String,
+    /// Without the values.
+    #[arg(long)]
+    keys_only: bool,
+    /// Only the number of keys (with -w fields).
+    #[arg(long)]
+    count_only: bool,
+    /// Without the keys.
+    #[arg(long)]
+    print_value_only: bool,
+    /// Only keys created at this revision or later.
+    #[arg(long, default_value_t = 0)]
+    min_create_rev: i64,
+    /// Only keys created at this revision or earlier.
+    #[arg(long, default_value_t = 0)]
+    max_create_rev: i64,
+    /// Only keys changed at this revision or later.
+    #[arg(long, default_value_t = 0)]
+    min_mod_rev: i64,
+    /// Only keys changed at this revision or earlier.
+    #[arg(long, default_value_t = 0)]
+    max_mod_rev: i64,
+    /// Get the response in chunks (RangeStream).
+    #[arg(long)]
+    stream: bool,
 }
 
-pub fn put_command() -> Command {
-    command("put", "KEY [VALUE]", "Writes a key; reads the value from the input if it is not given")
-        .arg(text("lease", "0", "Delete the key when this lease ends (id in hexadecimal)"))
-        .arg(switch("prev-kv", "Print the value before"))
-        .arg(switch("ignore-value", "Keep the value"))
-        .arg(switch("ignore-lease", "Keep the lease"))
-        .after_help("A value that begins with a dash comes after two dashes: put KEY -- -1")
+/// Writes a key; reads the value from the input if it is not given.
+#[derive(Args)]
+#[command(after_help = "A value that begins with a dash comes after two dashes: put KEY -- -1")]
+pub struct Put {
+    #[arg(value_name = "KEY [VALUE]", value_parser = bytes())]
+    words: Vec<Bytes>,
+    /// Delete the key when this lease ends (id in hexadecimal).
+    #[arg(long, default_value = "0")]
+    lease: String,
+    /// Print the value before.
+    #[arg(long)]
+    prev_kv: bool,
+    /// Keep the value.
+    #[arg(long)]
+    ignore_value: bool,
+    /// Keep the lease.
+    #[arg(long)]
+    ignore_lease: bool,
 }
 
-pub fn del_command() -> Command {
-    command("del", "KEY [END]", "Deletes a key, or the keys from KEY up to END")
-        .arg(switch("prefix", "All keys that begin with KEY"))
-        .arg(switch("from-key", "All keys from KEY on"))
-        .arg(switch("prev-kv", "Print the keys and values that were deleted"))
-        .arg(switch("range", "Delete up to END without waiting two seconds"))
+/// Deletes a key, or the keys from KEY up to END.
+#[derive(Args)]
+pub struct Del {
+    #[arg(value_name = "KEY [END]", value_parser = bytes())]
+    words: Vec<Bytes>,
+    /// All keys that begin with KEY.
+    #[arg(long)]
+    prefix: bool,
+    /// All keys from KEY on.
+    #[arg(long)]
+    from_key: bool,
+    /// Print the keys and values that were deleted.
+    #[arg(long)]
+    prev_kv: bool,
+    /// Delete up to END without waiting two seconds.
+    #[arg(long)]
+    range: bool,
 }
 
-pub fn compaction_command() -> Command {
-    command("compaction", "REVISION", "Discards all versions of keys before a revision")
-        .arg(switch("physical", "Wait until they are removed"))
+/// Discards all versions of keys before a revision.
+#[derive(Args)]
+pub struct Compaction {
+    #[arg(value_name = "REVISION")]
+    words: Vec<String>,
+    /// Wait until they are removed.
+    #[arg(long)]
+    physical: bool,
 }
 
 /// The end of the range of all keys that begin with `prefix`.
@@ -82,15 +138,13 @@ pub fn below(prefix: &Bytes) -> (Bytes, Bytes) {
 }
 
 /// The keys that the words and `--prefix` or `--from-key` name, as (key, end).
-fn range(args: Args, mut words: Vec<Bytes>) -> Result<(Bytes, Bytes)> {
-    let (prefix, from_key) = (args.is("prefix"), args.is("from-key"));
+fn range(words: &[Bytes], prefix: bool, from_key: bool) -> Result<(Bytes, Bytes)> {
     if words.len() > 1 && (prefix || from_key) {
         return Err(Failure::misuse(
             "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
         ));
     }
-    let end = if words.len() > 1 { words.remove(1) } else { Bytes::new() };
-    let key = words.remove(0);
+    let (key, end) = (words[0].clone(), words.get(1).cloned().unwrap_or_default());
     let all = || Bytes::from_static(b"\0");
     Ok(match (prefix, from_key) {
         (true, _) => below(&key),
@@ -99,76 +153,71 @@ fn range(args: Args, mut words: Vec<Bytes>) -> Result<(Bytes, Bytes)> {
     })
 }
 
-pub fn is_serializable(args: Args) -> Result<bool> {
-    match args.text("consistency") {
+pub fn is_serializable(consistency: &str) -> Result<bool> {
+    match consistency {
         "s" => Ok(true),
         "l" => Ok(false),
         other => Err(Failure::new(BAD_FEATURE, format!("unknown consistency flag {other:?}"))),
     }
 }
 
+/// Refuses two flags if both are set.
+pub fn exclude(are_set: bool, one: &str, other: &str) -> Result<()> {
+    let text = format!("`--{one}` and `--{other}` cannot be set at the same time, choose one");
+    if are_set { Err(Failure::misuse(text)) } else { Ok(()) }
+}
+
 /// The request of `get`.
-pub fn range_request(args: Args) -> Result<RangeRequest> {
-    let words = args.bytes();
-    if words.is_empty() {
+pub fn range_request(args: &Get) -> Result<RangeRequest> {
+    if args.words.is_empty() {
         return Err(Failure::misuse(
             "get command needs one argument as key and an optional argument as range_end",
         ));
     }
-    let both = |one: &str, other: &str| {
-        let text = format!("`--{one}` and `--{other}` cannot be set at the same time, choose one");
-        if args.is(one) && args.is(other) { Err(Failure::misuse(text)) } else { Ok(()) }
-    };
-    both("prefix", "from-key")?;
-    both("keys-only", "count-only")?;
-    let serializable = is_serializable(args)?;
-    let (key, range_end) = range(args, words)?;
-    let unknown = |what: &str, name: &str| {
-        let text = format!("bad sort {what} {}", args.text(name));
-        Failure::new(BAD_FEATURE, text)
-    };
-    let order = match args.text("order").to_uppercase().as_str() {
+    exclude(args.prefix && args.from_key, "prefix", "from-key")?;
+    exclude(args.keys_only && args.count_only, "keys-only", "count-only")?;
+    let serializable = is_serializable(&args.consistency)?;
+    let (key, range_end) = range(&args.words, args.prefix, args.from_key)?;
+    let unknown = |what, text| Failure::new(BAD_FEATURE, format!("bad sort {what} {text}"));
+    let order = match args.order.to_uppercase().as_str() {
         "" => SortOrder::None,
         "ASCEND" => SortOrder::Ascend,
         "DESCEND" => SortOrder::Descend,
-        _ => return Err(unknown("order", "order")),
+        _ => return Err(unknown("order", &args.order)),
     };
-    let target = match args.text("sort-by").to_uppercase().as_str() {
+    let target = match args.sort_by.to_uppercase().as_str() {
         "" | "KEY" => SortTarget::Key,
         "CREATE" => SortTarget::Create,
         "MODIFY" => SortTarget::Mod,
         "VALUE" => SortTarget::Value,
         "VERSION" => SortTarget::Version,
-        _ => return Err(unknown("target", "sort-by")),
+        _ => return Err(unknown("target", &args.sort_by)),
     };
     // This is the order without sorting, and then the server need not read all keys first.
     let order = match (order, target) {
         (SortOrder::Ascend, SortTarget::Key) => SortOrder::None,
         (order, _) => order,
     };
-    let bounds = |least: &str, greatest: &str, names: [&str; 2]| {
-        let (min, max) = (args.number(least).max(0), args.number(greatest).max(0));
-        if max > 0 && min > max {
-            let text = format!("{}(={min}) > {}(={max})", names[0], names[1]);
-            return Err(Failure::new(BAD_FEATURE, text));
+    let bounds = |min: i64, max: i64, name: &str| match max > 0 && min > max {
+        true => {
+            Err(Failure::new(BAD_FEATURE, format!("getMin{name}(={min}) > getMax{name}(={max})")))
         }
-        Ok((min, max))
+        false => Ok((min.max(0), max.max(0))),
     };
-    let created = ["getMinCreateRev", "getMaxCreateRev"];
     let (min_create_revision, max_create_revision) =
-        bounds("min-create-rev", "max-create-rev", created)?;
-    let changed = ["getMinModRev", "getMaxModRev"];
-    let (min_mod_revision, max_mod_revision) = bounds("min-mod-rev", "max-mod-rev", changed)?;
+        bounds(args.min_create_rev, args.max_create_rev, "CreateRev")?;
+    let (min_mod_revision, max_mod_revision) =
+        bounds(args.min_mod_rev, args.max_mod_rev, "ModRev")?;
     Ok(RangeRequest {
         key,
         range_end,
-        limit: args.number("limit"),
-        revision: args.number("rev").max(0),
+        limit: args.limit,
+        revision: args.rev.max(0),
         sort_order: order.into(),
         sort_target: target.into(),
         serializable,
-        keys_only: args.is("keys-only"),
-        count_only: args.is("count-only"),
+        keys_only: args.keys_only,
+        count_only: args.count_only,
         min_mod_revision,
         max_mod_revision,
         min_create_revision,
@@ -176,23 +225,22 @@ pub fn range_request(args: Args) -> Result<RangeRequest> {
     })
 }
 
-pub async fn get(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let args = Args(matches);
-    let (request, output) = (range_request(args)?, options.output);
+pub async fn get(args: Get, options: &Options) -> Result<()> {
+    let (request, output) = (range_request(&args)?, options.output);
     if request.count_only && output.format != Format::Fields {
         return Err(Failure::misuse("--count-only is only for `--write-out=fields`"));
     }
-    if args.is("print-value-only") && output.format != Format::Simple {
+    if args.print_value_only && output.format != Format::Simple {
         return Err(Failure::misuse("print-value-only is only for `--write-out=simple`"));
     }
     output.refuse_table()?;
     let mut client = options.connect().await?;
-    let answer = if args.is("stream") {
+    let answer = if args.stream {
         streamed(&mut client, request).await?
     } else {
         client.call(request).await?
     };
-    print_range(output, &answer, args.is("print-value-only"));
+    print_range(output, &answer, args.print_value_only);
     Ok(())
 }
 
@@ -221,19 +269,19 @@ async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeRes
 }
 
 /// The request of `put`. Only outside of a transaction the value may come from the input.
-pub fn put_request(args: Args, may_read_input: bool) -> Result<PutRequest> {
+pub fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest> {
     let missing = "put command needs 1 argument and input from stdin or 2 arguments";
-    let mut words = args.bytes();
+    let mut words = args.words;
     if words.is_empty() {
         return Err(Failure::misuse(missing));
     }
-    let ignore_value = args.is("ignore-value");
+    let ignore_value = args.ignore_value;
     if ignore_value && words.len() > 1 {
         let text = "put command needs only 1 argument when 'ignore-value' is set";
         return Err(Failure::misuse(text));
     }
-    let lease = i64::from_str_radix(args.text("lease"), 16).map_err(|_| {
-        let text = args.text("lease");
+    let lease = i64::from_str_radix(&args.lease, 16).map_err(|_| {
+        let text = &args.lease;
         let reason = format!("strconv.ParseInt: parsing {text:?}: invalid syntax");
         Failure::misuse(format!("bad lease ID ({reason}), expecting ID in Hex"))
     })?;
@@ -254,15 +302,15 @@ pub fn put_request(args: Args, may_read_input: bool) -> Result<PutRequest> {
         key: words.swap_remove(0),
         value,
         lease,
-        prev_kv: args.is("prev-kv"),
+        prev_kv: args.prev_kv,
         ignore_value,
-        ignore_lease: args.is("ignore-lease"),
+        ignore_lease: args.ignore_lease,
     })
 }
 
-pub async fn put(matches: &ArgMatches, options: &Options) -> Result<()> {
+pub async fn put(args: Put, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
-    let request = put_request(Args(matches), true)?;
+    let request = put_request(args, true)?;
     let answer = options.call(request).await?;
     let simple = || {
         let mut texts = Texts::new(options.output);
@@ -274,28 +322,24 @@ pub async fn put(matches: &ArgMatches, options: &Options) -> Result<()> {
 }
 
 /// The request of `del`.
-pub fn delete_request(args: Args) -> Result<DeleteRangeRequest> {
-    let words = args.bytes();
-    if words.is_empty() || words.len() > 2 {
+pub fn delete_request(args: &Del) -> Result<DeleteRangeRequest> {
+    if args.words.is_empty() || args.words.len() > 2 {
         return Err(Failure::misuse(
             "del command needs one argument as key and an optional argument as range_end",
         ));
     }
-    if args.is("prefix") && args.is("from-key") {
-        let text = "`--prefix` and `--from-key` cannot be set at the same time, choose one";
-        return Err(Failure::misuse(text));
-    }
-    let (key, range_end) = range(args, words)?;
-    Ok(DeleteRangeRequest { key, range_end, prev_kv: args.is("prev-kv") })
+    exclude(args.prefix && args.from_key, "prefix", "from-key")?;
+    let (key, range_end) = range(&args.words, args.prefix, args.from_key)?;
+    Ok(DeleteRangeRequest { key, range_end, prev_kv: args.prev_kv })
 }
 
-pub async fn del(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let args = Args(matches);
+pub async fn del(args: Del, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
-    let request = delete_request(args)?;
-    if let [from, to] = &args.words()[..]
-        && !args.is("range")
+    let request = delete_request(&args)?;
+    if let [from, to] = &args.words[..]
+        && !args.range
     {
+        let (from, to) = (lossy(from), lossy(to));
         eprintln!(
             "Warning: Keys between {from:?} and {to:?} will be deleted. Please interrupt the \
              command within next 2 seconds to cancel. You can provide `--range` flag to avoid the \
@@ -313,11 +357,10 @@ pub async fn del(matches: &ArgMatches, options: &Options) -> Result<()> {
     Ok(())
 }
 
-pub async fn compaction(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let args = Args(matches);
-    let revision = args.only_word("compaction command needs 1 argument")?;
+pub async fn compaction(args: Compaction, options: &Options) -> Result<()> {
+    let [revision] = exactly(args.words, "compaction command needs 1 argument")?;
     let revision = parse_decimal(&revision).map_err(|text| Failure::new(ERROR, text))?;
-    let request = CompactionRequest { revision, physical: args.is("physical") };
+    let request = CompactionRequest { revision, physical: args.physical };
     options.call(request).await?;
     println!("compacted revision {revision}");
     Ok(())

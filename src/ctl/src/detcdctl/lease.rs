@@ -1,10 +1,10 @@
 //! `lease`: grants leases, renews them, and shows them.
 
-use crate::args::{Args, command, group, parse_decimal, switch};
+use crate::args::{exactly, parse_decimal};
 use crate::failure::{BAD_CONNECTION, Failure, Result};
 use crate::options::Options;
 use crate::output::{Format, json, print};
-use clap::{ArgMatches, Command};
+use clap::Subcommand;
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, ResponseHeader,
@@ -12,25 +12,43 @@ use detcd_proto::etcdserverpb::{
 
 const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
-pub fn lease_command() -> Command {
-    group(
-        "lease",
-        "Keys that are deleted when nobody renews their lease",
-        vec![
-            command("grant", "SECONDS", "Makes a lease that ends after so many seconds"),
-            command("revoke", "LEASE", "Ends a lease and deletes its keys"),
-            command("timetolive", "LEASE", "Prints how long a lease lasts")
-                .arg(switch("keys", "Print its keys too")),
-            command("list", "", "Lists all leases"),
-            command("keep-alive", "LEASE", "Renews a lease until this command is stopped")
-                .arg(switch("once", "Renew it once")),
-        ],
-    )
+/// Keys that are deleted when nobody renews their lease.
+#[derive(Subcommand)]
+pub enum Lease {
+    /// Makes a lease that ends after so many seconds.
+    Grant {
+        #[arg(value_name = "SECONDS")]
+        words: Vec<String>,
+    },
+    /// Ends a lease and deletes its keys.
+    Revoke {
+        #[arg(value_name = "LEASE")]
+        words: Vec<String>,
+    },
+    /// Prints how long a lease lasts.
+    Timetolive {
+        #[arg(value_name = "LEASE")]
+        words: Vec<String>,
+        /// Print its keys too.
+        #[arg(long)]
+        keys: bool,
+    },
+    /// Lists all leases.
+    List,
+    /// Renews a lease until this command is stopped.
+    KeepAlive {
+        #[arg(value_name = "LEASE")]
+        words: Vec<String>,
+        /// Renew it once.
+        #[arg(long)]
+        once: bool,
+    },
 }
 
 /// The id of a lease, which is written in hexadecimal.
-fn id(text: &str) -> Result<i64> {
-    i64::from_str_radix(text, 16).map_err(|_| {
+fn id(words: Vec<String>, missing: &str) -> Result<i64> {
+    let [text] = exactly(words, missing)?;
+    i64::from_str_radix(&text, 16).map_err(|_| {
         let reason = format!("strconv.ParseInt: parsing {text:?}: invalid syntax");
         Failure::misuse(format!("bad lease ID arg ({reason}), expecting ID in Hex"))
     })
@@ -48,21 +66,19 @@ fn flat(header: Option<&ResponseHeader>, fields: &[(&str, String)]) -> String {
     format!("{{{header}{separator}{}\n", &fields[1..])
 }
 
-pub async fn run(matches: &ArgMatches, options: &Options) -> Result<()> {
+pub async fn run(args: Lease, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
-    let (name, matches) = matches.subcommand().expect("it is required");
-    let args = Args(matches);
-    match name {
-        "grant" => grant(args, options).await,
-        "revoke" => revoke(args, options).await,
-        "timetolive" => time_to_live(args, options).await,
-        "list" => list(options).await,
-        _ => keep_alive(args, options).await,
+    match args {
+        Lease::Grant { words } => grant(words, options).await,
+        Lease::Revoke { words } => revoke(words, options).await,
+        Lease::Timetolive { words, keys } => time_to_live(words, keys, options).await,
+        Lease::List => list(options).await,
+        Lease::KeepAlive { words, once } => keep_alive(words, once, options).await,
     }
 }
 
-async fn grant(args: Args<'_>, options: &Options) -> Result<()> {
-    let ttl = args.only_word("lease grant command needs TTL argument")?;
+async fn grant(words: Vec<String>, options: &Options) -> Result<()> {
+    let [ttl] = exactly(words, "lease grant command needs TTL argument")?;
     let ttl = parse_decimal(&ttl).map_err(|text| Failure::misuse(format!("bad TTL ({text})")))?;
     let mut client = options.connect().await?;
     let request = LeaseGrantRequest { ttl, id: 0 };
@@ -87,8 +103,8 @@ async fn grant(args: Args<'_>, options: &Options) -> Result<()> {
     Ok(())
 }
 
-async fn revoke(args: Args<'_>, options: &Options) -> Result<()> {
-    let id = id(&args.only_word("lease revoke command needs 1 argument")?)?;
+async fn revoke(words: Vec<String>, options: &Options) -> Result<()> {
+    let id = id(words, "lease revoke command needs 1 argument")?;
     let mut client = options.connect().await?;
     let answer = client.call(LeaseRevokeRequest { id }).await;
     let answer =
@@ -101,10 +117,10 @@ async fn revoke(args: Args<'_>, options: &Options) -> Result<()> {
     Ok(())
 }
 
-async fn time_to_live(args: Args<'_>, options: &Options) -> Result<()> {
-    let id = id(&args.only_word("lease timetolive command needs lease ID as argument")?)?;
+async fn time_to_live(words: Vec<String>, keys: bool, options: &Options) -> Result<()> {
+    let id = id(words, "lease timetolive command needs lease ID as argument")?;
     let mut client = options.connect().await?;
-    let request = LeaseTimeToLiveRequest { id, keys: args.is("keys") };
+    let request = LeaseTimeToLiveRequest { id, keys };
     let answer = client.call(request).await.map_err(bad_connection)?;
     if options.output.format == Format::Json {
         let keys = json::list(answer.keys.iter().map(|key| json::base64(key)));
@@ -126,7 +142,7 @@ async fn time_to_live(args: Args<'_>, options: &Options) -> Result<()> {
             answer.id, answer.granted_ttl, answer.ttl
         )
         .into_bytes();
-        if args.is("keys") {
+        if keys {
             let keys = answer.keys.join(&b' ');
             text.extend([b", attached keys([", &keys[..], b"])"].concat());
         }
@@ -165,8 +181,8 @@ async fn list(options: &Options) -> Result<()> {
     Ok(())
 }
 
-async fn keep_alive(args: Args<'_>, options: &Options) -> Result<()> {
-    let id = id(&args.only_word("lease keep-alive command needs lease ID as argument")?)?;
+async fn keep_alive(words: Vec<String>, once: bool, options: &Options) -> Result<()> {
+    let id = id(words, "lease keep-alive command needs lease ID as argument")?;
     let output = options.output;
     let mut client = options.connect().await?;
     let show = |answer: &LeaseKeepAliveResponse| {
@@ -181,7 +197,7 @@ async fn keep_alive(args: Args<'_>, options: &Options) -> Result<()> {
             fields.line("TTL", answer.ttl);
         });
     };
-    if args.is("once") {
+    if once {
         let missing = || Failure::new(BAD_CONNECTION, NOT_FOUND);
         show(&client.renew_lease(id).await.map_err(bad_connection)?.ok_or_else(missing)?);
         return Ok(());

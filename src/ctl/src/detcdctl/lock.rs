@@ -1,12 +1,12 @@
 //! `lock` and `elect`: only one holder at a time, for as long as this command runs.
 
-use crate::args::{Args, command, number};
+use crate::args::{bytes, lossy};
 use crate::failure::{ERROR, Failure, Result};
 use crate::keys::print_range;
 use crate::options::Options;
 use crate::output::Output;
 use bytes::Bytes;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, RangeResponse,
@@ -21,17 +21,27 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The seconds for which an election is kept when this process dies.
 const ELECTION_TTL: i64 = 60;
 
-pub fn lock_command() -> Command {
-    let usage = "NAME [PROGRAM [ARGUMENT]...]";
-    command("lock", usage, "Holds a lock until this command is stopped, or while a program runs")
-        .arg(number("ttl", "10", "Seconds for which the lock stays if this process dies"))
-        .after_help("Arguments that begin with a dash come after two dashes: lock NAME -- ls -l")
+/// Holds a lock until this command is stopped, or while a program runs.
+#[derive(Args)]
+#[command(
+    after_help = "Arguments that begin with a dash come after two dashes: lock NAME -- ls -l"
+)]
+pub struct Lock {
+    #[arg(value_name = "NAME [PROGRAM [ARGUMENT]...]", value_parser = bytes())]
+    words: Vec<Bytes>,
+    /// Seconds for which the lock stays if this process dies.
+    #[arg(long, default_value_t = 10)]
+    ttl: i64,
 }
 
-pub fn elect_command() -> Command {
-    let listen = Arg::new("listen").short('l').long("listen").action(ArgAction::SetTrue);
-    command("elect", "NAME [VALUE]", "Takes part in an election, or prints who leads")
-        .arg(listen.help("Print each leader, without taking part"))
+/// Takes part in an election, or prints who leads.
+#[derive(Args)]
+pub struct Elect {
+    #[arg(value_name = "NAME [VALUE]", value_parser = bytes())]
+    words: Vec<Bytes>,
+    /// Print each leader, without taking part.
+    #[arg(long, short)]
+    listen: bool,
 }
 
 /// A lease that is renewed while this process runs.
@@ -80,17 +90,16 @@ async fn show(client: &mut Client, key: &Bytes, lost: &str, output: Output) -> R
     Ok(())
 }
 
-pub async fn lock(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let args = Args(matches);
-    let mut words = args.bytes().into_iter();
+pub async fn lock(args: Lock, options: &Options) -> Result<()> {
+    let mut words = args.words.into_iter();
     let Some(name) = words.next() else {
         let text = "lock takes a lock name argument and an optional command to execute";
         return Err(Failure::misuse(text));
     };
     options.output.refuse_table()?;
-    let program: Vec<String> = args.words().split_off(1);
+    let program: Vec<String> = words.map(|word| lossy(&word)).collect();
     let mut client = options.connect().await?;
-    let mut session = Session::begin(&client, args.number("ttl")).await?;
+    let mut session = Session::begin(&client, args.ttl).await?;
     let request = client.request(LockRequest { name, lease: session.lease });
     let mut locks = LockClient::new(client.channel());
     let locked = tokio::select! {
@@ -153,8 +162,8 @@ async fn run(program: &[String], key: &Bytes, revision: i64) -> Result<()> {
     Err(Failure::new(u8::try_from(status.code().unwrap_or(1)).unwrap_or(ERROR), text))
 }
 
-pub async fn elect(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let (words, listens) = (Args(matches).bytes(), matches.get_flag("listen"));
+pub async fn elect(args: Elect, options: &Options) -> Result<()> {
+    let (words, listens) = (args.words, args.listen);
     let refusal = match words.len() {
         1 if !listens => "no proposal argument but -l not set",
         2 if listens => "proposal given but -l is set",

@@ -37,11 +37,11 @@ mod usage;
 mod watch;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgMatches, Command};
+use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
 use clap_complete::Shell;
-use detcd_proto::ETCD_VERSION;
 use failure::{Failure, Result};
 use options::Options;
+use snapshot::Snapshot;
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -111,140 +111,132 @@ fn own_name() -> String {
     known.unwrap_or(NAME).to_string()
 }
 
+/// Reads and writes keys, and looks after a cluster.
+#[derive(Parser)]
+#[command(name = NAME, infer_subcommands = true, after_help = OPTIONS_HINT)]
+enum Cli {
+    Get(keys::Get),
+    Put(keys::Put),
+    Del(keys::Del),
+    Txn(txn::Txn),
+    Watch(watch::Watch),
+    #[command(subcommand)]
+    Lease(lease::Lease),
+    Compaction(keys::Compaction),
+    Lock(lock::Lock),
+    Elect(lock::Elect),
+    #[command(subcommand)]
+    Member(cluster::Members),
+    Endpoint(endpoint::Endpoint),
+    #[command(subcommand)]
+    Alarm(endpoint::Alarm),
+    Defrag(endpoint::Defrag),
+    #[command(subcommand)]
+    Snapshot(Snapshot),
+    MoveLeader(cluster::MoveLeader),
+    #[command(subcommand)]
+    Downgrade(cluster::Downgrade),
+    #[command(subcommand)]
+    Auth(access::Auth),
+    #[command(subcommand)]
+    User(access::User),
+    #[command(subcommand)]
+    Role(access::Role),
+    #[command(subcommand)]
+    Check(check::Check),
+    MakeMirror(mirror::MakeMirror),
+    Backup(backup::Backup),
+    Doctor(doctor::Doctor),
+    Top(top::Top),
+    Du(usage::Du),
+    History(history::History),
+    /// Prints a script that lets a shell complete the commands.
+    #[command(after_help = "For bash: source <(detcdctl completion bash)")]
+    Completion {
+        #[arg(value_name = "shell")]
+        shell: Shell,
+    },
+    /// Prints the options of all commands.
+    Options,
+    /// Prints the version.
+    Version,
+}
+
 fn command() -> Command {
-    let snapshots =
-        vec![snapshot::save_command(), backups::status_command(), backups::restore_command()];
-    let snapshot = args::group("snapshot", "Makes backups, and restores them", snapshots);
-    let completion = Command::new("completion")
-        .about("Prints a script that lets a shell complete the commands")
-        .arg(Arg::new("shell").required(true).value_parser(clap::value_parser!(Shell)))
-        .after_help("For bash: source <(detcdctl completion bash)");
-    let command = Command::new(NAME)
-        .about("Reads and writes keys, and looks after a cluster")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .infer_subcommands(true)
-        .args_override_self(true)
-        .disable_help_subcommand(false)
-        .args(options::args(false))
-        .after_help(OPTIONS_HINT)
-        .subcommands([
-            keys::get_command(),
-            keys::put_command(),
-            keys::del_command(),
-            txn::txn_command(),
-            watch::watch_command(),
-            lease::lease_command(),
-            keys::compaction_command(),
-            lock::lock_command(),
-            lock::elect_command(),
-            cluster::member_command(),
-            endpoint::endpoint_command(),
-            endpoint::alarm_command(),
-            endpoint::defrag_command(),
-            snapshot,
-            cluster::move_leader_command(),
-            cluster::downgrade_command(),
-            access::auth_command(),
-            access::user_command(),
-            access::role_command(),
-            check::check_command(),
-            mirror::mirror_command(),
-            backup::backup_command(),
-            doctor::doctor_command(),
-            top::top_command(),
-            usage::usage_command(),
-            history::history_command(),
-            completion,
-            Command::new("options").about("Prints the options of all commands"),
-            Command::new("version").about("Prints the version"),
-        ]);
+    let options = options::args().into_iter().map(|arg| arg.hide(true));
+    let command = args::go_style(Cli::command()).args(options);
     let overview = overview(&command);
     command.help_template(overview)
 }
 
 fn run() -> Result<()> {
-    if matches!(&own_name()[..], "etcdutl" | "detcdutl") {
-        return files::run(own_name());
-    }
-    let matches =
-        match command().name(own_name()).try_get_matches_from(args::command_first(command())) {
-            Ok(matches) => matches,
-            Err(error) => return refuse(&error),
-        };
-    let (name, matches) = matches.subcommand().expect("it is required");
-    match name {
-        "completion" => {
-            let shell = *matches.get_one::<Shell>("shell").expect("it is required");
-            clap_complete::generate(shell, &mut command(), own_name(), &mut std::io::stdout());
-            return Ok(());
-        }
-        "options" => {
-            let all = Command::new("options").args(options::args(true)).disable_help_flag(true);
-            let text = all.help_template("{all-args}").render_help();
-            println!("These options can be given with any command:\n\n{text}");
-            return Ok(());
-        }
-        "version" => {
-            if own_name() == NAME {
-                println!("{NAME} version: {}", env!("CARGO_PKG_VERSION"));
-            }
-            let api = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(api, _)| api);
-            println!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}");
-            return Ok(());
-        }
-        _ => {}
-    }
-    let innermost = innermost(matches);
-    if let ("snapshot", Some((verb @ ("status" | "restore"), args))) = (name, matches.subcommand())
-    {
-        return files::on_backup(verb, args, options::last_text(innermost, "write-out"));
-    }
-    let options = Options::read(innermost)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let outcome = runtime.block_on(dispatch(name, matches, &options));
+    if matches!(&own_name()[..], "etcdutl" | "detcdutl") {
+        return runtime.block_on(files::run(own_name()));
+    }
+    let parser = command().name(own_name());
+    let words = args::command_first(&parser);
+    let matches = match parser.try_get_matches_from(words) {
+        Ok(matches) => matches,
+        Err(error) => return refuse(&error),
+    };
+    let cli = Cli::from_arg_matches(&matches).map_err(Failure::of)?;
+    let outcome = runtime.block_on(dispatch(cli, &matches));
     // A read of the input can't be stopped.
     runtime.shutdown_background();
     outcome
 }
 
-/// The matches of the last command in `member list`, which know all options.
-fn innermost(matches: &ArgMatches) -> &ArgMatches {
-    matches.subcommand().map_or(matches, |(_, inner)| innermost(inner))
-}
-
-async fn dispatch(name: &str, matches: &ArgMatches, options: &Options) -> Result<()> {
-    match name {
-        "get" => keys::get(matches, options).await,
-        "put" => keys::put(matches, options).await,
-        "del" => keys::del(matches, options).await,
-        "txn" => txn::txn(matches, options).await,
-        "watch" => watch::watch(matches, options).await,
-        "lease" => lease::run(matches, options).await,
-        "compaction" => keys::compaction(matches, options).await,
-        "lock" => lock::lock(matches, options).await,
-        "elect" => lock::elect(matches, options).await,
-        "member" => cluster::member(matches, options).await,
-        "endpoint" => endpoint::endpoint(matches, options).await,
-        "alarm" => endpoint::alarm(matches, options).await,
-        "defrag" => endpoint::defrag(matches, options).await,
-        "snapshot" => {
-            let (_, matches) = matches.subcommand().expect("it is required");
-            snapshot::save(matches, options).await
+async fn dispatch(cli: Cli, matches: &ArgMatches) -> Result<()> {
+    let options = || Options::read(matches);
+    match cli {
+        Cli::Get(args) => keys::get(args, &options()?).await,
+        Cli::Put(args) => keys::put(args, &options()?).await,
+        Cli::Del(args) => keys::del(args, &options()?).await,
+        Cli::Txn(args) => txn::txn(args, &options()?).await,
+        Cli::Watch(args) => watch::watch(args, &options()?).await,
+        Cli::Lease(args) => lease::run(args, &options()?).await,
+        Cli::Compaction(args) => keys::compaction(args, &options()?).await,
+        Cli::Lock(args) => lock::lock(args, &options()?).await,
+        Cli::Elect(args) => lock::elect(args, &options()?).await,
+        Cli::Member(args) => cluster::member(args, &options()?).await,
+        Cli::Endpoint(args) => endpoint::endpoint(args, &options()?).await,
+        Cli::Alarm(args) => endpoint::alarm(args, &options()?).await,
+        Cli::Defrag(args) => endpoint::defrag(args, &options()?).await,
+        Cli::MoveLeader(args) => cluster::move_leader(args, &options()?).await,
+        Cli::Downgrade(args) => cluster::downgrade(args, &options()?).await,
+        Cli::Auth(args) => access::authentication(args, &options()?).await,
+        Cli::User(args) => access::user(args, &options()?).await,
+        Cli::Role(args) => access::role(args, &options()?).await,
+        Cli::Check(args) => check::check(args, &options()?).await,
+        Cli::MakeMirror(args) => mirror::mirror(args, &options()?).await,
+        Cli::Backup(args) => backup::backup(args, &options()?).await,
+        Cli::Doctor(args) => doctor::doctor(args, &options()?).await,
+        Cli::Top(args) => top::top(args, &options()?).await,
+        Cli::Du(args) => usage::usage(args, &options()?).await,
+        Cli::History(args) => history::history(args, &options()?).await,
+        Cli::Snapshot(Snapshot::Save { words }) => snapshot::save(words, &options()?).await,
+        Cli::Snapshot(Snapshot::File(args)) => {
+            let format = options::last_text(matches, "write_out");
+            backups::snapshot(args, &format).await.map_err(Failure::of)
         }
-        "move-leader" => cluster::move_leader(matches, options).await,
-        "downgrade" => cluster::downgrade(matches, options).await,
-        "auth" => access::authentication(matches, options).await,
-        "user" => access::user(matches, options).await,
-        "role" => access::role(matches, options).await,
-        "check" => check::check(matches, options).await,
-        "make-mirror" => mirror::mirror(matches, options).await,
-        "backup" => backup::backup(matches, options).await,
-        "doctor" => doctor::doctor(matches, options).await,
-        "top" => top::top(matches, options).await,
-        "du" => usage::usage(matches, options).await,
-        "history" => history::history(matches, options).await,
-        other => unreachable!("{other} has no code"),
+        Cli::Completion { shell } => {
+            clap_complete::generate(shell, &mut command(), own_name(), &mut std::io::stdout());
+            Ok(())
+        }
+        Cli::Options => {
+            let all = Command::new("options").args(options::args()).disable_help_flag(true);
+            let text = all.help_template("{all-args}").render_help();
+            println!("These options can be given with any command:\n\n{text}");
+            Ok(())
+        }
+        Cli::Version => {
+            if own_name() == NAME {
+                println!("{NAME} version: {}", env!("CARGO_PKG_VERSION"));
+            }
+            files::print_version("etcdctl");
+            Ok(())
+        }
     }
 }
 
@@ -309,6 +301,7 @@ mod tests {
     #[test]
     fn the_help_lists_each_command_once() {
         let command = command();
+        command.clone().debug_assert();
         let all: BTreeSet<&str> = command.get_subcommands().map(Command::get_name).collect();
         let listed: Vec<&str> =
             GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();

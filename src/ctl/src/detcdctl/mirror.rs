@@ -1,11 +1,11 @@
 //! `make-mirror`: copies keys to another cluster, and then every change.
 
-use crate::args::{Args, command, number, switch, text};
+use crate::args::exactly;
 use crate::failure::{Failure, Result};
-use crate::keys::below;
+use crate::keys::{below, exclude};
 use crate::options::{Options, split_user};
 use bytes::Bytes;
-use clap::{ArgMatches, Command};
+use clap::Args;
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
@@ -21,20 +21,44 @@ const PAGE_KEYS: i64 = 1000;
 /// How often the number of copied changes is printed.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
 
-pub fn mirror_command() -> Command {
-    let about = "Copies keys to another cluster until it is stopped, and prints how many";
-    command("make-mirror", "DESTINATION", about)
-        .arg(text("prefix", "", "Only keys that begin with this"))
-        .arg(number("rev", "0", "Copy only the changes from this revision on"))
-        .arg(number("max-txn-ops", "128", "At most so many changes in one transaction"))
-        .arg(text("dest-prefix", "", "Let the copies begin with this instead"))
-        .arg(switch("no-dest-prefix", "Remove the prefix from the copies"))
-        .arg(text("dest-cert", "", "Certificate for the destination"))
-        .arg(text("dest-key", "", "Private key of this certificate"))
-        .arg(text("dest-cacert", "", "Authorities that the destination's certificate is signed by"))
-        .arg(switch("dest-insecure-transport", "Use TLS only for https, or if a file is given"))
-        .arg(text("dest-user", "", "User at the destination, as NAME or NAME:PASSWORD"))
-        .arg(text("dest-password", "", "Password of this user"))
+/// Copies keys to another cluster until it is stopped, and prints how many.
+#[derive(Args)]
+pub struct MakeMirror {
+    #[arg(value_name = "DESTINATION")]
+    words: Vec<String>,
+    /// Only keys that begin with this.
+    #[arg(long, default_value = "")]
+    prefix: String,
+    /// Copy only the changes from this revision on.
+    #[arg(long, default_value_t = 0)]
+    rev: i64,
+    /// At most so many changes in one transaction.
+    #[arg(long, default_value_t = 128)]
+    max_txn_ops: i64,
+    /// Let the copies begin with this instead.
+    #[arg(long, default_value = "")]
+    dest_prefix: String,
+    /// Remove the prefix from the copies.
+    #[arg(long)]
+    no_dest_prefix: bool,
+    /// Certificate for the destination.
+    #[arg(long, default_value = "")]
+    dest_cert: String,
+    /// Private key of this certificate.
+    #[arg(long, default_value = "")]
+    dest_key: String,
+    /// CAs that the destination's certificate is signed by.
+    #[arg(long, default_value = "")]
+    dest_cacert: String,
+    /// Use TLS only for https, or if a file is given.
+    #[arg(long, default_value_t = true)]
+    dest_insecure_transport: bool,
+    /// User at the destination, as NAME or NAME:PASSWORD.
+    #[arg(long, default_value = "")]
+    dest_user: String,
+    /// Password of this user.
+    #[arg(long, default_value = "")]
+    dest_password: String,
 }
 
 /// The other cluster, and the names of the copies there.
@@ -46,36 +70,30 @@ struct Mirror {
     copied: Arc<AtomicU64>,
 }
 
-pub async fn mirror(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let args = Args(matches);
-    let address = args.only_word("make-mirror takes one destination argument")?;
-    let (prefix, to) = (args.text("prefix"), args.text("dest-prefix"));
-    if args.is("no-dest-prefix") && !to.is_empty() {
-        let text =
-            "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
-        return Err(Failure::misuse(text));
-    }
-    let text = |name: &str| args.text(name).to_string();
+pub async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
+    let [address] = exactly(args.words, "make-mirror takes one destination argument")?;
+    let (prefix, to) = (&args.prefix, &args.dest_prefix);
+    exclude(args.no_dest_prefix && !to.is_empty(), "dest-prefix", "no-dest-prefix")?;
     let (user, password) =
-        split_user(text("dest-user"), text("dest-password"), "Destination Password: ")?;
+        split_user(args.dest_user, args.dest_password, "Destination Password: ")?;
     let there = Config {
         endpoints: vec![address],
-        cert: text("dest-cert"),
-        key: text("dest-key"),
-        cacert: text("dest-cacert"),
-        insecure_transport: args.given::<bool>("dest-insecure-transport").is_none_or(|on| *on),
+        cert: args.dest_cert,
+        key: args.dest_key,
+        cacert: args.dest_cacert,
+        insecure_transport: args.dest_insecure_transport,
         user,
         password,
         token: String::new(),
         ..options.client.clone()
     };
-    let to = if args.is("no-dest-prefix") || !to.is_empty() { to } else { prefix };
+    let to = if args.no_dest_prefix || !to.is_empty() { to } else { prefix };
     let copied = Arc::new(AtomicU64::new(0));
     let mut mirror = Mirror {
         client: Client::connect(there).await?,
         from: prefix.to_string().into(),
         to: to.to_string().into(),
-        ops_max: usize::try_from(args.number("max-txn-ops")).unwrap_or(0).max(1),
+        ops_max: usize::try_from(args.max_txn_ops).unwrap_or(0).max(1),
         copied: copied.clone(),
     };
     tokio::spawn(async move {
@@ -85,7 +103,7 @@ pub async fn mirror(matches: &ArgMatches, options: &Options) -> Result<()> {
         }
     });
     let mut client = options.connect().await?;
-    let next = match args.number("rev") {
+    let next = match args.rev {
         revision if revision > 1 => revision,
         _ => mirror.copy_all(&mut client).await? + 1,
     };

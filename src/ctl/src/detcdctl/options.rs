@@ -1,102 +1,105 @@
 //! The options that every command has: the cluster to talk to, the user, and the form of the
 //! output. What the command line does not give comes from variables such as `ETCDCTL_ENDPOINTS`.
 
-use crate::args::parse_bool;
+use crate::args::go_style;
 use crate::failure::{BAD_FEATURE, Failure, Result};
 use crate::output::{Format, Output};
+use clap::error::ContextKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches, Parser, value_parser};
 use detcd_client::{Client, Config, Rpc};
-use detcd_config::duration;
 use std::env;
+use std::error::Error;
 use std::time::Duration;
 
-/// One option: its name, its default, and its help.
-struct Global {
-    name: &'static str,
-    short: Option<char>,
-    default: &'static str,
-    kind: Kind,
-    help: &'static str,
+#[derive(Parser)]
+struct Flags {
+    /// Addresses of members, separated by commas.
+    #[arg(long, default_value = "127.0.0.1:2379")]
+    endpoints: Vec<String>,
+    /// Form of the output: simple, json, fields, table or protobuf.
+    #[arg(long, short, default_value = "simple")]
+    write_out: String,
+    /// Print keys, values and ids in hexadecimal.
+    #[arg(long)]
+    hex: bool,
+    /// User, as NAME or NAME:PASSWORD; asks for a password that is missing.
+    #[arg(long, default_value = "")]
+    user: String,
+    /// Password of the user.
+    #[arg(long, default_value = "")]
+    password: String,
+    /// Token of a user (JWT), instead of a name and a password.
+    #[arg(long, default_value = "")]
+    auth_jwt_token: String,
+    /// Trust servers whose certificates are signed by the CAs in this file.
+    #[arg(long)]
+    cacert: Option<String>,
+    /// Show this certificate to the server.
+    #[arg(long)]
+    cert: Option<String>,
+    /// Private key of the certificate.
+    #[arg(long)]
+    key: Option<String>,
+    /// Trust any certificate of the server (for tests only).
+    #[arg(long)]
+    insecure_skip_tls_verify: bool,
+    /// Use TLS only for https endpoints, or if a certificate is given.
+    #[arg(long, default_value_t = true)]
+    insecure_transport: bool,
+    /// Limit for a short command.
+    #[arg(long, default_value = "5s", value_parser = duration)]
+    command_timeout: Duration,
+    /// Limit for one attempt to connect.
+    #[arg(long, default_value = "2s", value_parser = duration)]
+    dial_timeout: Duration,
+    /// Check a connection that was silent for so long.
+    #[arg(long, default_value = "2s", value_parser = duration)]
+    keepalive_time: Duration,
+    /// Close a connection that does not answer this check.
+    #[arg(long, default_value = "6s", value_parser = duration)]
+    keepalive_timeout: Duration,
+    /// Limit for the size of a request; 0 for 2 MiB.
+    #[arg(long, default_value_t = 0, value_parser = size)]
+    max_request_bytes: usize,
+    /// Limit for the size of a response; 0 for 2 GiB.
+    #[arg(long, default_value_t = 0, value_parser = size)]
+    max_recv_bytes: usize,
+    /// Print the options, and each attempt to connect.
+    #[arg(long)]
+    debug: bool,
+    /// Not supported: use --endpoints.
+    #[arg(long, short, hide = true, default_value = "")]
+    discovery_srv: String,
+    /// Not supported: use --endpoints.
+    #[arg(long, hide = true)]
+    discovery_srv_name: Option<String>,
+    /// Ignored, whatever its value is.
+    #[arg(long, hide = true, default_value_t = true)]
+    insecure_discovery: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Text,
-    Switch,
+fn duration(text: &str) -> std::result::Result<Duration, String> {
+    detcd_config::duration::parse(text).ok_or_else(|| format!("time: invalid duration {text:?}"))
 }
 
-const fn text(name: &'static str, default: &'static str, help: &'static str) -> Global {
-    Global { name, short: None, default, kind: Kind::Text, help }
+fn size(text: &str) -> std::result::Result<usize, &'static str> {
+    text.parse().map_err(|_| "not a size")
 }
-
-const fn switch(name: &'static str, default: &'static str, help: &'static str) -> Global {
-    Global { name, short: None, default, kind: Kind::Switch, help }
-}
-
-const GLOBALS: [Global; 21] = [
-    text("endpoints", "127.0.0.1:2379", "Addresses of members, separated by commas"),
-    Global {
-        short: Some('w'),
-        ..text("write-out", "simple", "Form of the output: simple, json, fields, table or protobuf")
-    },
-    switch("hex", "false", "Print keys, values and ids in hexadecimal"),
-    text("user", "", "User, as NAME or NAME:PASSWORD; asks for a password that is missing"),
-    text("password", "", "Password of the user"),
-    text("auth-jwt-token", "", "Token of a user (JWT), instead of a name and a password"),
-    text(
-        "cacert",
-        "",
-        "Trust servers whose certificates are signed by the authorities in this file",
-    ),
-    text("cert", "", "Show this certificate to the server"),
-    text("key", "", "Private key of the certificate"),
-    switch(
-        "insecure-skip-tls-verify",
-        "false",
-        "Trust any certificate of the server (for tests only)",
-    ),
-    switch(
-        "insecure-transport",
-        "true",
-        "Use TLS only for https endpoints, or if a certificate is given",
-    ),
-    text("command-timeout", "5s", "Limit for a short command"),
-    text("dial-timeout", "2s", "Limit for one attempt to connect"),
-    text("keepalive-time", "2s", "Check a connection that was silent for so long"),
-    text("keepalive-timeout", "6s", "Close a connection that does not answer this check"),
-    text("max-request-bytes", "0", "Limit for the size of a request; 0 for 2 MiB"),
-    text("max-recv-bytes", "0", "Limit for the size of an answer; 0 for 2 GiB"),
-    switch("debug", "false", "Print the options, and each attempt to connect"),
-    Global { short: Some('d'), ..text("discovery-srv", "", "Not supported: use --endpoints") },
-    text("discovery-srv-name", "", "Not supported: use --endpoints"),
-    switch("insecure-discovery", "true", "Not supported: use --endpoints"),
-];
 
 /// Options whose values are shown to nobody.
-const SECRETS: [&str; 3] = ["user", "password", "auth-jwt-token"];
+const SECRETS: [&str; 3] = ["user", "password", "auth_jwt_token"];
 
 /// Variables with the same prefix that are no options.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-/// The arguments for clap. They are accepted before and after the name of a command. Only the
-/// command `options` lists them.
-pub fn args(are_shown: bool) -> impl Iterator<Item = Arg> {
-    GLOBALS.iter().map(move |global| {
-        let arg = Arg::new(global.name).long(global.name).help(global.help).global(true);
-        let arg = arg.allow_hyphen_values(true).hide(!are_shown);
-        let arg = if let Some(short) = global.short { arg.short(short) } else { arg };
-        let arg = if global.help.starts_with("Not ") { arg.hide(true) } else { arg };
-        match global.kind {
-            Kind::Text if global.default.is_empty() => arg.value_name("TEXT"),
-            Kind::Text => arg.value_name("TEXT").default_value(global.default),
-            Kind::Switch => {
-                let arg = arg.num_args(0..=1).require_equals(true).default_missing_value("true");
-                arg.value_name("BOOL").default_value(global.default)
-            }
-        }
-        .action(ArgAction::Append)
-    })
+/// The flags, to be accepted before and after the name of any command. Their values stay texts
+/// until `Options::read`, so that an invalid one does not stop a command that needs none.
+pub fn args() -> Vec<Arg> {
+    let unchecked = |arg: &Arg| {
+        arg.clone().global(true).action(ArgAction::Append).value_parser(value_parser!(String))
+    };
+    go_style(Flags::command()).get_arguments().map(unchecked).collect()
 }
 
 /// The value of each option.
@@ -123,64 +126,84 @@ impl Options {
     }
 
     pub fn read(matches: &ArgMatches) -> Result<Options> {
-        let given = Given(matches);
-        if given.switch("debug")? {
-            for global in &GLOBALS {
-                let shown = match given.text(global.name) {
-                    text if !text.is_empty() && SECRETS.contains(&global.name) => "***".into(),
-                    text => text,
-                };
-                eprintln!("{}={shown}", variable(global.name));
+        let flags = parse(matches)?;
+        if flags.debug {
+            for id in args().iter().map(|arg| arg.get_id().as_str()) {
+                let text = last_text(matches, id);
+                let is_secret = !text.is_empty() && SECRETS.contains(&id);
+                eprintln!("{}={}", variable(id), if is_secret { "***" } else { &text });
             }
         }
         warn_of_unknown_variables();
-        if !given.text("discovery-srv").is_empty() {
-            return Err(Failure::new(
-                BAD_FEATURE,
-                "--discovery-srv is not supported: name the members with --endpoints",
-            ));
+        if !flags.discovery_srv.is_empty() {
+            let text = "--discovery-srv is not supported: name the members with --endpoints";
+            return Err(Failure::new(BAD_FEATURE, text));
         }
-        for name in ["cert", "key", "cacert"] {
-            if given.is_given(name) && given.text(name).is_empty() {
-                return Err(Failure::misuse(format!("empty string is passed to --{name} option")));
-            }
-        }
-        let endpoints = given.list("endpoints");
-        let size = |name: &str, default: usize| {
-            let text = given.text(name);
-            let size = text.parse::<usize>().map_err(|_| given.invalid(name, "not a size"));
-            size.map(|size| if size == 0 { default } else { size })
+        let file = |name: &str, path: Option<String>| match path.as_deref() {
+            Some("") => Err(Failure::misuse(format!("empty string is passed to --{name} option"))),
+            _ => Ok(path.unwrap_or_default()),
         };
-        let (user, password) =
-            split_user(given.text("user"), given.text("password"), "Password: ")?;
-        let format = Format::parse(&given.text("write-out"))?;
-        let output = Output { format, hex: given.switch("hex")? };
-        let client = Config {
-            endpoints,
-            user,
-            password,
-            token: given.text("auth-jwt-token"),
-            cacert: given.text("cacert"),
-            cert: given.text("cert"),
-            key: given.text("key"),
-            insecure_skip_tls_verify: given.switch("insecure-skip-tls-verify")?,
-            insecure_transport: given.switch("insecure-transport")?,
-            command_timeout: given.duration("command-timeout")?,
-            dial_timeout: given.duration("dial-timeout")?,
-            keepalive_time: given.duration("keepalive-time")?,
-            keepalive_timeout: given.duration("keepalive-timeout")?,
-            max_request_bytes: size("max-request-bytes", 2 << 20)?,
-            max_recv_bytes: size("max-recv-bytes", i32::MAX as usize)?,
+        let endpoints = flags.endpoints.iter().flat_map(|list| list.split(',')).map(str::trim);
+        let or_default = |size, default| if size == 0 { default } else { size };
+        let mut client = Config {
+            endpoints: endpoints.filter(|one| !one.is_empty()).map(str::to_string).collect(),
+            token: flags.auth_jwt_token,
+            cert: file("cert", flags.cert)?,
+            key: file("key", flags.key)?,
+            cacert: file("cacert", flags.cacert)?,
+            insecure_skip_tls_verify: flags.insecure_skip_tls_verify,
+            insecure_transport: flags.insecure_transport,
+            command_timeout: flags.command_timeout,
+            dial_timeout: flags.dial_timeout,
+            keepalive_time: flags.keepalive_time,
+            keepalive_timeout: flags.keepalive_timeout,
             on_warning: |line| eprintln!("Warning: {line}"),
-            on_dial: if given.switch("debug")? { |line| eprintln!("{line}") } else { |_| {} },
+            on_dial: if flags.debug { |line| eprintln!("{line}") } else { |_| {} },
+            ..Config::default()
         };
-        Ok(Options { client, output, limits_long_commands: given.is_given("command-timeout") })
+        client.max_request_bytes = or_default(flags.max_request_bytes, client.max_request_bytes);
+        client.max_recv_bytes = or_default(flags.max_recv_bytes, client.max_recv_bytes);
+        (client.user, client.password) = split_user(flags.user, flags.password, "Password: ")?;
+        let output = Output { format: Format::parse(&flags.write_out)?, hex: flags.hex };
+        Ok(Options { client, output, limits_long_commands: is_given(matches, "command_timeout") })
     }
 }
 
-/// The value of a single option, for commands without a server.
-pub fn last_text(matches: &ArgMatches, name: &str) -> String {
-    Given(matches).text(name)
+/// Parses the texts of all flags. Errors are worded as in Go.
+fn parse(matches: &ArgMatches) -> Result<Flags> {
+    let command = go_style(Flags::command()).no_binary_name(true);
+    let mut words = Vec::new();
+    for arg in command.get_arguments().filter(|arg| arg.get_id() != "insecure_discovery") {
+        let (id, long) = (arg.get_id().as_str(), arg.get_long().expect("each flag has one"));
+        // A flag that is repeated replaces the one before, but endpoints add up.
+        let texts = texts(matches, id);
+        let first = if id == "endpoints" { 0 } else { texts.len().saturating_sub(1) };
+        words.extend(texts[first..].iter().map(|text| format!("--{long}={text}")));
+    }
+    let parsed = command.try_get_matches_from(words);
+    parsed.and_then(|matches| Flags::from_arg_matches(&matches)).map_err(|error| {
+        let part = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+        let (usage, value) = (part(ContextKind::InvalidArg), part(ContextKind::InvalidValue));
+        let flag = usage.split([' ', '[']).next().unwrap_or_default();
+        let reason = error.source().map(ToString::to_string).unwrap_or_default();
+        Failure::of(format!("invalid argument {value:?} for {flag:?} flag: {reason}"))
+    })
+}
+
+fn is_given(matches: &ArgMatches, id: &str) -> bool {
+    matches.value_source(id) == Some(ValueSource::CommandLine)
+}
+
+/// The values of a flag: from the command line, else from its variable, else its default.
+fn texts(matches: &ArgMatches, id: &str) -> Vec<String> {
+    match env::var(variable(id)) {
+        Ok(value) if !value.is_empty() && !is_given(matches, id) => vec![value],
+        _ => matches.get_many(id).unwrap_or_default().cloned().collect(),
+    }
+}
+
+pub fn last_text(matches: &ArgMatches, id: &str) -> String {
+    texts(matches, id).pop().unwrap_or_default()
 }
 
 /// Splits `NAME:PASSWORD`, and asks for a password that is missing.
@@ -194,62 +217,14 @@ pub fn split_user(user: String, password: String, prompt: &str) -> Result<(Strin
     }
 }
 
-/// Finds the value of an option: on the command line, in a variable, or its default.
-struct Given<'a>(&'a ArgMatches);
-
-impl Given<'_> {
-    fn is_given(&self, name: &str) -> bool {
-        self.0.value_source(name) == Some(ValueSource::CommandLine)
-    }
-
-    fn values(&self, name: &str) -> Vec<String> {
-        let all = || self.0.get_many::<String>(name).unwrap_or_default().cloned().collect();
-        if self.is_given(name) {
-            return all();
-        }
-        match env::var(variable(name)) {
-            Ok(value) if !value.is_empty() => vec![value],
-            _ => all(),
-        }
-    }
-
-    /// The last value: a flag that is repeated replaces the one before.
-    fn text(&self, name: &str) -> String {
-        self.values(name).pop().unwrap_or_default()
-    }
-
-    fn list(&self, name: &str) -> Vec<String> {
-        let values = self.values(name);
-        let parts = values.iter().flat_map(|value| value.split(',')).map(str::trim);
-        parts.filter(|part| !part.is_empty()).map(str::to_string).collect()
-    }
-
-    fn switch(&self, name: &str) -> Result<bool> {
-        parse_bool(&self.text(name)).map_err(|reason| self.invalid(name, &reason))
-    }
-
-    fn duration(&self, name: &str) -> Result<Duration> {
-        let text = self.text(name);
-        let wrong = || format!("time: invalid duration {text:?}");
-        duration::parse(&text).ok_or_else(|| self.invalid(name, &wrong()))
-    }
-
-    fn invalid(&self, name: &str, reason: &str) -> Failure {
-        let value = self.text(name);
-        Failure::of(format!("invalid argument {value:?} for \"--{name}\" flag: {reason}"))
-    }
-}
-
-fn variable(option: &str) -> String {
-    format!("ETCDCTL_{}", option.replace('-', "_").to_uppercase())
+fn variable(id: &str) -> String {
+    format!("ETCDCTL_{}", id.to_uppercase())
 }
 
 /// A variable with a misspelled name would have no effect.
 fn warn_of_unknown_variables() {
-    let known = |name: &str| {
-        OTHER_VARIABLES.contains(&name)
-            || GLOBALS.iter().any(|global| variable(global.name) == name)
-    };
+    let flags: Vec<String> = args().iter().map(|arg| variable(arg.get_id().as_str())).collect();
+    let known = |name: &str| OTHER_VARIABLES.contains(&name) || flags.iter().any(|one| one == name);
     for (name, _) in env::vars_os() {
         let name = name.to_string_lossy();
         if name.starts_with("ETCDCTL_") && !known(&name) {

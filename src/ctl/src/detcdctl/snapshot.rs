@@ -1,10 +1,11 @@
 //! `snapshot save`: writes a backup to a file.
 
-use crate::args::{Args, command};
+use crate::args::exactly;
+use crate::backups;
 use crate::failure::{Failure, INTERRUPTED, Result, with_timeout};
 use crate::options::Options;
 use crate::progress::Progress;
-use clap::{ArgMatches, Command};
+use clap::Subcommand;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::SnapshotRequest;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -17,12 +18,20 @@ use std::path::Path;
 const CHECKSUM_BYTES: u64 = 32;
 const SECTOR_BYTES: u64 = 512;
 
-pub fn save_command() -> Command {
-    command("save", "FILE", "Writes a backup of one member to a file")
+/// Makes backups, and restores them.
+#[derive(Subcommand)]
+pub enum Snapshot {
+    /// Writes a backup of one member to a file.
+    Save {
+        #[arg(value_name = "FILE")]
+        words: Vec<String>,
+    },
+    #[command(flatten)]
+    File(backups::Snapshot),
 }
 
-pub async fn save(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let path = Args(matches).only_word("snapshot save expects one argument <filename>")?;
+pub async fn save(words: Vec<String>, options: &Options) -> Result<()> {
+    let [path] = exactly(words, "snapshot save expects one argument <filename>")?;
     if options.client.endpoints.len() != 1 {
         let endpoints = options.client.endpoints.join(" ");
         let text =

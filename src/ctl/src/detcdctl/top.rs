@@ -1,6 +1,6 @@
 //! `top`: a cluster as it works, drawn again each second.
 
-use crate::args::{Args, command, number, switch};
+use crate::args::exactly;
 use crate::backups::table::size;
 use crate::failure::{Failure, Result};
 use crate::metrics::{Histogram, Metrics};
@@ -9,7 +9,7 @@ use crate::options::Options;
 use crate::output::{Format, print};
 use crate::probe::{Seen, Unreached, look};
 use bytes::Bytes;
-use clap::{ArgMatches, Command};
+use clap::Args;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 use detcd_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
@@ -23,13 +23,21 @@ const BAR: usize = 20;
 /// Parts of a name that are told apart: `/registry/pods/` has three.
 const PARTS: usize = 3;
 
-pub fn top_command() -> Command {
-    command("top", "", "Shows members, load, latencies and the busiest keys, each second")
-        .arg(number("interval", "1", "Seconds between two looks"))
-        .arg(switch("once", "Print a single interval, without colours"))
-        .after_help(
-            "To see the busiest keys it watches all of them, so it needs permission to read them.",
-        )
+/// Shows members, load, latencies and the busiest keys, each second.
+#[derive(Args)]
+#[command(
+    after_help = "To see the busiest keys it watches all of them, so it needs permission to \
+                  read them."
+)]
+pub struct Top {
+    #[arg(hide = true)]
+    words: Vec<String>,
+    /// Seconds between two samples.
+    #[arg(long, default_value_t = 1)]
+    interval: i64,
+    /// Print a single interval, without colours.
+    #[arg(long)]
+    once: bool,
 }
 
 /// The counters of one member at one moment.
@@ -67,13 +75,12 @@ impl Counted {
 /// Changes of keys since the last look, by the beginning of their names.
 type Changes = Arc<Mutex<BTreeMap<Vec<u8>, u64>>>;
 
-pub async fn top(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let args = Args(matches);
-    args.no_words("top takes no arguments: name the members with --endpoints")?;
+pub async fn top(args: Top, options: &Options) -> Result<()> {
+    let [] = exactly(args.words, "top takes no arguments: name the members with --endpoints")?;
     let forms = [Format::Json, Format::Table, Format::Fields, Format::Protobuf];
     options.output.refuse(&forms)?;
-    let pause = Duration::from_secs(u64::try_from(args.number("interval")).unwrap_or(0).max(1));
-    let once = args.is("once") || !std::io::stdout().is_terminal();
+    let pause = Duration::from_secs(u64::try_from(args.interval).unwrap_or(0).max(1));
+    let once = args.once || !std::io::stdout().is_terminal();
     let changes = Changes::default();
     let refusal = Arc::new(Mutex::new(String::new()));
     tokio::spawn(count_changes(options.clone(), changes.clone(), refusal.clone()));

@@ -5,14 +5,14 @@
 //! (`compares:`, `success:`, `failure:`); then empty lines have no meaning, and the input may end
 //! after any section.
 
-use crate::args::{Args, command, parse_words};
+use crate::args::{exactly, parse_words};
 use crate::failure::{BAD_INPUT, Failure, Result};
 use crate::keys;
 use crate::options::Options;
 use crate::output::simple::Texts;
 use crate::quoting::{split, unquote};
 use bytes::Bytes;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Args, Parser};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
@@ -34,22 +34,29 @@ each part:
 The parts of a key that can be compared: version, create, mod, value, lease.
 The operations: get, put, del, with the options that these commands have.";
 
-pub fn txn_command() -> Command {
-    command("txn", "", "Runs several operations at once, depending on comparisons")
-        .arg(
-            Arg::new("interactive")
-                .short('i')
-                .long("interactive")
-                .action(ArgAction::SetTrue)
-                .help("Say which part comes next"),
-        )
-        .after_help(EXAMPLE)
+/// Runs several operations at once, depending on comparisons.
+#[derive(Args)]
+#[command(after_help = EXAMPLE)]
+pub struct Txn {
+    #[arg(hide = true)]
+    words: Vec<String>,
+    /// Say which part comes next.
+    #[arg(long, short)]
+    interactive: bool,
 }
 
-pub async fn txn(matches: &ArgMatches, options: &Options) -> Result<()> {
-    Args(matches).no_words("txn command does not accept argument")?;
+#[derive(Parser)]
+#[command(infer_subcommands = true)]
+enum Operation {
+    Get(keys::Get),
+    Put(keys::Put),
+    Del(keys::Del),
+}
+
+pub async fn txn(args: Txn, options: &Options) -> Result<()> {
+    let [] = exactly(args.words, "txn command does not accept argument")?;
     options.output.refuse_table()?;
-    let request = read(&mut std::io::stdin().lock(), matches.get_flag("interactive"))?;
+    let request = read(&mut std::io::stdin().lock(), args.interactive)?;
     let answer = options.call(request).await?;
     let simple = || {
         let mut texts = Texts::new(options.output);
@@ -157,17 +164,11 @@ fn operation(line: &str) -> Result<RequestOp> {
     if words.len() < 2 {
         return Err(wrong(format!("invalid txn compare request: {line}")));
     }
-    let commands = [keys::get_command(), keys::put_command(), keys::del_command()];
-    let parser = Command::new("txn").subcommand_required(true).subcommands(commands);
-    let parser = parser.args_override_self(true).infer_subcommands(true);
     let invalid = |_| wrong(format!("invalid txn request: {line}"));
-    let matches = parse_words(parser, words).map_err(invalid)?;
-    let (name, matches) = matches.subcommand().expect("it is required");
-    let args = Args(matches);
-    let request = match name {
-        "get" => Request::RequestRange(keys::range_request(args)?),
-        "put" => Request::RequestPut(keys::put_request(args, false)?),
-        _ => Request::RequestDeleteRange(keys::delete_request(args)?),
+    let request = match parse_words(words).map_err(invalid)? {
+        Operation::Get(args) => Request::RequestRange(keys::range_request(&args)?),
+        Operation::Put(args) => Request::RequestPut(keys::put_request(args, false)?),
+        Operation::Del(args) => Request::RequestDeleteRange(keys::delete_request(&args)?),
     };
     Ok(RequestOp { request: Some(request) })
 }

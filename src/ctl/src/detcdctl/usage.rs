@@ -1,6 +1,6 @@
 //! `du`: how much space the keys take, by the parts of their names.
 
-use crate::args::{Args, command, number};
+use crate::args::bytes;
 use crate::backups::table::size;
 use crate::failure::{Failure, Result};
 use crate::keys::below;
@@ -8,7 +8,7 @@ use crate::options::Options;
 use crate::output::{Format, json, print};
 use crate::progress::Progress;
 use bytes::Bytes;
-use clap::{ArgMatches, Command};
+use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::RangeRequest;
 use detcd_proto::mvccpb::KeyValue;
@@ -19,11 +19,18 @@ const PAGE_KEYS: i64 = 1000;
 /// How many more parts of a name are looked at: if all keys share a part, the next one is shown.
 const MORE_PARTS: usize = 4;
 
-pub fn usage_command() -> Command {
-    command("du", "[PREFIX]", "Prints how much space keys take, by the parts of their names")
-        .arg(number("depth", "1", "Parts of a name to tell apart, after what all keys share"))
-        .arg(number("limit", "20", "Print only the largest; 0 for all"))
-        .after_help("It reads all values, at a single revision and from a single member.")
+/// Prints how much space keys take, by the parts of their names.
+#[derive(Args)]
+#[command(after_help = "It reads all values, at a single revision and from a single member.")]
+pub struct Du {
+    #[arg(value_name = "[PREFIX]", value_parser = bytes())]
+    words: Vec<Bytes>,
+    /// Parts of a name to tell apart, after what all keys share.
+    #[arg(long, default_value_t = 1)]
+    depth: i64,
+    /// Print only the largest; 0 for all.
+    #[arg(long, default_value_t = 20)]
+    limit: i64,
 }
 
 /// The keys with the same beginning.
@@ -68,15 +75,14 @@ fn shown(all: &Shares, prefix: usize, depth: usize) -> Shares {
     summed
 }
 
-pub async fn usage(matches: &ArgMatches, options: &Options) -> Result<()> {
-    let args = Args(matches);
+pub async fn usage(args: Du, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
-    let prefix = match &args.bytes()[..] {
+    let prefix = match &args.words[..] {
         [] => Bytes::new(),
         [prefix] => prefix.clone(),
         _ => return Err(Failure::misuse("du takes one prefix")),
     };
-    let depth = usize::try_from(args.number("depth")).unwrap_or(0).max(1);
+    let depth = usize::try_from(args.depth).unwrap_or(0).max(1);
     let mut client = options.connect().await?;
     let all = read(&mut client, &prefix, depth + MORE_PARTS).await?;
     let shares = shown(&all, prefix.len(), depth);
@@ -84,7 +90,7 @@ pub async fn usage(matches: &ArgMatches, options: &Options) -> Result<()> {
     shares.values().for_each(|share| sum.add(*share));
     let mut rows: Vec<(&Vec<u8>, &Share)> = shares.iter().collect();
     rows.sort_by_key(|(_, share)| std::cmp::Reverse(share.bytes));
-    let limit = usize::try_from(args.number("limit")).unwrap_or(0);
+    let limit = usize::try_from(args.limit).unwrap_or(0);
     let shown = if limit == 0 { rows.len() } else { limit.min(rows.len()) };
     if options.output.format == Format::Json {
         let rows = rows[..shown].iter().map(|(name, share)| {

@@ -1,6 +1,6 @@
 //! `watch`: prints the changes of keys as they happen, or runs a program for each.
 
-use crate::args::{Args, command, number, parse_words, switch};
+use crate::args::{bytes, parse_words};
 use crate::failure::{BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
 use crate::keys::below;
 use crate::options::Options;
@@ -8,8 +8,7 @@ use crate::output::simple::Texts;
 use crate::output::{Format, Output, json, print};
 use crate::quoting::{quote, split};
 use bytes::Bytes;
-use clap::builder::OsStringValueParser;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::Parser;
 use detcd_client::{Client, Error};
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::Event;
@@ -21,29 +20,29 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::mpsc;
 use tonic::Code;
 
-const PROGRAM: &str = "program";
-
-pub fn watch_command() -> Command {
-    command("watch", "KEY [END]", "Prints changes of a key, or of the keys from KEY up to END")
-        .arg(
-            Arg::new(PROGRAM)
-                .last(true)
-                .num_args(0..)
-                .value_name("PROGRAM [ARGUMENT]...")
-                .value_parser(OsStringValueParser::new())
-                .help("Run this for each change; the variables ETCD_WATCH_... describe it"),
-        )
-        .arg(switch("prefix", "All keys that begin with KEY"))
-        .arg(number("rev", "0", "Begin with the changes of this revision; 0 for new ones only"))
-        .arg(switch("prev-kv", "Print the version before too"))
-        .arg(switch("progress-notify", "Also print from time to time up to where all was seen"))
-        .arg(
-            Arg::new("interactive")
-                .short('i')
-                .long("interactive")
-                .action(ArgAction::SetTrue)
-                .help("Read `watch ...` and `progress` from the input, one a line"),
-        )
+/// Prints changes of a key, or of the keys from KEY up to END.
+#[derive(Parser)]
+pub struct Watch {
+    #[arg(value_name = "KEY [END]", value_parser = bytes())]
+    words: Vec<Bytes>,
+    /// Run this for each change; the variables ETCD_WATCH_... describe it.
+    #[arg(last = true, num_args = 0.., value_name = "PROGRAM [ARGUMENT]...")]
+    program: Option<Vec<OsString>>,
+    /// All keys that begin with KEY.
+    #[arg(long)]
+    prefix: bool,
+    /// Begin with the changes of this revision; 0 for new ones only.
+    #[arg(long, default_value_t = 0)]
+    rev: i64,
+    /// Print the version before too.
+    #[arg(long)]
+    prev_kv: bool,
+    /// Also print from time to time up to where all was seen.
+    #[arg(long)]
+    progress_notify: bool,
+    /// Read `watch ...` and `progress` from the input, one a line.
+    #[arg(long, short)]
+    interactive: bool,
 }
 
 /// A watch, and the program to run for each change.
@@ -54,15 +53,12 @@ struct Wanted {
 }
 
 /// Reads the words and the variables `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
-fn wanted(matches: &ArgMatches, key: Option<&str>, end: Option<&str>) -> Result<Wanted> {
-    let args = Args(matches);
-    let program: Option<Vec<OsString>> =
-        matches.get_many(PROGRAM).map(|words| words.cloned().collect());
-    if program.as_ref().is_some_and(Vec::is_empty) {
+fn wanted(args: Watch, key: Option<&str>, end: Option<&str>) -> Result<Wanted> {
+    if args.program.as_ref().is_some_and(Vec::is_empty) {
         let text = "bad number of arguments (found separator --, but no commands)";
         return Err(Failure::misuse(text));
     }
-    let mut words = args.bytes();
+    let mut words = args.words;
     if let Some(key) = key {
         if !words.is_empty() {
             let text = "bad number of arguments (found conflicting environment key)";
@@ -75,7 +71,7 @@ fn wanted(matches: &ArgMatches, key: Option<&str>, end: Option<&str>) -> Result<
     }
     let mut range_end = if words.len() == 2 { words.remove(1) } else { Bytes::new() };
     let mut key = words.remove(0);
-    if args.is("prefix") {
+    if args.prefix {
         if !range_end.is_empty() {
             let text = "`range_end` and `--prefix` are mutually exclusive";
             return Err(Failure::misuse(text));
@@ -85,15 +81,15 @@ fn wanted(matches: &ArgMatches, key: Option<&str>, end: Option<&str>) -> Result<
     let create = WatchCreateRequest {
         key,
         range_end,
-        start_revision: args.number("rev"),
-        progress_notify: args.is("progress-notify"),
-        prev_kv: args.is("prev-kv"),
+        start_revision: args.rev,
+        progress_notify: args.progress_notify,
+        prev_kv: args.prev_kv,
         ..WatchCreateRequest::default()
     };
-    Ok(Wanted { create, program: program.unwrap_or_default() })
+    Ok(Wanted { create, program: args.program.unwrap_or_default() })
 }
 
-pub async fn watch(matches: &ArgMatches, options: &Options) -> Result<()> {
+pub async fn watch(args: Watch, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
     let (key, end) = (variable("ETCDCTL_WATCH_KEY"), variable("ETCDCTL_WATCH_RANGE_END"));
@@ -101,10 +97,10 @@ pub async fn watch(matches: &ArgMatches, options: &Options) -> Result<()> {
         let text = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end:?}");
         return Err(Failure::misuse(text));
     }
-    if matches.get_flag("interactive") {
+    if args.interactive {
         return interactive(options, key.as_deref(), end.as_deref()).await;
     }
-    let wanted = wanted(matches, key.as_deref(), end.as_deref())?;
+    let wanted = wanted(args, key.as_deref(), end.as_deref())?;
     let client = options.connect().await?;
     follow(client, options.output, wanted, None).await?;
     Err(Failure::new(INTERRUPTED, "watch is canceled by the server"))
@@ -121,10 +117,9 @@ async fn interactive(options: &Options, key: Option<&str>, end: Option<&str>) ->
         let words = split(&line).map_err(|text| Failure::new(BAD_INPUT, text))?;
         match words.first().map(Vec::as_slice) {
             Some(b"watch") => {
-                let parser = watch_command().args_override_self(true);
-                let parsed = parse_words(parser, words[1..].to_vec());
+                let parsed = parse_words(words[1..].to_vec());
                 let parsed = parsed.map_err(|error| Failure::misuse(error.kind().to_string()));
-                match parsed.and_then(|matches| wanted(&matches, key, end)) {
+                match parsed.and_then(|args| wanted(args, key, end)) {
                     Ok(wanted) => {
                         let (progress, asked) = mpsc::unbounded_channel();
                         watches.push(progress);

@@ -1,6 +1,6 @@
 //! `detcdutl check`: whether a server would start with these settings, and what they leave open.
 
-use clap::{Arg, ArgMatches, Command};
+use clap::Args;
 use detcd_config::auth_token::AuthToken;
 use detcd_config::openings::openings;
 use detcd_config::settings::{ConfigError, Start, load};
@@ -8,29 +8,23 @@ use detcd_env::clock::{Clock, RealClock};
 use detcd_jwt::Jwt;
 use detcd_net::tls::ports::{check_files, shares_ca};
 
-pub fn command() -> Command {
-    Command::new("check")
-        .about("Checks the settings of a server, and lists what they leave open to strangers")
-        .after_help("Example: detcdutl check --config-file /etc/detcd/detcd.yaml")
-        .arg(
-            Arg::new("flags")
-                .value_name("FLAGS")
-                .num_args(0..)
-                .trailing_var_arg(true)
-                .allow_hyphen_values(true)
-                .help("The flags of the server; its variables (ETCD_...) count too"),
-        )
+/// Checks the settings of a server, and lists what they leave open to strangers.
+#[derive(Args)]
+#[command(after_help = "Example: detcdutl check --config-file /etc/detcd/detcd.yaml")]
+pub struct Check {
+    /// The flags of the server; its variables (ETCD_...) count too.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    flags: Vec<String>,
 }
 
 /// # Errors
 /// When the server would not start, or when something is open.
-pub fn check(args: &ArgMatches) -> Result<(), String> {
-    let flags: Vec<String> = args.get_many("flags").unwrap_or_default().cloned().collect();
+pub fn check(args: &Check) -> Result<(), String> {
     let read = |path: &str| {
         std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))
     };
     let variables: Vec<(String, String)> = std::env::vars().collect();
-    let config = match load(&flags, &variables, read) {
+    let config = match load(&args.flags, &variables, read) {
         Ok(Start::Run(config)) => config,
         Ok(Start::Help | Start::Version) => return Err("there are no settings to check".into()),
         Err(ConfigError::Usage(text) | ConfigError::Invalid(text)) => return Err(text),

@@ -2,7 +2,7 @@
 //! written, as `etcd-dump-logs` does for etcd.
 
 use crate::shown::{Shown, conf_change, request};
-use clap::{Arg, ArgGroup, ArgMatches, Command, value_parser};
+use clap::{ArgGroup, Args, Subcommand};
 use detcd_env::real_disk::RealDisk;
 use detcd_proto::raftpb;
 use detcd_raft::message::{Entry, EntryKind, HardState};
@@ -17,37 +17,39 @@ use std::io::{self, BufWriter, Write};
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::PathBuf;
 
-/// The command-line definition of `wal`.
-pub fn command() -> Command {
-    let dir = |name: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_parser(value_parser!(PathBuf)).help(help)
-    };
-    let index = |name: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_parser(value_parser!(u64)).help(help)
-    };
-    let dump = Command::new("dump")
-        .about("Shows the records of a log as they were written, and changes nothing")
-        .long_about(
-            "Shows the records of a log as they were written, and changes nothing. Entries that \
-             were overwritten later stand there too. Ends at the first record that does not \
-             verify. Under a member that runs the end may look torn.",
-        )
-        .arg(dir("data-dir", "The member's data directory; its log is found wherever it is"))
-        .arg(dir("wal-dir", "The directory of the log itself"))
-        .group(ArgGroup::new("place").args(["data-dir", "wal-dir"]).required(true))
-        .arg(index("start-index", "The first index that is shown"))
-        .arg(index("end-index", "The last index that is shown"));
-    Command::new("wal").about("The log of a member").subcommand_required(true).subcommand(dump)
+#[derive(Subcommand)]
+pub enum Wal {
+    Dump(Dump),
+}
+
+/// Shows the records of a log as they were written, and changes nothing.
+///
+/// Entries that were overwritten later are shown too. Ends at the first record that does not
+/// verify. Under a member that runs the end may look torn.
+#[derive(Args)]
+#[command(group = ArgGroup::new("dir").args(["data_dir", "wal_dir"]).required(true))]
+pub struct Dump {
+    /// The member's data directory; its log is found wherever it is.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
+    /// The directory of the log itself.
+    #[arg(long)]
+    wal_dir: Option<PathBuf>,
+    /// The first index that is shown.
+    #[arg(long)]
+    start_index: Option<u64>,
+    /// The last index that is shown.
+    #[arg(long)]
+    end_index: Option<u64>,
 }
 
 /// Prints the log in the format of `--write-out`.
 ///
 /// # Errors
 /// The file and the offset of the first damage.
-pub fn dump(args: &ArgMatches, format: &str) -> Result<(), String> {
+pub fn dump(args: &Dump, format: &str) -> Result<(), String> {
     let dir = place(args)?;
-    let index = |name: &str| args.get_one::<u64>(name).copied();
-    let (start, end) = (index("start-index"), index("end-index"));
+    let (start, end) = (args.start_index, args.end_index);
     let mut printer = Printer {
         out: BufWriter::new(io::stdout().lock()),
         is_json: format == "json",
@@ -85,12 +87,11 @@ pub fn dump(args: &ArgMatches, format: &str) -> Result<(), String> {
 }
 
 /// The directory of the log.
-fn place(args: &ArgMatches) -> Result<PathBuf, String> {
-    let named = args.get_one::<PathBuf>("wal-dir").cloned();
-    let dir = match args.get_one::<PathBuf>("data-dir") {
+fn place(args: &Dump) -> Result<PathBuf, String> {
+    let dir = match &args.data_dir {
         Some(data_dir) => wal_location::find(&RealDisk::default(), &data_dir.join("member"))
             .map_err(|error| error.to_string())?,
-        None => named.expect("clap wants one of the two"),
+        None => args.wal_dir.clone().expect("clap wants one of the two"),
     };
     let etcds = etcd_wal::segments(&RealDisk::default(), &dir);
     if etcds.is_ok_and(|segments| !segments.is_empty()) {
