@@ -69,6 +69,8 @@ enum Loss {
 
 /// Runs all rounds and prints the table.
 pub async fn run(options: &CompareOptions) -> Result<(), String> {
+    assert!(options.members > 0 && options.rounds > 0 && options.shrink > 0, "{options:?}");
+    let baseline = options.etcd.as_ref().expect("clap requires it");
     let mut etcd = Measured::default();
     let mut detcd = Measured::default();
     let certificates = match options.security {
@@ -77,7 +79,7 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
     };
     for round in 0..options.rounds {
         for (name, program, measured) in
-            [("etcd", &options.etcd, &mut etcd), ("detcd", &options.detcd, &mut detcd)]
+            [("etcd", baseline, &mut etcd), ("detcd", &options.detcd, &mut detcd)]
         {
             println!("round {} of {}: {name}", round + 1, options.rounds);
             run_round(options, program, certificates.as_ref(), measured).await?;
@@ -103,8 +105,7 @@ async fn run_round(
         if !options.groups.is_empty() && !options.groups.iter().any(|group| group == name) {
             continue;
         }
-        let words: Vec<String> = words.split(' ').map(str::to_string).collect();
-        let mut group = Options::parse(&words)?;
+        let mut group = Options::of(words);
         group.endpoints = cluster.endpoints();
         group.server_pids = cluster.pids();
         group.total = (group.total / options.shrink).max(1);

@@ -77,10 +77,10 @@ struct Measured {
 
 /// Runs the load on three members of etcd, then on as many of detcd.
 pub async fn run(options: &CompareOptions) -> Result<(), String> {
-    if options.etcd.as_os_str().is_empty() {
+    let Some(etcd) = &options.etcd else {
         return measure(options, &options.detcd).await.map(drop);
-    }
-    let theirs = measure(options, &options.etcd).await?;
+    };
+    let theirs = measure(options, etcd).await?;
     let ours = measure(options, &options.detcd).await?;
     println!("\n{} nodes, {} pods a second; a cell is etcd / detcd\n", options.nodes, options.pods);
     println!("| | p50 ms | p99 ms | p99.9 ms |\n|---|---|---|---|");

@@ -13,7 +13,8 @@ mod stats;
 mod streams;
 mod workload;
 
-use options::{CompareOptions, HELP, Options};
+use clap::Parser;
+use options::{Cli, Comparison};
 use std::process::ExitCode;
 use tokio::runtime::{Builder, Runtime};
 
@@ -23,12 +24,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     // Cargo adds `--bench` to what it was given.
-    let words: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
-    if words.is_empty() || words.iter().any(|word| word == "--help") {
-        print!("{HELP}");
-        return ExitCode::SUCCESS;
+    let mut words: Vec<String> = std::env::args().filter(|word| word != "--bench").collect();
+    if words.len() == 1 {
+        words.push("--help".to_string());
     }
-    match start(&words) {
+    match start(Cli::parse_from(&words), &words[1]) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -37,25 +37,19 @@ fn main() -> ExitCode {
     }
 }
 
-fn start(words: &[String]) -> Result<(), String> {
+fn start(cli: Cli, name: &str) -> Result<(), String> {
     // The first value takes some 50 ms to make, which must not count as time of the server.
     workload::value(0);
-    if ["compare", "operate", "kubernetes"].contains(&words[0].as_str()) {
-        let options = CompareOptions::parse(&words[1..], env!("CARGO_BIN_EXE_detcd"))?;
-        if options.etcd.as_os_str().is_empty() && words[0] == "compare" {
-            return Err(format!("it needs --etcd PATH\n{HELP}"));
-        }
-        let runtime = runtime(options.threads)?;
-        return match words[0].as_str() {
-            "compare" => runtime.block_on(compare::run(&options)),
-            "operate" => runtime.block_on(operate::run(&options)),
-            _ => runtime.block_on(kubernetes::run(&options)),
-        };
+    let Some(comparison) = cli.comparison else {
+        let options = cli.workload.ok_or("name a workload")?.completed();
+        println!("{}", runtime(options.threads)?.block_on(run::run(name, &options))?);
+        return Ok(());
+    };
+    match comparison {
+        Comparison::Compare(it) => runtime(it.threads)?.block_on(compare::run(&it)),
+        Comparison::Operate(it) => runtime(it.threads)?.block_on(operate::run(&it)),
+        Comparison::Kubernetes(it) => runtime(it.threads)?.block_on(kubernetes::run(&it)),
     }
-    let options = Options::parse(words)?;
-    let report = runtime(options.threads)?.block_on(run::run(&words[0], &options))?;
-    println!("{report}");
-    Ok(())
 }
 
 /// One thread runs everything without locks between workers; more are workers of one pool.

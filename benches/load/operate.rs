@@ -37,12 +37,12 @@ type Figures = BTreeMap<&'static str, f64>;
 /// Measures both programs and prints the table.
 pub async fn run(options: &CompareOptions) -> Result<(), String> {
     let mut columns = Vec::new();
-    for program in [&options.etcd, &options.detcd] {
+    for program in [options.etcd.as_ref(), Some(&options.detcd)] {
         let mut figures = Figures::new();
-        if program.as_os_str().is_empty() {
+        let Some(program) = program else {
             columns.push(figures);
             continue;
-        }
+        };
         println!("{}", program.display());
         let wants = |part: &str| options.groups.is_empty() || options.groups.contains(&part.into());
         if wants("keys") {
@@ -230,8 +230,7 @@ async fn load(
     keyspace: u64,
 ) -> Result<Report, String> {
     let all = format!("put --clients 500 --conns 50 --keyspace {keyspace} {words}");
-    let words: Vec<String> = all.split(' ').map(str::to_string).collect();
-    let mut options = Options::parse(&words)?;
+    let mut options = Options::of(&all);
     options.endpoints = vec![url.to_string()];
     options.server_pids = pids.to_vec();
     options.limit_seconds = 3600;

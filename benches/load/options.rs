@@ -1,280 +1,171 @@
 //! The command line of the load generator.
 
 use crate::secure::Security;
+use clap::builder::{StringValueParser, TypedValueParser};
+use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
-/// What a run does; each workload's clients do one of these over and over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Runs one workload on a running cluster, or starts clusters of detcd and etcd and compares them.
+#[derive(Parser)]
+#[command(name = "load", bin_name = "cargo bench --profile dist --bench load --")]
+#[command(args_conflicts_with_subcommands = true, args_override_self = true)]
+pub struct Cli {
+    #[command(subcommand)]
+    pub comparison: Option<Comparison>,
+    #[command(flatten)]
+    pub workload: Option<Options>,
+}
+
+#[derive(Subcommand)]
+pub enum Comparison {
+    /// Runs groups of workloads on members of etcd and of detcd in turn.
+    #[command(mut_arg("etcd", |arg| arg.required(true)))]
+    Compare(CompareOptions),
+    /// One member with many keys (restart, backup, compaction, a new member), and one that
+    /// overwrites 10 GiB in a loop.
+    Operate(CompareOptions),
+    /// The load of a Kubernetes cluster; history is compacted every 5 minutes.
+    Kubernetes(CompareOptions),
+}
+
+/// What the clients of a workload do over and over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
     Put,
     Range,
     RangePrefix,
     Txn,
     Mixed,
+    /// --total puts, with --clients watchers on each stream.
     Watch,
     LeaseGrant,
     LeaseKeepalive,
-    /// Puts beside many watches on one stream.
+    /// Puts beside --clients watches on one stream.
     PutWatched,
-    /// Puts beside watchers that are far behind.
+    /// Puts beside --clients watchers that begin --keyspace revisions ago.
     PutLaggard,
-    /// Puts while many leases fall due.
+    /// Puts while --clients leases expire.
     LeaseDue,
-    /// Puts beside clients that send the largest requests allowed.
+    /// Puts beside --clients that send the largest requests allowed.
     PutGreedy,
     Failover,
 }
 
-/// Everything that a run can be told, with the defaults of a single client.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Parser)]
 pub struct Options {
+    #[arg(value_name = "WORKLOAD")]
     pub kind: Kind,
+    /// Client addresses.
+    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379", action = ArgAction::Set)]
     pub endpoints: Vec<String>,
+    /// Connections, spread over the endpoints.
+    #[arg(long, default_value_t = 1)]
     pub conns: usize,
+    /// Clients, spread over the connections.
+    #[arg(long, default_value_t = 1, default_value_if("kind", "put-laggard", "0"))]
     pub clients: usize,
+    /// Operations.
+    #[arg(long, default_value_t = 10_000)]
     pub total: u64,
+    /// Keys in use.
+    #[arg(long, default_value_t = 10_000)]
     pub keyspace: u64,
+    /// Bytes of a value.
+    #[arg(long, default_value_t = 256)]
     pub val_size: usize,
-    /// Keys a page of `range-prefix`.
+    /// Keys a page of range-prefix.
+    #[arg(long, default_value_t = 1000)]
     pub page: u64,
-    /// Operations a second over all clients; zero is as fast as it goes.
+    /// Operations a second over all clients; 0 for no limit.
+    #[arg(long, default_value_t = 0)]
     pub rate: u64,
-    /// Keys in the order of their numbers; else drawn from the key space.
+    /// The order of keys; put defaults to sequential.
+    #[arg(long = "order", value_name = "sequential|random", action = ArgAction::Set)]
+    #[arg(value_parser = is("sequential"), default_value = "random")]
+    #[arg(default_value_if("kind", "put", "sequential"))]
     pub sequential: bool,
+    /// Linearizable or serializable reads.
+    #[arg(long = "consistency", value_name = "l|s", action = ArgAction::Set)]
+    #[arg(value_parser = is("s"), default_value = "l")]
     pub serializable: bool,
-    /// Threads of the client; one is a runtime without any locking between workers.
+    /// Threads of the load generator.
+    #[arg(long, default_value_t = 1)]
     pub threads: usize,
+    /// Report the CPU time and memory of these processes.
+    #[arg(long, value_delimiter = ',')]
     pub server_pids: Vec<u32>,
+    /// Give up after this time.
+    #[arg(long, default_value_t = 300)]
     pub limit_seconds: u64,
 }
 
-/// What `compare` can be told.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Args)]
 pub struct CompareOptions {
-    pub etcd: PathBuf,
+    /// The baseline: etcd, or another detcd. Without it, only detcd is measured.
+    #[arg(long)]
+    pub etcd: Option<PathBuf>,
+    /// The detcd to measure.
+    #[arg(long, default_value = env!("CARGO_BIN_EXE_detcd"))]
     pub detcd: PathBuf,
+    /// Members of each cluster.
+    #[arg(long, default_value_t = 3)]
     pub members: usize,
+    /// compare: how often each cluster is started anew.
+    #[arg(long, default_value_t = 3)]
     pub rounds: usize,
-    /// Names of groups, or all if empty.
+    /// Only these groups; operate has keys and loop.
+    #[arg(long, value_delimiter = ',')]
     pub groups: Vec<String>,
-    /// Divides every total, for a quick look.
+    /// Divide every total by this number.
+    #[arg(long, default_value_t = 1)]
     pub shrink: u64,
+    /// compare: leaders killed a round, and as many frozen.
+    #[arg(long, default_value_t = 1)]
     pub failovers: usize,
+    /// Threads of the load generator.
+    #[arg(long, default_value_t = 1)]
     pub threads: usize,
+    /// compare: how much security is on.
+    #[arg(long = "secure", default_value = "none")]
     pub security: Security,
-    /// The size of the Kubernetes cluster: its nodes, and the pods that are created a second.
+    /// kubernetes: nodes, which renew a lease every 10 s.
+    #[arg(long, default_value_t = 1000)]
     pub nodes: u64,
+    /// kubernetes: pods a second; each is written five times within 10 s.
+    #[arg(long, default_value_t = 10)]
     pub pods: u64,
+    /// kubernetes: how long it runs.
+    #[arg(long, default_value_t = 60)]
     pub seconds: u64,
-    /// The database of `operate`: its keys, and the bytes of a value.
+    /// operate: keys in the database.
+    #[arg(long, default_value_t = 1_000_000)]
     pub keys: u64,
+    /// operate: bytes of a value.
+    #[arg(long, default_value_t = 256)]
     pub val_size: usize,
 }
 
-/// The help text.
-pub const HELP: &str = "\
-usage: cargo bench --bench load -- COMMAND [OPTIONS]
-
-commands: put range range-prefix txn mixed watch lease-grant lease-keepalive failover
-          put-watched (--clients watches on one stream) put-laggard (--clients watchers
-          that begin --keyspace revisions ago) lease-due (--clients leases) put-greedy
-          (beside --clients that send the largest requests) compare operate kubernetes
-
-  --endpoints A,B,C     client addresses (default http://127.0.0.1:2379)
-  --conns N             connections, spread over the endpoints (1)
-  --clients N           clients, spread over the connections (1); watch: watchers a stream
-  --total N             operations (10000); watch: puts
-  --keyspace N          keys in use (10000)
-  --val-size N          bytes of a value (256)
-  --page N              keys a page of range-prefix (1000)
-  --order O             sequential or random keys (put: sequential, range: random)
-  --consistency l|s     linearizable or serializable reads (l)
-  --rate N              operations a second over all clients (0: as fast as it goes)
-  --threads N           threads of the client (1)
-  --server-pids A,B,C   report processor time and memory of these processes
-  --limit-seconds N     give up after this time (300)
-
-compare: starts members of detcd and of etcd in turn, and prints a table
-  --etcd PATH           the etcd to compare with (needed)
-  --detcd PATH          the detcd to measure (default: the one of this build)
-  --members N           members of each cluster (3)
-  --rounds N            times that each cluster is started anew (3)
-  --groups A,B          only these groups
-  --shrink N            divide every total by N (1)
-  --failovers N         leaders killed a round, and as many frozen (1)
-  --secure tls|users    both with TLS and certificates of clients; with users, these also need
-                        a permission
-
-operate: one member of each with many keys (restart, backup, compaction, a new member), and one
-that overwrites 10 GiB in a loop; takes --etcd (without it, measures only detcd), --detcd,
---shrink, and
-  --groups keys,loop    only one of the two
-  --keys N              keys (1000000)
-  --val-size N          bytes of their values (256)
-
-kubernetes: the load of a Kubernetes cluster on members of both; takes --etcd (without it,
-measures only detcd), --detcd, --members, and
-  --nodes N             nodes that renew a lease every 10 s (1000)
-  --pods N              pods a second; each is written five times within 10 s (10)
-  --seconds N           how long (60); history is compacted every 5 minutes
-";
-
-/// Walks over `--name value` and `--name=value`.
-struct Words<'a> {
-    words: std::slice::Iter<'a, String>,
-}
-
-impl Words<'_> {
-    fn pair(&mut self) -> Result<Option<(String, String)>, String> {
-        let Some(word) = self.words.next() else { return Ok(None) };
-        let name = word.strip_prefix("--").ok_or_else(|| format!("what is {word:?}?"))?;
-        if let Some((name, value)) = name.split_once('=') {
-            return Ok(Some((name.to_string(), value.to_string())));
-        }
-        let value = self.words.next().ok_or_else(|| format!("--{name} needs a value"))?;
-        Ok(Some((name.to_string(), value.clone())))
-    }
-}
-
-fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, String> {
-    value.parse().map_err(|_| format!("--{name}: {value:?} is not a number"))
-}
-
-fn list(value: &str) -> Vec<String> {
-    value.split(',').filter(|part| !part.is_empty()).map(str::to_string).collect()
-}
-
-impl Kind {
-    fn parse(word: &str) -> Result<Kind, String> {
-        Ok(match word {
-            "put" => Kind::Put,
-            "range" => Kind::Range,
-            "range-prefix" => Kind::RangePrefix,
-            "txn" => Kind::Txn,
-            "mixed" => Kind::Mixed,
-            "watch" => Kind::Watch,
-            "lease-grant" => Kind::LeaseGrant,
-            "lease-keepalive" => Kind::LeaseKeepalive,
-            "put-watched" => Kind::PutWatched,
-            "put-laggard" => Kind::PutLaggard,
-            "lease-due" => Kind::LeaseDue,
-            "put-greedy" => Kind::PutGreedy,
-            "failover" => Kind::Failover,
-            other => return Err(format!("no command {other:?}\n{HELP}")),
-        })
-    }
-}
-
-impl Kind {
-    /// Whether the clients are not who makes the operations.
-    fn counts_others(self) -> bool {
-        matches!(
-            self,
-            Kind::Watch | Kind::PutWatched | Kind::PutLaggard | Kind::LeaseDue | Kind::PutGreedy
-        )
-    }
+fn is(word: &'static str) -> impl TypedValueParser<Value = bool> {
+    StringValueParser::new().map(move |text| text == word)
 }
 
 impl Options {
-    /// Reads a command and its options.
-    pub fn parse(words: &[String]) -> Result<Options, String> {
-        let kind = Kind::parse(words.first().map_or("", String::as_str))?;
-        let mut options = Options {
-            kind,
-            endpoints: vec!["http://127.0.0.1:2379".to_string()],
-            conns: 1,
-            clients: usize::from(kind != Kind::PutLaggard),
-            total: 10_000,
-            keyspace: 10_000,
-            val_size: 256,
-            page: 1000,
-            rate: 0,
-            sequential: kind == Kind::Put,
-            serializable: false,
-            threads: 1,
-            server_pids: Vec::new(),
-            limit_seconds: 300,
-        };
-        let mut rest = Words { words: words[1..].iter() };
-        while let Some((name, value)) = rest.pair()? {
-            options.set(&name, &value)?;
-        }
-        if options.clients < options.conns && !kind.counts_others() {
-            options.clients = options.conns;
-        }
-        assert!(options.conns > 0 && options.keyspace > 0 && options.threads > 0, "{options:?}");
-        Ok(options)
+    /// Parses a workload and its flags, separated by spaces.
+    pub fn of(line: &str) -> Options {
+        Options::parse_from(["load"].into_iter().chain(line.split(' '))).completed()
     }
 
-    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        match name {
-            "endpoints" => self.endpoints = list(value).iter().map(|e| with_scheme(e)).collect(),
-            "conns" => self.conns = number(name, value)?,
-            "clients" => self.clients = number(name, value)?,
-            "total" => self.total = number(name, value)?,
-            "keyspace" => self.keyspace = number(name, value)?,
-            "val-size" => self.val_size = number(name, value)?,
-            "page" => self.page = number(name, value)?,
-            "rate" => self.rate = number(name, value)?,
-            "order" => self.sequential = value == "sequential",
-            "consistency" => self.serializable = value == "s",
-            "threads" => self.threads = number(name, value)?,
-            "limit-seconds" => self.limit_seconds = number(name, value)?,
-            "server-pids" => {
-                self.server_pids =
-                    list(value).iter().map(|pid| number(name, pid)).collect::<Result<_, _>>()?;
-            }
-            other => return Err(format!("no option --{other}\n{HELP}")),
+    /// Gives each endpoint a scheme, and each connection a client.
+    pub fn completed(mut self) -> Options {
+        assert!(self.conns > 0 && self.keyspace > 0 && self.threads > 0, "{self:?}");
+        for endpoint in self.endpoints.iter_mut().filter(|endpoint| !endpoint.contains("://")) {
+            endpoint.insert_str(0, "http://");
         }
-        Ok(())
-    }
-}
-
-impl CompareOptions {
-    /// Reads the options of `compare`.
-    pub fn parse(words: &[String], detcd: &str) -> Result<CompareOptions, String> {
-        let mut options = CompareOptions {
-            etcd: PathBuf::new(),
-            detcd: PathBuf::from(detcd),
-            members: 3,
-            rounds: 3,
-            groups: Vec::new(),
-            shrink: 1,
-            failovers: 1,
-            threads: 1,
-            security: Security::None,
-            nodes: 1000,
-            pods: 10,
-            seconds: 60,
-            keys: 1_000_000,
-            val_size: 256,
-        };
-        let mut rest = Words { words: words.iter() };
-        while let Some((name, value)) = rest.pair()? {
-            match name.as_str() {
-                "etcd" => options.etcd = PathBuf::from(value),
-                "detcd" => options.detcd = PathBuf::from(value),
-                "members" => options.members = number(&name, &value)?,
-                "rounds" => options.rounds = number(&name, &value)?,
-                "groups" => options.groups = list(&value),
-                "shrink" => options.shrink = number(&name, &value)?,
-                "failovers" => options.failovers = number(&name, &value)?,
-                "threads" => options.threads = number(&name, &value)?,
-                "nodes" => options.nodes = number(&name, &value)?,
-                "pods" => options.pods = number(&name, &value)?,
-                "seconds" => options.seconds = number(&name, &value)?,
-                "keys" => options.keys = number(&name, &value)?,
-                "val-size" => options.val_size = number(&name, &value)?,
-                "secure" if value == "tls" => options.security = Security::Tls,
-                "secure" if value == "users" => options.security = Security::Users,
-                other => return Err(format!("no option --{other}={value}\n{HELP}")),
-            }
+        // In these workloads, the clients do not make the measured operations.
+        use Kind::{LeaseDue, PutGreedy, PutLaggard, PutWatched, Watch};
+        if ![Watch, PutWatched, PutLaggard, LeaseDue, PutGreedy].contains(&self.kind) {
+            self.clients = self.clients.max(self.conns);
         }
-        assert!(options.members > 0 && options.rounds > 0 && options.shrink > 0, "{options:?}");
-        Ok(options)
+        self
     }
-}
-
-fn with_scheme(endpoint: &str) -> String {
-    if endpoint.contains("://") { endpoint.to_string() } else { format!("http://{endpoint}") }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 
 /// How much of the security of a cluster is on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Security {
     None,
     /// TLS on all ports, with certificates of clients and members.

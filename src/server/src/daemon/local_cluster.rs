@@ -1,5 +1,6 @@
 //! `detcd local-cluster`: runs several members on this machine, for experiments.
 
+use clap::{Parser, value_parser};
 use std::io;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
@@ -9,21 +10,22 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The number of members for which there are ports.
-const MEMBERS_MAX: u16 = 5;
+const MEMBERS_MAX: i64 = 5;
 /// How often the member processes are checked.
 const WATCH: Duration = Duration::from_millis(100);
 
-const USAGE: &str = "\
-Usage: detcd local-cluster [flags]
-
-Starts several members of one cluster on this machine, to try detcd out. Ctrl-C stops them, and
-their data stays.
-
-Flags:
-  --members '3'
-    \tHow many members to start, from 1 to 5.
-  --data-dir 'local-cluster.etcd'
-    \tThe directory for the data of all members.";
+/// Starts several members of one cluster on this machine, to try detcd out. Ctrl-C stops them, and
+/// their data stays.
+#[derive(Parser)]
+#[command(name = "detcd local-cluster", no_binary_name = true, args_override_self = true)]
+struct Flags {
+    /// How many members to start, from 1 to 5.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=MEMBERS_MAX))]
+    members: u16,
+    /// The directory for the data of all members.
+    #[arg(long, default_value = "local-cluster.etcd", allow_hyphen_values = true)]
+    data_dir: String,
+}
 
 /// The settings of one member.
 struct Plan {
@@ -35,17 +37,8 @@ struct Plan {
 }
 
 pub fn main(args: &[String]) -> ExitCode {
-    if args.iter().any(|arg| ["--help", "-help", "-h", "help"].contains(&arg.as_str())) {
-        println!("{USAGE}");
-        return ExitCode::SUCCESS;
-    }
-    let (members, data_dir) = match parse(args) {
-        Ok(parsed) => parsed,
-        Err(text) => {
-            eprintln!("detcd local-cluster: {text}\n\n{USAGE}");
-            return ExitCode::from(2);
-        }
-    };
+    let args = args.iter().map(|arg| if arg == "help" || arg == "-help" { "--help" } else { arg });
+    let Flags { members, data_dir } = Flags::parse_from(args);
     let plans = plan(members, &data_dir);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = match runtime {
@@ -59,31 +52,6 @@ pub fn main(args: &[String]) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-fn parse(args: &[String]) -> Result<(u16, String), String> {
-    let (mut members, mut data_dir) = (3, "local-cluster.etcd".to_string());
-    let mut args = args.iter();
-    while let Some(arg) = args.next() {
-        let flag = arg.split('=').next().expect("split gives one part");
-        if !["--members", "--data-dir"].contains(&flag) {
-            return Err(format!("{flag:?} is not a flag of this command"));
-        }
-        let (name, value) = match arg.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_string())),
-            None => (arg.as_str(), args.next().cloned()),
-        };
-        let value = value.ok_or_else(|| format!("flag needs an argument: {name}"))?;
-        match name {
-            "--members" => {
-                let number = value.parse().ok();
-                let number = number.filter(|number| (1..=MEMBERS_MAX).contains(number));
-                members = number.ok_or(format!("--members is a number from 1 to {MEMBERS_MAX}"))?;
-            }
-            _ => data_dir = value,
-        }
-    }
-    Ok((members, data_dir))
 }
 
 /// The ports are those of etcd's own example: 2379, 22379 and 32379 for clients, and the next port
