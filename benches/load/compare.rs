@@ -4,6 +4,7 @@ use crate::failover::{Probe, leader};
 use crate::options::{CompareOptions, Options};
 use crate::secure::{self, Security};
 use crate::stats::{Report, median};
+use comfy_table::{Table, presets};
 use process::Cluster;
 use process::certificates::Certificates;
 use std::collections::BTreeMap;
@@ -160,11 +161,10 @@ async fn lose_leader(cluster: &mut Cluster, loss: Loss) -> Result<f64, String> {
 fn print_table(options: &CompareOptions, etcd: &Measured, detcd: &Measured) {
     println!("\n{} members each, medians of {} rounds;", options.members, options.rounds);
     println!("a cell is etcd / detcd (how many times better detcd is)\n");
-    println!(
-        "| group | ops/s | p50 ms | p99 ms | p99.9 ms | server CPU s per 10k | peak RSS MiB \
-         | detcd's busiest thread, CPU s per 10k |"
+    let mut table = markdown(
+        "group | ops/s | p50 ms | p99 ms | p99.9 ms | server CPU s per 10k | peak RSS MiB \
+         | detcd's busiest thread, CPU s per 10k",
     );
-    println!("|---|---|---|---|---|---|---|---|");
     let none = Vec::new();
     for (name, _) in GROUPS {
         let theirs = etcd.reports.get(name).unwrap_or(&none);
@@ -175,8 +175,8 @@ fn print_table(options: &CompareOptions, etcd: &Measured, detcd: &Measured) {
         let pair = |pick: fn(&Report) -> f64| {
             (median(theirs.iter().map(pick).collect()), median(ours.iter().map(pick).collect()))
         };
-        println!(
-            "| {name} | {} | {} | {} | {} | {} | {} | {} |",
+        table.add_row([
+            name.to_string(),
             cell(pair(Report::per_second), true),
             cell(pair(|report| report.percentiles_ms[0]), false),
             cell(pair(|report| report.percentiles_ms[2]), false),
@@ -184,8 +184,9 @@ fn print_table(options: &CompareOptions, etcd: &Measured, detcd: &Measured) {
             cell(pair(Report::server_cpu_per_10k), false),
             cell(pair(|report| report.server_peak_mib), false),
             figure(pair(Report::busiest_thread_per_10k).1),
-        );
+        ]);
     }
+    println!("{table}");
     for ((loss, theirs), ours) in etcd.failovers_ms.iter().zip(detcd.failovers_ms.values()) {
         let pair = (median(theirs.clone()), median(ours.clone()));
         let worst = |times: &[f64]| times.iter().copied().fold(f64::NAN, f64::max);
@@ -205,6 +206,13 @@ fn print_projection(detcd: &Measured) {
         let (eight, sixteen) = (of(|one| one.projected(8)), of(|one| one.projected(16)));
         println!("| {name} | {} | {eight} | {sixteen} |", of(Report::first_thread_per_10k));
     }
+}
+
+/// An empty table in Markdown. The titles of the columns are separated by ` | `.
+pub fn markdown(titles: &str) -> Table {
+    let mut table = Table::new();
+    table.load_preset(presets::ASCII_MARKDOWN).set_header(titles.split(" | "));
+    table
 }
 
 /// Both figures, and how many times better the second one is.

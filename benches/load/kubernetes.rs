@@ -2,7 +2,7 @@
 //! watched. Writes are due at fixed times, whether the ones before are done or not, and a latency
 //! counts from the time at which its write was due.
 
-use crate::compare::{cell, figure};
+use crate::compare::{cell, figure, markdown};
 use crate::operate::QUOTA;
 use crate::options::CompareOptions;
 use crate::stats::{Report, Sample};
@@ -83,12 +83,13 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
     let theirs = measure(options, etcd).await?;
     let ours = measure(options, &options.detcd).await?;
     println!("\n{} nodes, {} pods a second; a cell is etcd / detcd\n", options.nodes, options.pods);
-    println!("| | p50 ms | p99 ms | p99.9 ms |\n|---|---|---|---|");
+    let mut table = markdown(" | p50 ms | p99 ms | p99.9 ms");
     for (theirs, ours) in theirs.reports.iter().zip(&ours.reports) {
         let cells = [0, 2, 3].map(|at| (theirs.percentiles_ms[at], ours.percentiles_ms[at]));
         let [p50, p99, p999] = cells.map(|pair| cell(pair, false));
-        println!("| {} | {p50} | {p99} | {p999} |", theirs.name);
+        table.add_row([theirs.name.clone(), p50, p99, p999]);
     }
+    println!("{table}");
     let pair =
         |pick: fn(&Report) -> f64| cell((pick(&theirs.reports[0]), pick(&ours.reports[0])), false);
     println!("\nprocessor seconds for 10,000 writes: {}", pair(|r| r.server_cpu_seconds));

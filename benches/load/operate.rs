@@ -2,6 +2,7 @@
 //! backup of it, a compaction, a new member, and a disk that fills while the same keys are written
 //! over and over. One member each, so that nothing else takes part.
 
+use crate::compare::markdown;
 use crate::options::{CompareOptions, Options};
 use crate::run::run as run_group;
 use crate::stats::{Report, Sample};
@@ -54,11 +55,13 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
         }
         columns.push(figures);
     }
-    println!("\n| figure | etcd | detcd | etcd / detcd |\n|---|---|---|---|");
+    let mut table = markdown("figure | etcd | detcd | etcd / detcd");
     for (name, ours) in &columns[1] {
         let theirs = columns[0].get(name).copied().unwrap_or(f64::NAN);
-        println!("| {name} | {theirs:.1} | {ours:.1} | {:.2} |", theirs / ours);
+        let ratio = format!("{:.2}", theirs / ours);
+        table.add_row([name.to_string(), format!("{theirs:.1}"), format!("{ours:.1}"), ratio]);
     }
+    println!("\n{table}");
     Ok(())
 }
 

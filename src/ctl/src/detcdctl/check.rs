@@ -4,7 +4,7 @@ use crate::failure::{BAD_FEATURE, BAD_INPUT, ERROR, Failure, INTERRUPTED, Result
 use crate::keys::prefix_end;
 use crate::metrics::Metrics;
 use crate::options::Options;
-use crate::progress::Progress;
+use crate::output::progress_bar;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use detcd_client::Client;
@@ -175,7 +175,8 @@ async fn write(
 /// waits for the writes that are under way, so that all can be deleted.
 async fn collect(mut writes: Writes, all: u64) -> Result<(Vec<f64>, bool)> {
     let (mut times, mut errors) = (Vec::new(), std::collections::BTreeMap::<String, u64>::new());
-    let mut progress = Progress::begin("writes");
+    let progress = progress_bar("writes");
+    progress.set_length(all);
     let mut is_interrupted = false;
     loop {
         let result = tokio::select! {
@@ -195,9 +196,9 @@ async fn collect(mut writes: Writes, all: u64) -> Result<(Vec<f64>, bool)> {
             Some(Err(text)) => *errors.entry(text).or_default() += 1,
             None => break,
         }
-        progress.show(times.len() as u64, all);
+        progress.set_position(times.len() as u64);
     }
-    progress.end();
+    drop(progress);
     if is_interrupted {
         return Err(Failure::new(INTERRUPTED, "interrupted; the keys of this check are deleted"));
     }

@@ -28,7 +28,6 @@ mod options;
 mod output;
 mod peer_port;
 mod probe;
-mod progress;
 mod quoting;
 mod snapshot;
 mod top;

@@ -4,7 +4,7 @@ use crate::args::exactly;
 use crate::backups;
 use crate::failure::{Failure, INTERRUPTED, Result, with_timeout};
 use crate::options::Options;
-use crate::progress::Progress;
+use crate::output::progress_bar;
 use clap::Subcommand;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::SnapshotRequest;
@@ -74,14 +74,14 @@ pub async fn write(client: &Client, part: &Path) -> Result<String> {
     open.write(true).create(true).truncate(true).mode(0o600);
     let mut file = open.open(part).map_err(named)?;
     let (mut written, mut version) = (0, String::new());
-    let mut progress = Progress::begin("bytes");
+    let progress = progress_bar("bytes");
     while let Some(piece) = pieces.message().await? {
         file.write_all(&piece.blob).map_err(named)?;
         written += piece.blob.len() as u64;
-        progress.show(written, written + piece.remaining_bytes);
+        progress.set_length(written + piece.remaining_bytes);
+        progress.set_position(written);
         version = piece.version;
     }
-    progress.end();
     if written % SECTOR_BYTES != CHECKSUM_BYTES {
         let text = "sha256 checksum not found [bytes: {}]";
         return Err(Failure::of(text.replace("{}", &written.to_string())));

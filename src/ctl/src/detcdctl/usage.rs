@@ -5,8 +5,7 @@ use crate::backups::table::size;
 use crate::failure::{Failure, Result};
 use crate::keys::below;
 use crate::options::Options;
-use crate::output::{Format, json, print};
-use crate::progress::Progress;
+use crate::output::{Format, json, print, progress_bar};
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;
@@ -122,7 +121,7 @@ pub async fn usage(args: Du, options: &Options) -> Result<()> {
 async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Shares> {
     let (mut key, range_end) = below(prefix);
     let (mut shares, mut revision, mut seen) = (Shares::new(), 0, 0);
-    let mut progress = Progress::begin("keys");
+    let progress = progress_bar("keys");
     loop {
         let request = RangeRequest {
             key: key.clone(),
@@ -146,13 +145,13 @@ async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Share
             }
         }
         seen += page.kvs.len() as u64;
-        progress.show(seen, seen + u64::try_from(page.count).unwrap_or(0));
+        progress.set_length(seen + u64::try_from(page.count).unwrap_or(0));
+        progress.set_position(seen);
         match page.kvs.last() {
             Some(last) if page.more => key = [&last.key[..], b"\0"].concat().into(),
             _ => break,
         }
     }
-    progress.end();
     Ok(shares)
 }
 

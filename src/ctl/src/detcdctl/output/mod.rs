@@ -8,6 +8,7 @@ pub mod simple;
 
 use crate::failure::{BAD_FEATURE, Failure, Result};
 use fields::Fields;
+use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message;
 use std::io::Write;
 
@@ -86,6 +87,13 @@ impl Output {
             Format::Table => unreachable!("it was refused before the request"),
         }
     }
+}
+
+/// A progress bar on the standard error, if that is a terminal. Dropping it removes it.
+pub fn progress_bar(unit: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("[{bar:40}] {percent:>3}%  {pos} of {len} {msg}");
+    let style = style.expect("the template is valid").progress_chars("= ");
+    ProgressBar::no_length().with_style(style).with_message(unit)
 }
 
 /// Writes to the standard output. A reader that has gone away ends this process, as in Unix.
