@@ -87,9 +87,6 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
         }
     }
     print_table(options, &etcd, &detcd);
-    if options.members == 1 {
-        print_projection(&detcd);
-    }
     Ok(())
 }
 
@@ -192,19 +189,6 @@ fn print_table(options: &CompareOptions, etcd: &Measured, detcd: &Measured) {
         let worst = |times: &[f64]| times.iter().copied().fold(f64::NAN, f64::max);
         println!("\n{loss:?} leader to the next successful put, ms: {}", cell(pair, false));
         println!("the longest: {:.0} / {:.0}", worst(theirs), worst(ours));
-    }
-}
-
-/// Prints what the processor time of its threads would allow one member on larger machines.
-fn print_projection(detcd: &Measured) {
-    println!("\nA projection for detcd, without disk, network and clients. It needs threads for");
-    println!("connections: on two cores, set ETCD_CONNECTION_THREADS=1.\n");
-    println!("| group | thread with consensus, CPU s per 10k | ops/s on 8 cores | on 16 |");
-    println!("|---|---|---|---|");
-    for (name, reports) in &detcd.reports {
-        let of = |pick: fn(&Report) -> f64| figure(median(reports.iter().map(pick).collect()));
-        let (eight, sixteen) = (of(|one| one.projected(8)), of(|one| one.projected(16)));
-        println!("| {name} | {} | {eight} | {sixteen} |", of(Report::first_thread_per_10k));
     }
 }
 

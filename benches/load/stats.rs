@@ -104,13 +104,6 @@ impl Report {
     pub fn first_thread_per_10k(&self) -> f64 {
         self.first_thread_seconds * 10_000.0 / self.operations as f64
     }
-
-    /// A projection of the operations a second of a single member: consensus has one of the cores,
-    /// and the others share the rest of the work evenly.
-    pub fn projected(&self, cores: u32) -> f64 {
-        let others = (self.server_cpu_seconds - self.first_thread_seconds) / f64::from(cores - 1);
-        self.operations as f64 / others.max(self.first_thread_seconds)
-    }
 }
 
 impl fmt::Display for Report {
