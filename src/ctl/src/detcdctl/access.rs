@@ -305,7 +305,7 @@ async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<(
     }
     println!("User: {name}");
     for role in answer.roles {
-        println!();
+        print!("\n");
         let answer =
             client.call_without_failover(AuthRoleGetRequest { role: role.clone() }).await?;
         print_role(options, &role, &answer);

@@ -3,6 +3,10 @@
 //!
 //! Each file has the commands of one subject. `output` prints responses in each format.
 
+#[macro_use]
+#[path = "../stdio.rs"]
+mod stdio;
+
 mod access;
 mod args;
 mod availability;
@@ -220,7 +224,9 @@ async fn dispatch(cli: Cli, matches: &ArgMatches) -> Result<()> {
             backups::snapshot(args, &format).await.map_err(Failure::of)
         }
         Cli::Completion { shell } => {
-            clap_complete::generate(shell, &mut command(), own_name(), &mut std::io::stdout());
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut command(), own_name(), &mut script);
+            output::print(&script);
             Ok(())
         }
         Cli::Options => {

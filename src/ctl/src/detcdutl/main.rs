@@ -2,6 +2,10 @@
 //! directories from them, and shows logs and flight recordings. Commands that etcdutl has too work
 //! like there.
 
+#[macro_use]
+#[path = "../stdio.rs"]
+mod stdio;
+
 #[path = "../backups/mod.rs"]
 mod backups;
 mod check;

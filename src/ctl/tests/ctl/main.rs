@@ -127,6 +127,21 @@ fn commands_print_what_etcdctl_prints() {
     assert_eq!(expected.len(), found.len());
 }
 
+#[test]
+fn a_closed_pipe_ends_the_tools_quietly() {
+    let cluster = start(1, &[]);
+    let (ctl, utl) = (env!("CARGO_BIN_EXE_detcdctl"), env!("CARGO_BIN_EXE_detcdutl"));
+    for (tool, line) in
+        [(ctl, "put a 1"), (ctl, "endpoint status"), (ctl, "completion bash"), (utl, "version")]
+    {
+        let (_, writer) = std::io::pipe().expect("a pipe");
+        let mut command = Command::new(tool);
+        command.env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0]).args(words(line));
+        let output = command.stdout(writer).output().expect("it starts");
+        assert_eq!((output.status.code(), &output.stderr[..]), (Some(141), &b""[..]), "{line}");
+    }
+}
+
 /// The commands of the guide, as they are written there.
 #[test]
 fn the_guide_works_as_it_is_written() {

@@ -10,7 +10,6 @@ use crate::failure::{BAD_FEATURE, Failure, Result};
 use fields::Fields;
 use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message;
-use std::io::Write;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -96,10 +95,7 @@ pub fn progress_bar(unit: &'static str) -> ProgressBar {
     ProgressBar::no_length().with_style(style).with_message(unit)
 }
 
-/// Writes to the standard output. A reader that has gone away ends this process, as in Unix.
+/// Writes any bytes to the standard output.
 pub fn print(bytes: &[u8]) {
-    let mut out = std::io::stdout().lock();
-    if out.write_all(bytes).and_then(|()| out.flush()).is_err() {
-        std::process::exit(i32::from(crate::failure::ERROR));
-    }
+    crate::stdio::write(std::io::stdout(), bytes);
 }

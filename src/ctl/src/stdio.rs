@@ -1,0 +1,34 @@
+//! Output that ends the process quietly when its reader is gone, as in `detcdctl ... | head -1`.
+//!
+//! The macros here shadow those of `std`, which panic on a closed pipe. SIGPIPE stays ignored: its
+//! default action would also kill the process when a member closes a socket.
+
+use std::io::{ErrorKind, Write};
+
+/// What a shell reports for a Go tool, which SIGPIPE ends.
+const BROKEN_PIPE: i32 = 128 + 13;
+
+pub fn write(mut stream: impl Write, bytes: &[u8]) {
+    match stream.write_all(bytes).and_then(|()| stream.flush()) {
+        Ok(()) => {}
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(BROKEN_PIPE),
+        Err(error) => {
+            drop(writeln!(std::io::stderr(), "Error: cannot print: {error}"));
+            std::process::exit(1);
+        }
+    }
+}
+
+macro_rules! print {
+    ($($text:tt)+) => { $crate::stdio::write(std::io::stdout(), format!($($text)+).as_bytes()) };
+}
+
+macro_rules! println {
+    ($($text:tt)+) => { print!("{}\n", format_args!($($text)+)) };
+}
+
+macro_rules! eprintln {
+    ($($text:tt)+) => {
+        $crate::stdio::write(std::io::stderr(), (format!($($text)+) + "\n").as_bytes())
+    };
+}
