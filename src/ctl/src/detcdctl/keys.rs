@@ -312,11 +312,7 @@ pub async fn put(args: Put, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = put_request(args, true)?;
     let answer = options.call(request).await?;
-    let simple = || {
-        let mut texts = Texts::new(options.output);
-        texts.put(&answer);
-        texts.bytes
-    };
+    let simple = || Texts::of(options.output, Texts::put, &answer);
     options.output.print("PutResponse", &answer, simple, |fields| fields.put(&answer));
     Ok(())
 }
@@ -348,11 +344,7 @@ pub async fn del(args: Del, options: &Options) -> Result<()> {
         tokio::time::sleep(SECOND_THOUGHTS).await;
     }
     let answer = options.call(request).await?;
-    let simple = || {
-        let mut texts = Texts::new(options.output);
-        texts.deletion(&answer);
-        texts.bytes
-    };
+    let simple = || Texts::of(options.output, Texts::deletion, &answer);
     options.output.print("DeleteRangeResponse", &answer, simple, |f| f.deletion(&answer));
     Ok(())
 }

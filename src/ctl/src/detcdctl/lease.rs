@@ -110,10 +110,9 @@ async fn revoke(words: Vec<String>, options: &Options) -> Result<()> {
     let answer =
         answer.map_err(|error| Failure::from(error).within("failed to revoke lease ({})"))?;
     let simple = || format!("lease {id:016x} revoked\n");
-    let fields = |fields: &mut crate::output::fields::Fields| {
-        fields.header(answer.header.as_ref());
-    };
-    options.output.print("LeaseRevokeResponse", &answer, simple, fields);
+    options
+        .output
+        .print("LeaseRevokeResponse", &answer, simple, |f| f.header(answer.header.as_ref()));
     Ok(())
 }
 

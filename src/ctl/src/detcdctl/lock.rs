@@ -17,6 +17,7 @@ use detcd_proto::v3lockpb::lock_client::LockClient;
 use detcd_proto::v3lockpb::{LockRequest, UnlockRequest};
 use std::os::unix::process::ExitStatusExt;
 use tokio::signal::unix::{SignalKind, signal};
+use tonic::{Response, Status};
 
 /// The seconds for which an election is kept when this process dies.
 const ELECTION_TTL: i64 = 60;
@@ -60,8 +61,25 @@ impl Session {
         Ok(Session { client, lease: id, end })
     }
 
+    /// Waits for the lock or the election. An error or a signal ends the session.
+    async fn acquire<T>(
+        &mut self,
+        call: impl Future<Output = std::result::Result<Response<T>, Status>>,
+    ) -> Result<T> {
+        let failure = tokio::select! {
+            biased;
+            () = stopped() => Failure::of("context canceled"),
+            result = call => match result {
+                Ok(response) => return Ok(response.into_inner()),
+                Err(status) => status.into(),
+            },
+        };
+        self.finish().await;
+        Err(failure)
+    }
+
     /// Ends the lease, so that nobody waits for it.
-    async fn finish(mut self) {
+    async fn finish(&mut self) {
         self.end.abort();
         drop(self.client.call(LeaseRevokeRequest { id: self.lease }).await);
     }
@@ -102,21 +120,7 @@ pub async fn lock(args: Lock, options: &Options) -> Result<()> {
     let mut session = Session::begin(&client, args.ttl).await?;
     let request = client.request(LockRequest { name, lease: session.lease });
     let mut locks = LockClient::new(client.channel());
-    let locked = tokio::select! {
-        biased;
-        () = stopped() => {
-            session.finish().await;
-            return Err(Failure::of("context canceled"));
-        }
-        locked = locks.lock(request) => locked,
-    };
-    let locked = match locked {
-        Ok(locked) => locked.into_inner(),
-        Err(status) => {
-            session.finish().await;
-            return Err(status.into());
-        }
-    };
+    let locked = session.acquire(locks.lock(request)).await?;
     let revision = locked.header.map_or(0, |header| header.revision);
     let outcome = match program.is_empty() {
         false => run(&program, &locked.key, revision).await,
@@ -202,21 +206,7 @@ async fn campaign(mut client: Client, name: Bytes, value: Bytes, output: Output)
     let mut session = Session::begin(&client, ELECTION_TTL).await?;
     let mut elections = ElectionClient::new(client.channel());
     let request = client.request(CampaignRequest { name, lease: session.lease, value });
-    let won = tokio::select! {
-        biased;
-        () = stopped() => {
-            session.finish().await;
-            return Err(Failure::of("context canceled"));
-        }
-        won = elections.campaign(request) => won,
-    };
-    let leader = match won {
-        Ok(won) => won.into_inner().leader.unwrap_or_default(),
-        Err(status) => {
-            session.finish().await;
-            return Err(status.into());
-        }
-    };
+    let leader = session.acquire(elections.campaign(request)).await?.leader.unwrap_or_default();
     let shown = show(&mut client, &leader.key, "elect: session expired", output).await;
     let ended = tokio::select! {
         biased;

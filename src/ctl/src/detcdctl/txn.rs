@@ -58,11 +58,7 @@ pub async fn txn(args: Txn, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = read(&mut std::io::stdin().lock(), args.interactive)?;
     let answer = options.call(request).await?;
-    let simple = || {
-        let mut texts = Texts::new(options.output);
-        texts.transaction(&answer);
-        texts.bytes
-    };
+    let simple = || Texts::of(options.output, Texts::transaction, &answer);
     options.output.print("TxnResponse", &answer, simple, |fields| fields.transaction(&answer));
     Ok(())
 }

@@ -56,22 +56,15 @@ fn beginning(key: &[u8], prefix: usize, parts: usize) -> &[u8] {
 
 /// Adds up shares until only `depth` parts are left after those that all keys have.
 fn shown(all: &Shares, prefix: usize, depth: usize) -> Shares {
-    let mut summed = Shares::new();
-    for parts in 1..=depth + MORE_PARTS {
-        summed.clear();
+    let summed = |parts| {
+        let mut summed = Shares::new();
         for (name, share) in all {
             summed.entry(beginning(name, prefix, parts).to_vec()).or_default().add(*share);
         }
-        if summed.len() > 1 {
-            let parts = parts + depth - 1;
-            let mut deeper = Shares::new();
-            for (name, share) in all {
-                deeper.entry(beginning(name, prefix, parts).to_vec()).or_default().add(*share);
-            }
-            return deeper;
-        }
-    }
-    summed
+        summed
+    };
+    let differing = (1..=depth + MORE_PARTS).find(|parts| summed(*parts).len() > 1);
+    summed(differing.map_or(depth + MORE_PARTS, |parts| parts + depth - 1))
 }
 
 pub async fn usage(args: Du, options: &Options) -> Result<()> {

@@ -5,34 +5,19 @@ use std::time::Duration;
 /// A duration as Go prints it: `2.09ms`, `1m0.5s`.
 pub fn duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
-    let fraction = |unit: u128, name: &str| {
-        let (whole, rest) = (nanos / unit, nanos % unit);
-        let digits = unit.ilog10() as usize;
-        let rest = format!("{rest:0digits$}");
-        let rest = rest.trim_end_matches('0');
-        if rest.is_empty() { format!("{whole}{name}") } else { format!("{whole}.{rest}{name}") }
+    let fraction = |nanos: u128, unit: u128| {
+        let text = format!("{}.{:02$}", nanos / unit, nanos % unit, unit.ilog10() as usize);
+        text.trim_end_matches('0').trim_end_matches('.').to_string()
     };
+    let (minutes, seconds) =
+        (nanos / 60_000_000_000, fraction(nanos % 60_000_000_000, 1_000_000_000));
     match nanos {
-        0 => "0s".to_string(),
         1..1_000 => format!("{nanos}ns"),
-        1_000..1_000_000 => fraction(1_000, "\u{b5}s"),
-        1_000_000..1_000_000_000 => fraction(1_000_000, "ms"),
-        _ => {
-            let (minutes, nanos) = (nanos / 60_000_000_000, nanos % 60_000_000_000);
-            let seconds = Duration::from_nanos(nanos as u64);
-            let seconds = match seconds.subsec_nanos() {
-                0 => format!("{}s", seconds.as_secs()),
-                rest => {
-                    let rest = format!("{rest:09}");
-                    format!("{}.{}s", seconds.as_secs(), rest.trim_end_matches('0'))
-                }
-            };
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => seconds,
-                (0, minutes) => format!("{minutes}m{seconds}"),
-                (hours, minutes) => format!("{hours}h{minutes}m{seconds}"),
-            }
-        }
+        1_000..1_000_000 => fraction(nanos, 1_000) + "\u{b5}s",
+        1_000_000..1_000_000_000 => fraction(nanos, 1_000_000) + "ms",
+        _ if minutes == 0 => format!("{seconds}s"),
+        _ if minutes < 60 => format!("{minutes}m{seconds}s"),
+        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
     }
 }
 

@@ -18,6 +18,13 @@ impl Texts {
         Texts { bytes: Vec::new(), hex: output.hex, values_only: false }
     }
 
+    /// The text that `write` makes of a response.
+    pub fn of<M>(output: Output, write: fn(&mut Texts, &M), answer: &M) -> Vec<u8> {
+        let mut texts = Texts::new(output);
+        write(&mut texts, answer);
+        texts.bytes
+    }
+
     pub fn line(&mut self, text: &[u8]) {
         self.bytes.extend_from_slice(text);
         self.bytes.push(b'\n');
