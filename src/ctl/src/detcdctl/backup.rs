@@ -94,13 +94,10 @@ async fn check(client: &mut Client, path: &Path) -> Result<i64> {
 
 /// `detcd-20261231-235959.db`, in universal time, so that the names sort by age.
 fn file_name(time: SystemTime) -> String {
-    const MONTHS: &str = "JanFebMarAprMayJunJulAugSepOctNovDec";
-    let text = httpdate::fmt_http_date(time);
-    // Such as "Thu, 31 Dec 2026 23:59:59 GMT".
-    let part = |from: usize, to: usize| text.get(from..to).unwrap_or_default();
-    let month = MONTHS.find(part(8, 11)).map_or(0, |at| at / 3 + 1);
-    let time = part(17, 25).replace(':', "");
-    format!("{PREFIX}{}{month:02}{}-{time}{SUFFIX}", part(12, 16), part(5, 7))
+    let time = time::UtcDateTime::from(time);
+    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
+    let (hour, minute, second) = time.as_hms();
+    format!("{PREFIX}{year}{month:02}{day:02}-{hour:02}{minute:02}{second:02}{SUFFIX}")
 }
 
 /// Deletes the oldest backups, and no other file.
