@@ -22,12 +22,13 @@ pub fn go_style(command: Command) -> Command {
 }
 
 fn go_flag(arg: Arg) -> Arg {
-    let has_default = arg.get_default_values().iter().any(|value| !value.is_empty());
-    let arg = arg.hide_default_value(!has_default);
     let is_switch = matches!(arg.get_action(), ArgAction::SetTrue);
     if arg.is_positional() || is_switch && arg.get_short().is_some() {
-        arg
-    } else if is_switch {
+        return arg;
+    }
+    let has_default = arg.get_default_values().iter().any(|value| !value.is_empty());
+    let arg = arg.hide_default_value(!has_default);
+    if is_switch {
         let arg = if has_default { arg } else { arg.default_value("false") };
         let arg = arg.action(ArgAction::Set).value_parser(parse_bool).value_name("BOOL");
         arg.num_args(0..=1).require_equals(true).default_missing_value("true")
