@@ -13,8 +13,8 @@ use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutReq
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{PeerBatch, PeerHeader};
 use detcd_server::http;
-use detcd_server::http::access::Access;
-use detcd_server::http::site::{Options, Site};
+use detcd_server::http::host_policy::HostPolicy;
+use detcd_server::http::listener::{HttpListener, Options};
 use detcd_server::http::threads::Threads;
 use detcd_server::member::shared::Limits;
 use detcd_server::server::Server;
@@ -42,13 +42,13 @@ async fn start() -> Port {
 }
 
 async fn start_with(gateway: bool) -> Port {
-    start_for(options(gateway, Access::default())).await
+    start_for(options(gateway, HostPolicy::default())).await
 }
 
 /// With so many threads for connections.
 async fn start_on(threads: usize) -> Port {
     let threads = Threads::start(threads).expect("threads start");
-    let options = options(true, Access::default());
+    let options = options(true, HostPolicy::default());
     start_for(Options { threads: Some(Arc::new(threads)), ..options }).await
 }
 
@@ -67,17 +67,17 @@ async fn start_within(limits: Limits, options: Options) -> Port {
     let config = ServerConfig { segment_bytes: 1 << 20, limits, ..ServerConfig::default() };
     let server = Server::start(config, env).await.expect("an empty disk is fine to start from");
     tokio::time::timeout(LIMIT, server.ready()).await.expect("one member elects itself");
-    let site = Site::clients(server.handle(), options);
-    let (address, stop) = listen(site).await;
+    let listener = HttpListener::clients(server.handle(), options);
+    let (address, stop) = listen(listener).await;
     Port { server, address, stop }
 }
 
-fn options(gateway: bool, access: Access) -> Options {
+fn options(gateway: bool, policy: HostPolicy) -> Options {
     Options {
         descriptors: 1024,
         max_concurrent_streams: 100,
         gateway,
-        access,
+        policy,
         audit: None,
         threads: None,
         keepalive_interval: Duration::from_secs(7200),
@@ -87,12 +87,12 @@ fn options(gateway: bool, access: Access) -> Options {
 }
 
 /// Serves a site on its own port until the returned sender is dropped.
-async fn listen(site: Arc<Site>) -> (String, oneshot::Sender<()>) {
+async fn listen(port: Arc<HttpListener>) -> (String, oneshot::Sender<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     let (stop, stopped) = oneshot::channel();
     let shutdown = async move { drop(stopped.await) };
-    tokio::spawn(http::serve(listener, site, shutdown));
+    tokio::spawn(http::serve(listener, port, shutdown));
     (address, stop)
 }
 
@@ -100,11 +100,11 @@ async fn listen(site: Arc<Site>) -> (String, oneshot::Sender<()>) {
 async fn exchange(address: &str, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     stream.write_all(bytes).await.expect("it reads");
-    let mut answer = Vec::new();
-    let read = tokio::time::timeout(LIMIT, stream.read_to_end(&mut answer)).await;
+    let mut response = Vec::new();
+    let read = tokio::time::timeout(LIMIT, stream.read_to_end(&mut response)).await;
     // After invalid input, the server may also reset the connection.
     drop(read.expect("it closes"));
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 async fn ask(address: &str, method: &str, path: &str) -> (u16, String, String) {
@@ -117,8 +117,8 @@ async fn ask_with(address: &str, method: &str, path: &str, body: &str) -> (u16, 
         "{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
          content-length: {length}\r\n\r\n{body}"
     );
-    let answer = exchange(address, request.as_bytes()).await;
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
+    let response = exchange(address, request.as_bytes()).await;
+    let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
     let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
     (code.expect("a status"), head.to_lowercase(), body.to_string())
 }
@@ -250,8 +250,8 @@ async fn calls_in_json_are_those_of_grpc() {
 #[tokio::test]
 async fn a_stranger_is_not_answered_over_http() {
     let origins = Url::parse_list("http://pages.example:8080").expect("a URL");
-    let access = Access::new(&origins, &["known.example".to_string()]);
-    let Port { server, address, stop } = start_for(options(true, access)).await;
+    let policy = HostPolicy::new(&origins, &["known.example".to_string()]);
+    let Port { server, address, stop } = start_for(options(true, policy)).await;
     let ask = |method: &str, path: &str, host: &str, from: &str| {
         let request = format!(
             "{method} {path} HTTP/1.1\r\nhost: {host}\r\norigin: {from}\r\nconnection: close\r\n\
@@ -433,8 +433,8 @@ async fn a_watch_whose_client_goes_away_counts_as_cancelled() {
 
 #[tokio::test]
 async fn a_page_in_http2_is_served_only_under_an_allowed_name() {
-    let access = Access::new(&[], &["good".to_string()]);
-    let Port { server, address, stop } = start_for(options(true, access)).await;
+    let policy = HostPolicy::new(&[], &["good".to_string()]);
+    let Port { server, address, stop } = start_for(options(true, policy)).await;
     for (host, begin) in [("good:1", "{\"etcdserver\""), ("evil:1", "This server does not")] {
         let head = [b"\x82\x86\x04\x08/version\x01\x06", host.as_bytes()].concat();
         let frames = [frame(HEADERS, END_HEADERS | END_STREAM, 1, &head)];
@@ -449,10 +449,10 @@ async fn a_page_in_http2_is_served_only_under_an_allowed_name() {
 async fn a_connection_lives_as_long_as_it_answers_pings() {
     let (keepalive_interval, keepalive_timeout) = (LIMIT / 40, LIMIT / 10);
     let options =
-        Options { keepalive_interval, keepalive_timeout, ..options(true, Access::default()) };
+        Options { keepalive_interval, keepalive_timeout, ..options(true, HostPolicy::default()) };
     let Port { server, address, stop } = start_for(options).await;
     let mut stream = send_frames(&address, &[]).await;
-    let answer_three = async {
+    let respond_three = async {
         // The server sends its own settings, and then confirms the client's.
         for _ in 0..2 {
             until(&mut stream, SETTINGS).await.expect("it is open");
@@ -465,7 +465,7 @@ async fn a_connection_lives_as_long_as_it_answers_pings() {
         }
         stream.read_to_end(&mut Vec::new()).await.expect("it closes the connection")
     };
-    let rest = tokio::time::timeout(LIMIT, answer_three).await.expect("it ends");
+    let rest = tokio::time::timeout(LIMIT, respond_three).await.expect("it ends");
     assert_eq!(rest, 17, "one ping was not answered");
     drop(stop);
     server.stop();
@@ -520,7 +520,7 @@ async fn metric(address: &str, name: &str) -> u64 {
 async fn a_client_that_opens_calls_without_end_is_refused_and_others_are_not() {
     let limits = Limits { max_open_call_bytes: 256 << 10, ..Limits::default() };
     let Port { server, address, stop } =
-        start_within(limits, options(true, Access::default())).await;
+        start_within(limits, options(true, HostPolicy::default())).await;
     let budget = server.handle().shared().open_calls.clone();
     // Each of these bytes stands for a whole header. Then fewer calls use up the limit.
     for (headers, calls) in [(0, 60), (250, 40)] {
@@ -546,7 +546,7 @@ async fn a_client_that_opens_calls_without_end_is_refused_and_others_are_not() {
 async fn requests_that_lack_their_end_hold_up_only_other_long_ones() {
     let limits = Limits { max_arriving_bytes: 256 << 10, ..Limits::default() };
     let Port { server, address, stop } =
-        start_within(limits, options(true, Access::default())).await;
+        start_within(limits, options(true, HostPolicy::default())).await;
     let budget = server.handle().shared().arriving_requests.clone();
     // The first 16 KiB of a message of 1 MiB, and also any further 16 KiB of it.
     let part = [&b"\0\0\x10\0\0"[..], &[0; (16 << 10) - 5]].concat();
@@ -574,18 +574,18 @@ async fn thousands_of_leases_may_be_kept_alive_at_once() {
 }
 
 async fn keep_thousands_alive(Port { server, address, stop }: Port) {
-    const KEEP_ALIVES: usize = 10_000;
+    const ALIVES: usize = 10_000;
     let client = LeaseClient::connect(format!("http://{address}")).await;
     let mut client = client.expect("gRPC is answered");
     let grant = LeaseGrantRequest { ttl: 60, id: 0 };
     let id = client.lease_grant(grant).await.expect("granted").into_inner().id;
-    let questions = (0..KEEP_ALIVES).map(move |_| LeaseKeepAliveRequest { id });
-    let questions = futures::stream::iter(questions).chain(futures::stream::pending());
-    let mut answers = client.lease_keep_alive(questions).await.expect("opened").into_inner();
-    for n in 0..KEEP_ALIVES {
-        let answer = tokio::time::timeout(LIMIT, answers.message()).await.expect("it answers");
-        let answer = answer.unwrap_or_else(|error| panic!("{n} answers, then {error}"));
-        assert_eq!(answer.expect("there is more").ttl, 60);
+    let requests = (0..ALIVES).map(move |_| LeaseKeepAliveRequest { id });
+    let requests = futures::stream::iter(requests).chain(futures::stream::pending());
+    let mut responses = client.lease_keep_alive(requests).await.expect("opened").into_inner();
+    for n in 0..ALIVES {
+        let response = tokio::time::timeout(LIMIT, responses.message()).await.expect("it answers");
+        let response = response.unwrap_or_else(|error| panic!("{n} answers, then {error}"));
+        assert_eq!(response.expect("there is more").ttl, 60);
     }
     drop(stop);
     server.stop();
@@ -594,9 +594,9 @@ async fn keep_thousands_alive(Port { server, address, stop }: Port) {
 #[tokio::test]
 async fn the_peer_port_has_two_pages_and_reads_little_of_a_stranger() {
     let Port { server, address: _, stop } = start().await;
-    let options = options(false, Access::default());
-    let site = Site::peers(server.handle(), server.peer_service(), options);
-    let (address, stop_members) = listen(site).await;
+    let options = options(false, HostPolicy::default());
+    let listener = HttpListener::peers(server.handle(), server.peer_service(), options);
+    let (address, stop_members) = listen(listener).await;
     let client = PeerClient::connect(format!("http://{address}")).await;
     let mut client = client.expect("gRPC is answered");
     for (bytes, refusal) in [(10, "cluster ID mismatch"), (100_000, "the first message")] {

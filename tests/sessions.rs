@@ -287,13 +287,13 @@ async fn locks_are_handed_on_in_order_and_given_up_by_who_goes_away() {
     drop(second);
     world.pass(Duration::from_millis(100)).await;
     assert_eq!(world.count("lock/").await, 2);
-    world.run(handle.leave(&caller, &first.place)).await.expect("left");
+    world.run(handle.leave(&caller, &first.queue_key)).await.expect("left");
     let third = world.run(third).await.expect("answered").expect("its turn");
-    assert!(third.place.revision > first.place.revision);
+    assert!(third.queue_key.revision > first.queue_key.revision);
 
     // A lease that asks again keeps its place in the queue.
     let again = world.run(turn(2)).await.expect("answered").expect("it holds the lock");
-    assert_eq!(again.place, third.place);
+    assert_eq!(again.queue_key, third.queue_key);
 }
 
 #[tokio::test]
@@ -321,7 +321,7 @@ async fn a_call_that_is_sent_again_keeps_the_place_of_the_one_that_was_given_up(
     give_up();
     world.pass(Duration::from_millis(100)).await;
     assert_eq!(world.count("lock/").await, 1);
-    world.run(handle.leave(&caller, &held.place)).await.expect("left");
+    world.run(handle.leave(&caller, &held.queue_key)).await.expect("left");
     assert_eq!(world.count("lock/").await, 0);
 }
 
@@ -400,7 +400,7 @@ async fn salts_and_tokens_do_not_follow_from_the_seed() {
             Op::AuthUserGrantRole(AuthUserGrantRoleRequest { user: root(), role: root() }),
             Op::AuthEnable(AuthEnableRequest {}),
         ] {
-            world.run(handle.change_access(&Caller::anonymous(), op)).await.expect("a leader");
+            world.run(handle.change_auth(&Caller::anonymous(), op)).await.expect("a leader");
         }
         // bcrypt takes real time, so the clock stays where it is.
         let token = handle.authenticate("root", "a".into()).await.expect("the right password");

@@ -79,11 +79,11 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
         Security::Tls | Security::Users => Some(secure::prepare()?),
     };
     for round in 0..options.rounds {
-        for (name, program, measured) in
+        for (name, binary, measured) in
             [("etcd", baseline, &mut etcd), ("detcd", &options.detcd, &mut detcd)]
         {
             println!("round {} of {}: {name}", round + 1, options.rounds);
-            run_round(options, program, certificates.as_ref(), measured).await?;
+            run_round(options, binary, certificates.as_ref(), measured).await?;
         }
     }
     print_table(options, &etcd, &detcd);
@@ -93,11 +93,11 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
 /// One fresh cluster through all groups, and its leaders killed at the end.
 async fn run_round(
     options: &CompareOptions,
-    program: &Path,
+    binary: &Path,
     certificates: Option<&Certificates>,
     measured: &mut Measured,
 ) -> Result<(), String> {
-    let start = secure::start(program, options.members, certificates, options.security);
+    let start = secure::start(binary, options.members, certificates, options.security);
     let mut cluster = start.await?;
     for (name, words) in GROUPS {
         if !options.groups.is_empty() && !options.groups.iter().any(|group| group == name) {

@@ -2,8 +2,8 @@
 //! other.
 
 use crate::options::Options;
-use crate::standing::puts_beside;
 use crate::stats::Sample;
+use crate::watches::puts_beside;
 use crate::workload::{kv, open, value};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::request_op::Request;

@@ -41,7 +41,7 @@ const CONNECTIONS: usize = 24;
 const WATCH_TIME: Duration = Duration::from_secs(20);
 const COMPACTION: Duration = Duration::from_secs(300);
 /// The time for the last events to arrive, and how often the watcher looks whether all are done.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The state that the tasks of one run share.
@@ -101,9 +101,9 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
     Ok(())
 }
 
-async fn measure(options: &CompareOptions, program: &Path) -> Result<Measured, String> {
-    println!("measuring {}", program.display());
-    let cluster = Cluster::start(program, options.members, &QUOTA).map_err(text)?;
+async fn measure(options: &CompareOptions, binary: &Path) -> Result<Measured, String> {
+    println!("measuring {}", binary.display());
+    let cluster = Cluster::start(binary, options.members, &QUOTA).map_err(text)?;
     let endpoints = cluster.endpoints();
     let mut channels = Vec::new();
     for number in 0..CONNECTIONS {
@@ -174,7 +174,7 @@ impl Run {
     /// Whether a watcher that has seen this revision need not wait any more.
     fn is_over(&self, seen: i64) -> bool {
         let is_complete = seen >= self.newest.load(Ordering::Relaxed);
-        self.done.get().is_some_and(|done| is_complete || done.elapsed() > PATIENCE)
+        self.done.get().is_some_and(|done| is_complete || done.elapsed() > TIMEOUT)
     }
 
     /// Writes or deletes (`size` 0) an object if it has not changed since the revision. Returns its
@@ -203,23 +203,25 @@ impl Run {
             failure: operation(Request::RequestRange(read)),
         };
         let connection = self.writes.load(Ordering::Relaxed) as usize % self.channels.len();
-        let answer = kv(&self.channels[connection]).txn(txn).await;
+        let response = kv(&self.channels[connection]).txn(txn).await;
         let mut samples = self.samples.lock().expect("no task panics");
-        match answer.map(tonic::Response::into_inner) {
-            Ok(answer) if answer.succeeded => {
+        match response.map(tonic::Response::into_inner) {
+            Ok(response) if response.succeeded => {
                 samples[kind].success(due.elapsed());
                 self.writes.fetch_add(1, Ordering::Relaxed);
-                let revision = answer.header.map_or(0, |header| header.revision);
+                let revision = response.header.map_or(0, |header| header.revision);
                 self.newest.fetch_max(revision, Ordering::Relaxed);
                 revision
             }
             // A write whose outcome was unknown has succeeded after all.
-            Ok(answer) => match answer.responses.into_iter().next().and_then(|one| one.response) {
-                Some(Response::ResponseRange(found)) => {
-                    found.kvs.first().map_or(0, |found| found.mod_revision)
+            Ok(response) => {
+                match response.responses.into_iter().next().and_then(|one| one.response) {
+                    Some(Response::ResponseRange(found)) => {
+                        found.kvs.first().map_or(0, |found| found.mod_revision)
+                    }
+                    _ => known,
                 }
-                _ => known,
-            },
+            }
             Err(status) => {
                 samples[kind].failure(&status);
                 known
@@ -289,13 +291,13 @@ async fn watch(run: Arc<Run>) -> Result<Watched, String> {
         let (_requests, mut stream) = subscribe(channel, seen + 1).await.map_err(text)?;
         let end = Instant::now() + WATCH_TIME;
         while Instant::now() < end && !run.is_over(seen) {
-            let Ok(answer) = tokio::time::timeout(LOOK, stream.message()).await else { continue };
-            let answer = answer.map_err(text)?.ok_or("a watch has ended")?;
-            if answer.compact_revision > 0 {
+            let Ok(response) = tokio::time::timeout(LOOK, stream.message()).await else { continue };
+            let response = response.map_err(text)?.ok_or("a watch has ended")?;
+            if response.compact_revision > 0 {
                 println!("  the watcher's next revision, {}, was compacted", seen + 1);
                 break 'watches;
             }
-            for event in answer.events {
+            for event in response.events {
                 let found = event.kv.unwrap_or_default();
                 if found.mod_revision <= seen {
                     return Err(format!("revision {} comes twice", found.mod_revision));

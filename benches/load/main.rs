@@ -8,9 +8,9 @@ mod operate;
 mod options;
 mod run;
 mod secure;
-mod standing;
 mod stats;
 mod streams;
+mod watches;
 mod workload;
 
 use clap::Parser;

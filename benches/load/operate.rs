@@ -38,20 +38,20 @@ type Figures = BTreeMap<&'static str, f64>;
 /// Measures both programs and prints the table.
 pub async fn run(options: &CompareOptions) -> Result<(), String> {
     let mut columns = Vec::new();
-    for program in [options.etcd.as_ref(), Some(&options.detcd)] {
+    for binary in [options.etcd.as_ref(), Some(&options.detcd)] {
         let mut figures = Figures::new();
-        let Some(program) = program else {
+        let Some(binary) = binary else {
             columns.push(figures);
             continue;
         };
-        println!("{}", program.display());
+        println!("{}", binary.display());
         let wants = |part: &str| options.groups.is_empty() || options.groups.contains(&part.into());
         if wants("keys") {
             let keys = options.keys / options.shrink;
-            many_keys(program, keys, options.val_size, &mut figures).await?;
+            many_keys(binary, keys, options.val_size, &mut figures).await?;
         }
         if wants("loop") {
-            write_in_a_loop(program, LOOP_TOTAL_BYTES / options.shrink, &mut figures).await?;
+            write_in_a_loop(binary, LOOP_TOTAL_BYTES / options.shrink, &mut figures).await?;
         }
         columns.push(figures);
     }
@@ -67,12 +67,12 @@ pub async fn run(options: &CompareOptions) -> Result<(), String> {
 
 /// A large database: its memory, a restart, a backup and a compaction beside puts.
 async fn many_keys(
-    program: &Path,
+    binary: &Path,
     keys: u64,
     size: usize,
     figures: &mut Figures,
 ) -> Result<(), String> {
-    let mut cluster = Cluster::start(program, 1, &QUOTA).map_err(text)?;
+    let mut cluster = Cluster::start(binary, 1, &QUOTA).map_err(text)?;
     let url = cluster.endpoints().remove(0);
     let pids = cluster.pids();
     let words = format!("--order sequential --total {keys} --val-size {size}");
@@ -87,7 +87,7 @@ async fn many_keys(
     cluster.kill(0).map_err(text)?;
     let begin = Instant::now();
     cluster.spawn(0).map_err(text)?;
-    first_answer(&url, keys - 1).await?;
+    first_response(&url, keys - 1).await?;
     figures.insert("3 kill -9 to first answer, ms", millis(begin.elapsed()));
     let pids = cluster.pids();
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -153,8 +153,9 @@ async fn join(cluster: &mut Cluster, url: &str) -> Result<Duration, String> {
     while begin.elapsed() < JOIN_MAX {
         if let Ok(channel) = open(&learner).await {
             let read = pb::RangeRequest { key: key(0), serializable: true, ..Default::default() };
-            let answer = kv(&channel).range(read).await.map(|answer| answer.into_inner().header);
-            if answer.is_ok_and(|header| header.is_some_and(|h| h.revision as u64 >= revision)) {
+            let response =
+                kv(&channel).range(read).await.map(|response| response.into_inner().header);
+            if response.is_ok_and(|header| header.is_some_and(|h| h.revision as u64 >= revision)) {
                 return Ok(begin.elapsed());
             }
         }
@@ -180,8 +181,8 @@ impl Space {
 }
 
 /// Overwrites the same keys until the total is reached, with a compaction now and then.
-async fn write_in_a_loop(program: &Path, total: u64, figures: &mut Figures) -> Result<(), String> {
-    let cluster = Cluster::start(program, 1, &QUOTA).map_err(text)?;
+async fn write_in_a_loop(binary: &Path, total: u64, figures: &mut Figures) -> Result<(), String> {
+    let cluster = Cluster::start(binary, 1, &QUOTA).map_err(text)?;
     let url = cluster.endpoints().remove(0);
     let dir = cluster.members[0].dir.clone();
     let (stop, mut stopped) = tokio::sync::watch::channel(false);
@@ -301,8 +302,8 @@ async fn back_up(url: &str) -> Result<(u64, Duration), String> {
 /// The revision of the store.
 async fn revision(url: &str) -> Result<u64, String> {
     let read = pb::RangeRequest { key: key(0), ..Default::default() };
-    let answer = kv(&open(url).await?).range(read).await.map_err(text)?;
-    Ok(answer.into_inner().header.map_or(0, |header| header.revision as u64))
+    let response = kv(&open(url).await?).range(read).await.map_err(text)?;
+    Ok(response.into_inner().header.map_or(0, |header| header.revision as u64))
 }
 
 /// Compacts everything up to a revision.
@@ -315,13 +316,13 @@ async fn compact(url: &str, revision: u64, physical: bool) -> Result<Duration, S
 }
 
 /// Asks for a key until it is there.
-async fn first_answer(url: &str, number: u64) -> Result<(), String> {
+async fn first_response(url: &str, number: u64) -> Result<(), String> {
     let begin = Instant::now();
     while begin.elapsed() < RESTART_MAX {
         if let Ok(channel) = open(url).await {
             let read = pb::RangeRequest { key: key(number), ..Default::default() };
-            let answer = kv(&channel).range(read).await;
-            if answer.is_ok_and(|answer| answer.into_inner().count == 1) {
+            let response = kv(&channel).range(read).await;
+            if response.is_ok_and(|response| response.into_inner().count == 1) {
                 return Ok(());
             }
         }

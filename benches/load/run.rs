@@ -3,7 +3,7 @@
 use crate::failover::Probe;
 use crate::options::{Kind, Options};
 use crate::stats::{Report, Sample};
-use crate::{greedy, standing, streams, workload};
+use crate::{greedy, streams, watches, workload};
 use process::usage;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,9 +20,9 @@ pub async fn run(name: &str, options: &Options) -> Result<Report, String> {
         match options.kind {
             Kind::Watch => streams::watch(options, &channels).await,
             Kind::LeaseKeepalive => streams::keepalive(options, &channels).await,
-            Kind::PutWatched => standing::put_watched(options, &channels).await,
-            Kind::PutLaggard => standing::put_laggard(options).await,
-            Kind::LeaseDue => standing::lease_due(options, &channels).await,
+            Kind::PutWatched => watches::put_watched(options, &channels).await,
+            Kind::PutLaggard => watches::put_laggard(options).await,
+            Kind::LeaseDue => watches::lease_due(options, &channels).await,
             Kind::PutGreedy => greedy::put_beside(options).await,
             Kind::Failover => return failover(options).await,
             _ => Ok((workload::run(options, &channels).await, begin.elapsed())),

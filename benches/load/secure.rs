@@ -35,7 +35,7 @@ pub async fn channel(url: &str) -> Result<Channel, String> {
 pub fn prepare() -> Result<Certificates, String> {
     let certificates = Certificates::new().map_err(|error| error.to_string())?;
     let config = Config {
-        cacert: certificates.authority(),
+        cacert: certificates.ca(),
         cert: certificates.certificate(),
         key: certificates.key(),
         dial_timeout: Duration::from_secs(10),
@@ -49,16 +49,16 @@ pub fn prepare() -> Result<Certificates, String> {
 
 /// Starts a cluster, with TLS if there are certificates, and with users if these are wanted.
 pub async fn start(
-    program: &Path,
+    binary: &Path,
     members: usize,
     certificates: Option<&Certificates>,
     security: Security,
 ) -> Result<Cluster, String> {
     let started = match certificates {
-        Some(certificates) => certificates.start(program, members, true),
-        None => Cluster::start(program, members, &[]),
+        Some(certificates) => certificates.start(binary, members, true),
+        None => Cluster::start(binary, members, &[]),
     };
-    let cluster = started.map_err(|error| format!("{}: {error}", program.display()))?;
+    let cluster = started.map_err(|error| format!("{}: {error}", binary.display()))?;
     if security == Security::Users {
         let url = &cluster.members[0].client_url;
         add_root(open(url).await?).await.map_err(|status| format!("{url}: {status}"))?;

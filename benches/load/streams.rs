@@ -108,9 +108,9 @@ async fn subscribe(
     let mut client = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let mut stream = client.watch(requests).await?.into_inner();
     for _ in 0..watchers {
-        let answer = stream.message().await?.ok_or_else(|| Status::aborted("stream ended"))?;
-        if !answer.created || answer.canceled {
-            return Err(Status::aborted(format!("not created: {answer:?}")));
+        let response = stream.message().await?.ok_or_else(|| Status::aborted("stream ended"))?;
+        if !response.created || response.canceled {
+            return Err(Status::aborted(format!("not created: {response:?}")));
         }
     }
     Ok((sender, stream))
@@ -125,8 +125,8 @@ async fn receive(
 ) -> Sample {
     let mut sample = Sample::default();
     while (sample.latencies_us.len() as u64) < events {
-        let answer = match stream.message().await {
-            Ok(Some(answer)) => answer,
+        let response = match stream.message().await {
+            Ok(Some(response)) => response,
             Ok(None) => {
                 sample.failure(&Status::aborted("the stream ended"));
                 break;
@@ -136,7 +136,7 @@ async fn receive(
                 break;
             }
         };
-        for event in answer.events {
+        for event in response.events {
             let value = event.kv.expect("an event has a key").value;
             let number = u64::from_be_bytes(value[..8].try_into().expect("eight bytes"));
             sample.success(times.since(number));
@@ -177,8 +177,8 @@ pub async fn keepalive(
                     break;
                 }
                 match stream.message().await {
-                    Ok(Some(answer)) if answer.ttl > 0 => sample.success(begin.elapsed()),
-                    Ok(answer) => sample.failure(&Status::not_found(format!("{answer:?}"))),
+                    Ok(Some(response)) if response.ttl > 0 => sample.success(begin.elapsed()),
+                    Ok(response) => sample.failure(&Status::not_found(format!("{response:?}"))),
                     Err(status) => sample.failure(&status),
                 }
             }

@@ -294,12 +294,12 @@ impl Operation for Txn {
             success: vec![op(pb::request_op::Request::RequestPut(put))],
             failure: vec![op(pb::request_op::Request::RequestRange(get))],
         };
-        let answer = self.kv.txn(request).await?.into_inner();
-        self.seen = match answer.responses.first().and_then(|op| op.response.as_ref()) {
+        let response = self.kv.txn(request).await?.into_inner();
+        self.seen = match response.responses.first().and_then(|op| op.response.as_ref()) {
             Some(pb::response_op::Response::ResponseRange(range)) => {
                 range.kvs.first().map_or(0, |kv| kv.mod_revision)
             }
-            _ => answer.header.map_or(0, |header| header.revision),
+            _ => response.header.map_or(0, |header| header.revision),
         };
         Ok(())
     }

@@ -48,10 +48,10 @@ async fn send(mut input: &[u8]) {
         }
         writing.shutdown().await
     };
-    let mut answers = Vec::new();
-    let (_refused, _read) = futures::join!(write, reading.read_to_end(&mut answers));
+    let mut responses = Vec::new();
+    let (_refused, _read) = futures::join!(write, reading.read_to_end(&mut responses));
     driver.await.expect("it does not panic").expect("the socket works");
-    let mut rest = &answers[..];
+    let mut rest = &responses[..];
     while Frame::take(&mut rest).expect("no frame is too long").is_some() {}
     for _ in 0..100 {
         if Arc::strong_count(&session) == 1 {

@@ -15,12 +15,12 @@ const STEPS_MAX: usize = 200;
 type Snapshot = BTreeMap<Bytes, (Bytes, i64, i64)>;
 
 /// The twin: all keys with value, create revision and version, at every revision.
-struct Twin {
+struct Model {
     at: BTreeMap<i64, Snapshot>,
     revision: i64,
 }
 
-impl Twin {
+impl Model {
     fn change(&mut self, change: impl FnOnce(&mut Snapshot, i64) -> bool) {
         let mut snapshot = self.at[&self.revision].clone();
         if change(&mut snapshot, self.revision + 1) {
@@ -36,7 +36,7 @@ fn key(byte: u8) -> Bytes {
 
 fuzz_target!(|bytes: &[u8]| {
     let mut store = Store::new();
-    let mut twin = Twin { at: BTreeMap::from([(1, Snapshot::new())]), revision: 1 };
+    let mut model = Model { at: BTreeMap::from([(1, Snapshot::new())]), revision: 1 };
     let mut compacted = -1;
     for step in bytes.chunks_exact(3).take(STEPS_MAX) {
         let [kind, a, b] = [step[0], step[1], step[2]];
@@ -46,7 +46,7 @@ fuzz_target!(|bytes: &[u8]| {
                 let request =
                     PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
                 store.put(&request, &|_| false).expect("a put without a lease");
-                twin.change(|snapshot, revision| {
+                model.change(|snapshot, revision| {
                     let old = snapshot.get(&key).map(|(_, create, version)| (*create, *version));
                     let (create, version) = old.unwrap_or((revision, 0));
                     snapshot.insert(key, (value, create, version + 1));
@@ -62,7 +62,7 @@ fuzz_target!(|bytes: &[u8]| {
                 };
                 let deletion = Transaction::deletion(request);
                 let (changes, _) = store.write_whole(deletion, &|_| false).expect("never refused");
-                twin.change(|snapshot, _| {
+                model.change(|snapshot, _| {
                     let before = snapshot.len();
                     snapshot.retain(|k, _| !(*k >= key && *k < range_end));
                     let gone = before - snapshot.len();
@@ -71,14 +71,14 @@ fuzz_target!(|bytes: &[u8]| {
                 });
             }
             6 => {
-                let revision = twin.revision - i64::from(a % 16);
-                let possible = revision > compacted && revision <= twin.revision;
+                let revision = model.revision - i64::from(a % 16);
+                let possible = revision > compacted && revision <= model.revision;
                 let done = store.compact(revision).is_ok();
                 assert_eq!(done, possible, "compact {revision} after {compacted}");
                 compacted = if done { revision } else { compacted };
             }
             _ => {
-                let revision = (twin.revision - i64::from(a % 16)).max(1);
+                let revision = (model.revision - i64::from(a % 16)).max(1);
                 let request = RangeRequest {
                     key: Bytes::from_static(b"\0"),
                     range_end: Bytes::from_static(b"\0"),
@@ -93,9 +93,9 @@ fuzz_target!(|bytes: &[u8]| {
                     .into_iter()
                     .map(|kv| (kv.key, (kv.value, kv.create_revision, kv.version)))
                     .collect();
-                assert_eq!(found, twin.at[&revision], "the keys at {revision}");
+                assert_eq!(found, model.at[&revision], "the keys at {revision}");
             }
         }
-        assert_eq!(store.revision(), twin.revision, "the revision");
+        assert_eq!(store.revision(), model.revision, "the revision");
     }
 });

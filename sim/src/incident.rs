@@ -10,8 +10,8 @@ use crate::shrink::{Shrunk, shrink};
 use detcd_env::real_disk::RealDisk;
 use detcd_timeline::fold::fold;
 use detcd_timeline::page::page;
+use detcd_timeline::recording::faults::{Cast, find_faults};
 use detcd_timeline::recording::merge::merge;
-use detcd_timeline::recording::trouble::{Cast, troubles};
 use detcd_timeline::story::story;
 use detcd_timeline::utc::utc;
 use detcd_timeline::{Timeline, recording};
@@ -92,7 +92,7 @@ pub fn hold(dir: &Path) -> Result<(), String> {
 pub fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
     let recordings = recording::read(&RealDisk::default(), paths)?;
     let cast = Cast::of(&recordings);
-    let troubles = troubles(&recordings, &cast);
+    let troubles = find_faults(&recordings, &cast);
     let timeline = fold(&merge(&recordings, &cast, &troubles));
     let start = timeline.wall_us.unwrap_or(0);
     let carry_out = |plan: &Plan| {

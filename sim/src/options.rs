@@ -129,7 +129,7 @@ impl Default for Backups {
         let shipped = Limits::default();
         Backups {
             chunk_records: shipped.backup_chunk_records,
-            piece_bytes: shipped.backup_piece_bytes,
+            piece_bytes: shipped.backup_chunk_bytes,
         }
     }
 }
@@ -295,7 +295,7 @@ impl Options {
             keep_bytes: drawn.keep_bytes,
             resident_bytes: drawn.resident_bytes,
             // The values of the simulator are short, and every run should have an outline.
-            outlined_bytes: 0,
+            hint_file_bytes: 0,
             piece_bytes: drawn.piece_bytes,
             scrub_bytes_per_second: drawn.scrub_bytes_per_second,
             scrub_interval: Duration::from_millis(drawn.scrub_interval_ms),

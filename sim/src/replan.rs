@@ -10,7 +10,7 @@ use crate::fault::{Action, Fault, Shape, Target};
 use crate::options::{Checkpoints, Mode, Options, Weights, Workload};
 use crate::plan::Plan;
 use detcd_env::flight::line::{Summary, What};
-use detcd_timeline::recording::trouble::{Cast, Kind, Trouble};
+use detcd_timeline::recording::faults::{Cast, Kind, ObservedFault};
 use detcd_timeline::recording::{Recording, WallMicros};
 use detcd_timeline::{Micros, Timeline};
 
@@ -34,18 +34,18 @@ pub struct Replan {
 pub fn replan(
     recordings: &[Recording],
     cast: &Cast,
-    troubles: &[Trouble],
+    troubles: &[ObservedFault],
     (start, timeline): (WallMicros, &Timeline),
     run: &dyn Fn(&Plan) -> Result<Timeline, String>,
 ) -> Result<Replan, String> {
     let gap = timeline.longest_gap();
-    let near = |trouble: &&Trouble| match gap {
+    let near = |trouble: &&ObservedFault| match gap {
         Some((from, to)) => {
             trouble.from < start + to + AROUND && start + from < trouble.to + AROUND
         }
         None => true,
     };
-    let chosen: Vec<Trouble> = troubles.iter().filter(near).copied().collect();
+    let chosen: Vec<ObservedFault> = troubles.iter().filter(near).copied().collect();
     let first = chosen.first().ok_or("nothing went wrong in these recordings")?;
     let mut plan = outline(recordings, cast);
     let election = plan.options.election_ms * 1_000;
@@ -76,10 +76,10 @@ pub fn replan(
 
 /// The last leader before a time of the timeline.
 fn leader_before(timeline: &Timeline, at: Micros) -> Option<usize> {
-    timeline.reigns.iter().rev().find(|r| r.from < at && r.member.is_some())?.member
+    timeline.leaderships.iter().rev().find(|r| r.from < at && r.member.is_some())?.member
 }
 
-fn action(trouble: &Trouble, from: WallMicros) -> Action {
+fn action(trouble: &ObservedFault, from: WallMicros) -> Action {
     let target = Target::Member(trouble.member);
     let for_ms = (trouble.to - trouble.from) / 1_000;
     let fault = match trouble.kind {
@@ -134,7 +134,7 @@ fn outline(recordings: &[Recording], cast: &Cast) -> Plan {
 }
 
 fn summaries(recordings: &[Recording]) -> impl Iterator<Item = (WallMicros, &Summary)> {
-    let lines = recordings.iter().flat_map(|r| &r.lives).flat_map(|life| &life.lines);
+    let lines = recordings.iter().flat_map(|r| &r.incarnations).flat_map(|life| &life.lines);
     lines.filter_map(|said| match &said.what {
         What::Summary(summary) => Some((said.at, summary)),
         _ => None,
@@ -158,7 +158,7 @@ mod tests {
     use detcd_env::flight::line::Writer;
     use detcd_env::recorder::{Event, RoleName};
     use detcd_timeline::fold::fold;
-    use detcd_timeline::record::{Happening, Loss, Record, What};
+    use detcd_timeline::record::{Loss, Record, TimedEvent, What};
     use std::collections::BTreeMap;
 
     const SECOND: WallMicros = 1_000_000;
@@ -170,14 +170,13 @@ mod tests {
         let leads = |term, leader| {
             What::Reported(Event::RoleChanged { role: RoleName::Leader, term, leader })
         };
-        let happenings =
-            [(1, 1, leads(2, 8)), (10, 1, What::Ended(Loss::Gone)), (17, 0, leads(3, 7))];
+        let events = [(1, 1, leads(2, 8)), (10, 1, What::Ended(Loss::Gone)), (17, 0, leads(3, 7))];
         let happening =
-            |(at, member, what)| Happening { at: at * SECOND * 1_000, member: Some(member), what };
+            |(at, member, what)| TimedEvent { at: at * SECOND * 1_000, member: Some(member), what };
         fold(&Record {
             names: vec!["m0".into(), "m1".into(), "m2".into()],
             ids: BTreeMap::from([(7, 0), (8, 1), (9, 2)]),
-            happenings: happenings.into_iter().map(happening).collect(),
+            events: events.into_iter().map(happening).collect(),
             end: 30 * SECOND * 1_000,
             ..Record::default()
         })
@@ -195,7 +194,7 @@ mod tests {
         let recordings = ["m0", "m1", "m2"]
             .map(|name| Recording { writer: writer(name), ..Recording::default() });
         let cast = Cast::of(&recordings);
-        let down = |member, from| Trouble {
+        let down = |member, from| ObservedFault {
             member,
             kind: Kind::Down,
             from: START + from * SECOND,

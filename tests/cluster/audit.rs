@@ -1,7 +1,7 @@
 //! Tests the audit log of a real member: it names users and keys, and holds no secrets.
 
+use crate::binary;
 use crate::client::{channel, kv, put_request, wait_writable};
-use crate::program;
 use detcd_proto::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use process::{Cluster, scratch_dir};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 use tonic::Request;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const SECRET: &str = "hunter2";
 
 /// Makes a user `root`, and turns the check of permissions on. Returns root's token.
@@ -35,9 +35,9 @@ async fn the_audit_log_says_who_did_what_and_holds_no_secrets() {
     let path = dir.join("audit.log");
     let file = format!("--audit-log={}", path.display());
     let flags = [&file[..], "--audit-rules=users,denied,writes:/secret/"];
-    let cluster = Cluster::start(&program(), 1, &flags).expect("a member starts");
+    let cluster = Cluster::start(&binary(), 1, &flags).expect("a member starts");
     let url = cluster.endpoints().remove(0);
-    assert!(wait_writable(&url, PATIENCE).await, "a fresh member takes writes");
+    assert!(wait_writable(&url, TIMEOUT).await, "a fresh member takes writes");
     let token = enable(&url).await;
     let mut kv = kv(&url);
     kv.put(put_request("/other", SECRET)).await.expect_err("nobody has signed in");
@@ -53,7 +53,7 @@ async fn the_audit_log_says_who_did_what_and_holds_no_secrets() {
         if text.contains("/secret/a") {
             break text;
         }
-        assert!(begun.elapsed() < PATIENCE, "the last line is missing: {text}");
+        assert!(begun.elapsed() < TIMEOUT, "the last line is missing: {text}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
     assert!(!text.contains(SECRET) && !text.contains(&token), "{text}");

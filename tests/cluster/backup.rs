@@ -1,7 +1,7 @@
 //! Tests that a backup needs little memory, however large the values are.
 
+use crate::binary;
 use crate::client::{CALL_MAX, bounded, channel, put, wait_writable};
-use crate::program;
 use detcd_proto::etcdserverpb::SnapshotRequest;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use process::{Cluster, usage};
@@ -24,7 +24,7 @@ async fn wait_idle(pids: &[u32]) {
 
 #[tokio::test]
 async fn a_backup_copies_only_a_few_large_values_at_a_time() {
-    let cluster = Cluster::start(&program(), 1, &[]).expect("a member starts");
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let (url, pids) = (cluster.endpoints().remove(0), cluster.pids());
     assert!(wait_writable(&url, CALL_MAX).await, "a fresh member takes writes");
     for number in 0..VALUES {

@@ -1,9 +1,9 @@
 //! Tests that a member that was down while the log was released catches up with a snapshot, and
 //! that its watchers miss nothing.
 
+use crate::binary;
 use crate::client::{CALL_MAX, bounded, channel, kv, leader, put, wait_writable};
 use crate::kill::everything;
-use crate::program;
 use detcd_proto::etcdserverpb as pb;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Generous, because the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Far more entries than the log keeps.
 const WRITES: usize = 400;
 
@@ -43,25 +43,26 @@ async fn watched(url: &str, start: i64, end: i64) -> Vec<i64> {
 #[tokio::test]
 async fn a_member_that_fell_behind_the_log_comes_back_by_a_snapshot() {
     let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=5", "--resident-bytes=1000"];
-    let mut cluster = Cluster::start(&program(), 3, &flags).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], PATIENCE).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
     let first = put(&urls[0], "w/first", "value").await.expect("a put");
     let first = first.header.expect("an answer has a header").revision;
-    let led = leader(&urls, PATIENCE).await.expect("a leader");
+    let led = leader(&urls, TIMEOUT).await.expect("a leader");
     let lagging = (led + 1) % urls.len();
     cluster.kill(lagging).expect("the member dies");
     let mut last = first;
     for number in 0..WRITES {
         let value = format!("{number:0>100}");
-        let answer = put(&urls[led], &format!("w/{}", number % 100), &value).await.expect("a put");
-        last = answer.header.expect("an answer has a header").revision;
+        let response =
+            put(&urls[led], &format!("w/{}", number % 100), &value).await.expect("a put");
+        last = response.header.expect("an answer has a header").revision;
     }
     cluster.spawn(lagging).expect("the member starts again");
-    cluster.wait_ready(lagging, PATIENCE).expect("the member serves again");
+    cluster.wait_ready(lagging, TIMEOUT).expect("the member serves again");
     let begin = Instant::now();
     while everything(&urls[lagging]).await.len() < 101 {
-        assert!(begin.elapsed() < PATIENCE, "the member does not catch up");
+        assert!(begin.elapsed() < TIMEOUT, "the member does not catch up");
     }
     let log = cluster.log(lagging).expect("the member writes a log");
     assert!(log.contains("snapshot installed"), "it came back by the log:\n{log}");
@@ -70,7 +71,7 @@ async fn a_member_that_fell_behind_the_log_comes_back_by_a_snapshot() {
     // The member has stored its new state, so it also survives a kill.
     cluster.kill(lagging).expect("the member dies");
     cluster.spawn(lagging).expect("the member starts again");
-    cluster.wait_ready(lagging, PATIENCE).expect("the member serves again");
+    cluster.wait_ready(lagging, TIMEOUT).expect("the member serves again");
     assert_eq!(everything(&urls[lagging]).await, everything(&urls[led]).await);
     let compact = pb::CompactionRequest { revision: last, physical: true };
     bounded(kv(&urls[lagging]).compact(compact)).await.expect("a compaction");
@@ -79,24 +80,24 @@ async fn a_member_that_fell_behind_the_log_comes_back_by_a_snapshot() {
 
 #[tokio::test]
 async fn a_log_on_a_disk_of_its_own_is_never_left_behind() {
-    let mut cluster = Cluster::prepare(&program(), 1, &[]).expect("a member is prepared");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
     let url = cluster.endpoints().remove(0);
     let wal_dir = cluster.members[0].dir.with_extension("wal");
     let flag = |dir: &Path| format!("--wal-dir={}", dir.display());
     cluster.spawn_with(0, &[&flag(&wal_dir)]).expect("the program runs");
-    cluster.wait_ready(0, PATIENCE).expect("the member serves");
+    cluster.wait_ready(0, TIMEOUT).expect("the member serves");
     put(&url, "w/key", "value").await.expect("a put");
     assert!(!cluster.members[0].dir.join("member/wal").exists(), "the log is elsewhere");
     cluster.kill(0).expect("the member dies");
     // Without the flag it finds its log. With another directory in the flag, it refuses to begin a
     // new log.
     cluster.spawn(0).expect("the member starts again");
-    cluster.wait_ready(0, PATIENCE).expect("the member serves again");
+    cluster.wait_ready(0, TIMEOUT).expect("the member serves again");
     assert_eq!(everything(&url).await.len(), 1);
     cluster.kill(0).expect("the member dies");
     let other = cluster.members[0].dir.with_extension("other");
     cluster.spawn_with(0, &[&flag(&other)]).expect("the program runs");
-    let status = cluster.wait_exit(0, PATIENCE).expect("a process to wait for");
+    let status = cluster.wait_exit(0, TIMEOUT).expect("a process to wait for");
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
     let log = cluster.log(0).expect("the member writes a log");
     assert!(log.contains(&*wal_dir.to_string_lossy()), "it says where the log is:\n{log}");

@@ -1,7 +1,7 @@
 //! Tests with more connections than a process may have: disk and operator must still be served.
 
+use crate::binary;
 use crate::client::{bounded, kv, put_request, wait_writable};
-use crate::program;
 use process::{Cluster, scratch_dir};
 use std::fs;
 use std::io::{Read, Write};
@@ -28,7 +28,7 @@ fn ask(host: &str, path: &str) -> Option<String> {
 fn start(descriptors: usize) -> (PathBuf, Cluster) {
     let dir = scratch_dir("descriptors").expect("a directory");
     let script = dir.join("detcd");
-    let server = program();
+    let server = binary();
     let text = format!("#!/bin/sh\nulimit -n {descriptors}\nexec {} \"$@\"\n", server.display());
     fs::write(&script, text).expect("a script");
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("it may be run");

@@ -1,15 +1,15 @@
 //! Tests a member with wrong data and correct checksums: it must be detected, return no data, and
 //! get its state from the others, which continue to work.
 
+use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, put, wait_writable};
-use crate::program;
 use bytes::Bytes;
 use detcd_env::disk::Disk;
 use detcd_env::real_disk::RealDisk;
 use detcd_proto::etcdserverpb as pb;
+use detcd_storage::data_file::{DataFile, DataFileMeta};
+use detcd_storage::data_file_writer::write_file;
 use detcd_storage::manifest::Manifest;
-use detcd_storage::run::{Run, RunMeta};
-use detcd_storage::run_writer::write_run;
 use pb::alarm_request::AlarmAction;
 use pb::maintenance_client::MaintenanceClient;
 use process::Cluster;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const FLAGS: [&str; 1] = ["--snapshot-count=50"];
 /// The name of the manifest section with the state hash.
 const HASH: &str = "state-hash";
@@ -31,9 +31,9 @@ async fn alter(member_dir: &Path, key: &str, value: &str, keeps_hash: bool) {
     let newest = Manifest::sequences(&*disk, &dir).expect("a directory of runs")[0];
     let mut manifest = Manifest::load(&*disk, &dir, newest).await.expect("a manifest");
     let mut altered = 0;
-    for meta in &mut manifest.runs {
-        let run = Run::open(&*disk, &dir, meta.id).await.expect("a run of the manifest");
-        let (mut scan, mut records) = (run.scan(), Vec::new());
+    for meta in &mut manifest.files {
+        let file = DataFile::open(&*disk, &dir, meta.id).await.expect("a run of the manifest");
+        let (mut scan, mut records) = (file.scan(), Vec::new());
         while let Some(stored) = scan.next().await.expect("it verifies") {
             records.push(stored.record);
         }
@@ -42,12 +42,12 @@ async fn alter(member_dir: &Path, key: &str, value: &str, keeps_hash: bool) {
             record.value = Bytes::from(value.to_string());
             altered += 1;
         }
-        let id = manifest.next_run;
-        manifest.next_run += 1;
+        let id = manifest.next_file;
+        manifest.next_file += 1;
         let written =
-            write_run(&disk, &dir, (id, run.format()), records.into_iter(), |_, _| {}).await;
+            write_file(&disk, &dir, (id, file.format()), records.into_iter(), |_, _| {}).await;
         let written = written.expect("there is room").expect("there are records");
-        *meta = RunMeta { live_bytes: meta.live_bytes, ..written };
+        *meta = DataFileMeta { live_bytes: meta.live_bytes, ..written };
     }
     assert_eq!(altered, 1, "{key} stands in the checkpoint");
     manifest.sequence += 1;
@@ -59,9 +59,9 @@ async fn alter(member_dir: &Path, key: &str, value: &str, keeps_hash: bool) {
 /// Starts three members. Each has a checkpoint that contains the key `kept`.
 async fn prepared(flags: &[&str]) -> Cluster {
     let flags = [&FLAGS, flags].concat();
-    let cluster = Cluster::start(&program(), 3, &flags).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], PATIENCE).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
     put(&urls[0], "kept", "true").await.expect("a put");
     for number in 0..200 {
         put(&urls[number % 3], &format!("other/{number}"), "value").await.expect("a put");
@@ -73,12 +73,12 @@ async fn prepared(flags: &[&str]) -> Cluster {
 async fn take_down(cluster: &mut Cluster, member: usize) {
     cluster.kill(member).expect("the member dies");
     let other = &cluster.endpoints()[(member + 1) % 3];
-    assert!(wait_writable(other, PATIENCE).await, "two members of three take writes");
+    assert!(wait_writable(other, TIMEOUT).await, "two members of three take writes");
 }
 
 async fn read(url: &str, serializable: bool) -> Result<Bytes, Status> {
-    let answer = bounded(kv(url).range(get_request("kept", serializable))).await?;
-    Ok(answer.kvs[0].value.clone())
+    let response = bounded(kv(url).range(get_request("kept", serializable))).await?;
+    Ok(response.kvs[0].value.clone())
 }
 
 async fn hash_kv(url: &str, revision: i64) -> Result<u32, Status> {
@@ -91,33 +91,33 @@ async fn hash_kv(url: &str, revision: i64) -> Result<u32, Status> {
 async fn heal(cluster: &Cluster, sick: usize) -> Vec<Result<Bytes, Status>> {
     let urls = cluster.endpoints();
     let others: Vec<&String> = (0..3).filter(|m| *m != sick).map(|m| &urls[m]).collect();
-    let (begin, mut answers) = (Instant::now(), Vec::new());
+    let (begin, mut responses) = (Instant::now(), Vec::new());
     for number in 0.. {
         put(others[number % 2], &format!("meanwhile/{number}"), "x").await.expect("they go on");
-        answers.push(read(&urls[sick], true).await);
+        responses.push(read(&urls[sick], true).await);
         let log = cluster.log(sick).expect("the member writes a log");
         if log.contains("the state of this member is trusted") {
             assert!(log.contains("rebuilding the state from another member"), "{log}");
             break;
         }
-        assert!(begin.elapsed() < PATIENCE, "not healed:\n{log}");
+        assert!(begin.elapsed() < TIMEOUT, "not healed:\n{log}");
     }
-    println!("healed after {:?}, {} answers", begin.elapsed(), answers.len());
-    assert!(wait_writable(&urls[sick], PATIENCE).await, "it catches up");
-    let answer = put(&urls[sick], "after", "x").await.expect("it takes writes again");
-    let revision = answer.header.expect("an answer has a header").revision;
+    println!("healed after {:?}, {} answers", begin.elapsed(), responses.len());
+    assert!(wait_writable(&urls[sick], TIMEOUT).await, "it catches up");
+    let response = put(&urls[sick], "after", "x").await.expect("it takes writes again");
+    let revision = response.header.expect("an answer has a header").revision;
     assert_eq!(read(&urls[sick], false).await.expect("it serves again"), "true");
     let right = hash_kv(others[0], revision).await.expect("a hash");
     let begin = Instant::now();
     while hash_kv(&urls[sick], revision).await.ok() != Some(right) {
-        assert!(begin.elapsed() < PATIENCE, "the states differ");
+        assert!(begin.elapsed() < TIMEOUT, "the states differ");
     }
     assert!((0..3).all(|index| cluster.is_running(index)), "nobody stopped");
-    answers
+    responses
 }
 
-fn is_false(answer: &Result<Bytes, Status>) -> bool {
-    matches!(answer, Ok(value) if value != "true")
+fn is_false(response: &Result<Bytes, Status>) -> bool {
+    matches!(response, Ok(value) if value != "true")
 }
 
 #[tokio::test]
@@ -126,22 +126,22 @@ async fn a_member_that_differs_from_the_others_is_found_and_rebuilt() {
     take_down(&mut cluster, 2).await;
     alter(&cluster.members[2].dir, "kept", "bent", false).await;
     cluster.spawn(2).expect("the member starts");
-    let answers = heal(&cluster, 2).await;
+    let responses = heal(&cluster, 2).await;
     // Once the damage is detected, the member returns no data until it is repaired.
-    let served = answers.iter().position(is_false).unwrap_or(0);
-    if let Some(found) = answers.iter().skip(served).position(Result::is_err) {
+    let served = responses.iter().position(is_false).unwrap_or(0);
+    if let Some(found) = responses.iter().skip(served).position(Result::is_err) {
         let found = served + found;
-        assert!(!answers[found..].iter().any(is_false), "{answers:?}");
+        assert!(!responses[found..].iter().any(is_false), "{responses:?}");
     }
     // No client is told of damage: it would give up instead of asking another member.
-    let is_told = |answer: &Result<Bytes, Status>| {
-        answer.as_ref().is_err_and(|status| status.code() == Code::DataLoss)
+    let is_told = |response: &Result<Bytes, Status>| {
+        response.as_ref().is_err_and(|status| status.code() == Code::DataLoss)
     };
-    assert!(!answers.iter().any(is_told), "{answers:?}");
+    assert!(!responses.iter().any(is_told), "{responses:?}");
     // The member has stored its new state, so it also survives a kill.
     cluster.kill(2).expect("the member dies");
     cluster.spawn(2).expect("the member starts again");
-    cluster.wait_ready(2, PATIENCE).expect("the member serves again");
+    cluster.wait_ready(2, TIMEOUT).expect("the member serves again");
     assert_eq!(read(&cluster.endpoints()[2], false).await.expect("it serves"), "true");
 }
 
@@ -151,8 +151,8 @@ async fn a_checkpoint_that_is_not_what_was_written_down_is_never_served() {
     take_down(&mut cluster, 1).await;
     alter(&cluster.members[1].dir, "kept", "bent", true).await;
     cluster.spawn(1).expect("the member starts");
-    let answers = heal(&cluster, 1).await;
-    assert!(!answers.iter().any(is_false), "{answers:?}");
+    let responses = heal(&cluster, 1).await;
+    assert!(!responses.iter().any(is_false), "{responses:?}");
 }
 
 #[tokio::test]
@@ -161,8 +161,8 @@ async fn with_the_initial_check_nothing_is_served_before_it_is_compared() {
     take_down(&mut cluster, 0).await;
     alter(&cluster.members[0].dir, "kept", "bent", false).await;
     cluster.spawn(0).expect("the member starts");
-    let answers = heal(&cluster, 0).await;
-    assert!(!answers.iter().any(is_false), "{answers:?}");
+    let responses = heal(&cluster, 0).await;
+    assert!(!responses.iter().any(is_false), "{responses:?}");
 }
 
 #[tokio::test]
@@ -180,7 +180,7 @@ async fn without_an_agreeing_majority_the_cluster_is_stopped_and_nothing_rebuilt
     let refused = loop {
         match put(&urls[0], "any", "thing").await {
             Err(status) if status.code() == Code::DataLoss => break status,
-            _ => assert!(begin.elapsed() < PATIENCE, "no alarm is raised"),
+            _ => assert!(begin.elapsed() < TIMEOUT, "no alarm is raised"),
         }
     };
     assert_eq!(refused.message(), "etcdserver: corrupt cluster");

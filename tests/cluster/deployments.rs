@@ -1,6 +1,6 @@
 //! The command lines with which others start etcd also start detcd, when it is called `etcd`.
 
-use crate::program;
+use crate::binary;
 use process::certificates::Certificates;
 use process::{free_ports, scratch_dir};
 use std::fs;
@@ -72,7 +72,7 @@ fn the_command_lines_of_others_start_a_member() {
     let dir = scratch_dir("deployments").expect("a directory");
     let certificates = Certificates::new().expect("certificates");
     let etcd = dir.join("etcd");
-    std::os::unix::fs::symlink(program(), &etcd).expect("a link");
+    std::os::unix::fs::symlink(binary(), &etcd).expect("a link");
     for (number, (name, line)) in LINES.into_iter().enumerate() {
         let ports = free_ports(3).expect("free ports").into_iter().map(|port| port.to_string());
         let ports: Vec<String> = ports.collect();
@@ -82,7 +82,7 @@ fn the_command_lines_of_others_start_a_member() {
             let text = text.replace("METRICS", &ports[2]).replace("DIR", &data);
             let text = text.replace("CRT", &certificates.certificate());
             let text = text.replace("KEY", &certificates.key());
-            text.replace("=CA", &format!("={}", certificates.authority()))
+            text.replace("=CA", &format!("={}", certificates.ca()))
         };
         fs::write(format!("{data}.yaml"), filled(K3S)).expect("a file");
         let line = filled(&line.replace("SECURE", SECURE));

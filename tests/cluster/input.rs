@@ -1,8 +1,8 @@
 //! Tests of invalid input to a real process: it must give a clear error, lose nothing and not
 //! panic.
 
+use crate::binary;
 use crate::client::{bounded, get_request, kv, put, put_request, status, wait_writable};
-use crate::program;
 use detcd_proto::etcdserverpb as pb;
 use process::{Cluster, Member};
 use std::fs;
@@ -26,8 +26,8 @@ fn throw(url: &str, bytes: &[u8]) {
     stream.set_read_timeout(Some(Duration::from_millis(200))).expect("a time limit");
     // The server may close the connection before it has read everything.
     let _ = stream.write_all(bytes);
-    let mut answer = [0_u8; 1024];
-    while matches!(stream.read(&mut answer), Ok(count) if count > 0) {}
+    let mut response = [0_u8; 1024];
+    while matches!(stream.read(&mut response), Ok(count) if count > 0) {}
 }
 
 /// Pseudo-random bytes, the same in every run.
@@ -45,7 +45,7 @@ fn noise(length: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn garbage_on_either_port_changes_nothing() {
-    let cluster = Cluster::start(&program(), 1, &[]).expect("a member starts");
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let Member { client_url, peer_url, .. } = &cluster.members[0];
     put(client_url, "key", "value").await.expect("a put");
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -81,8 +81,8 @@ fn fails_to_start(cluster: &mut Cluster, index: usize) -> String {
 
 #[test]
 fn a_port_in_use_is_named() {
-    let holder = Cluster::start(&program(), 1, &[]).expect("a member starts");
-    let mut second = Cluster::prepare(&program(), 1, &[]).expect("a second is prepared");
+    let holder = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let mut second = Cluster::prepare(&binary(), 1, &[]).expect("a second is prepared");
     let taken = holder.members[0].client_url.clone();
     second.members[0].client_url.clone_from(&taken);
     let log = fails_to_start(&mut second, 0);
@@ -92,7 +92,7 @@ fn a_port_in_use_is_named() {
 
 #[test]
 fn a_data_directory_that_cannot_be_made_is_named() {
-    let mut cluster = Cluster::prepare(&program(), 1, &[]).expect("a member is prepared");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
     let blocker = cluster.members[0].dir.with_extension("file");
     fs::write(&blocker, "not a directory").expect("a file in the way");
     cluster.members[0].dir = blocker.join("data");
@@ -102,7 +102,7 @@ fn a_data_directory_that_cannot_be_made_is_named() {
 
 #[test]
 fn a_directory_of_etcd_with_its_log_elsewhere_is_told_how_to_come_over() {
-    let mut cluster = Cluster::prepare(&program(), 1, &[]).expect("a member is prepared");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
     let dir = cluster.members[0].dir.clone();
     fs::create_dir_all(dir.join("member/snap")).expect("a directory of etcd");
     fs::write(dir.join("member/snap/db"), "its database").expect("a file");
@@ -113,7 +113,7 @@ fn a_directory_of_etcd_with_its_log_elsewhere_is_told_how_to_come_over() {
 
 #[test]
 fn a_log_of_etcd_is_no_damaged_log() {
-    let mut cluster = Cluster::prepare(&program(), 1, &[]).expect("a member is prepared");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
     let wal = cluster.members[0].dir.with_extension("wal");
     fs::create_dir_all(&wal).expect("a directory for the log");
     // A checksum of 0, with which every log segment of etcd begins.
@@ -159,7 +159,7 @@ fn find(dir: &Path, needle: &[u8]) -> (PathBuf, usize) {
 
 /// A member with some keys, which was killed.
 async fn killed_member() -> Cluster {
-    let mut cluster = Cluster::start(&program(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = cluster.endpoints().remove(0);
     for number in 0..20 {
         put(&url, &format!("key-{number:02}"), &format!("value-{number:02}")).await.expect("a put");
@@ -210,12 +210,12 @@ async fn a_torn_end_of_the_log_is_cut() {
 
 #[tokio::test]
 async fn a_member_of_another_cluster_is_not_heard() {
-    let ours = Cluster::start(&program(), 1, &[]).expect("a member starts");
+    let ours = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = ours.endpoints().remove(0);
     put(&url, "key", "value").await.expect("a put");
     let term = status(&url).await.expect("a status").raft_term;
     // The other cluster has two members, and takes our member for its second one.
-    let mut stranger = Cluster::prepare(&program(), 2, &[]).expect("a stranger is prepared");
+    let mut stranger = Cluster::prepare(&binary(), 2, &[]).expect("a stranger is prepared");
     stranger.members[1].peer_url.clone_from(&ours.members[0].peer_url);
     stranger.spawn(0).expect("the stranger starts");
     tokio::time::sleep(Duration::from_secs(4)).await;
@@ -235,7 +235,7 @@ fn op(request: pb::request_op::Request) -> pb::RequestOp {
 
 #[tokio::test]
 async fn bad_requests_get_the_texts_of_etcd() {
-    let cluster = Cluster::start(&program(), 1, &[]).expect("a member starts");
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = cluster.endpoints().remove(0);
     assert!(wait_writable(&url, SOON).await, "a fresh member takes writes");
     let mut client = kv(&url);
@@ -272,8 +272,8 @@ async fn bad_requests_get_the_texts_of_etcd() {
         (duplicate, Code::InvalidArgument, "etcdserver: duplicate key given in txn request"),
         (too_large, Code::InvalidArgument, "etcdserver: request is too large"),
     ];
-    for (answer, code, text) in cases {
-        let status = answer.expect_err(text);
+    for (response, code, text) in cases {
+        let status = response.expect_err(text);
         assert_eq!((status.code(), status.message()), (code, text));
     }
     let unimplemented = tonic::client::Grpc::new(crate::client::channel(&url));
@@ -289,6 +289,6 @@ async fn call_nonsense(
     let path = "/etcdserverpb.KV/Nonsense".parse().expect("a path");
     let codec = tonic_prost::ProstCodec::<pb::PutRequest, pb::PutResponse>::default();
     let request = tonic::Request::new(put_request("key", "value"));
-    let answer = client.unary(request, path, codec).await;
-    answer.map(drop).expect_err("no such method")
+    let response = client.unary(request, path, codec).await;
+    response.map(drop).expect_err("no such method")
 }

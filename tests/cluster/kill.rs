@@ -1,8 +1,8 @@
 //! Tests that leaders killed under load lose no acknowledged write, and that writes soon succeed
 //! again.
 
+use crate::binary;
 use crate::client::{CALL_MAX, get_request, kv, leader, put_request, wait_writable};
-use crate::program;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use process::Cluster;
 use std::collections::BTreeMap;
@@ -42,8 +42,8 @@ async fn writer(
         number += 1;
         let call = clients[place].put(put_request(&key, &key));
         match tokio::time::timeout(PUT_MAX, call).await {
-            Ok(Ok(answer)) => {
-                let header = answer.into_inner().header.expect("an answer has a header");
+            Ok(Ok(response)) => {
+                let header = response.into_inner().header.expect("an answer has a header");
                 all.lock().expect("no writer panics").insert(key, header.revision);
             }
             // The call was refused at once, as by a dead member. Wait, instead of using all
@@ -87,8 +87,8 @@ async fn check(url: &str, all: &BTreeMap<String, i64>) {
 async fn kv_once(url: &str, key: &str) -> Option<i64> {
     let mut client = kv(url);
     let call = client.range(get_request(key, false));
-    let answer = tokio::time::timeout(CALL_MAX, call).await.expect("an answer").expect("a read");
-    answer.into_inner().kvs.first().map(|kv| kv.mod_revision)
+    let response = tokio::time::timeout(CALL_MAX, call).await.expect("an answer").expect("a read");
+    response.into_inner().kvs.first().map(|kv| kv.mod_revision)
 }
 
 /// All keys of all writers that one member has.
@@ -114,7 +114,7 @@ async fn no_acknowledged_write_is_lost_around_checkpoints() {
 }
 
 async fn kill_leaders(kills: usize, flags: &[&str]) {
-    let mut cluster = Cluster::start(&program(), 3, flags).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, flags).expect("three members start");
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], GAP_MAX).await, "a fresh cluster takes writes");
     let stop = Arc::new(AtomicBool::new(false));
@@ -157,15 +157,15 @@ async fn kill_leaders(kills: usize, flags: &[&str]) {
 
 #[tokio::test]
 async fn a_member_killed_again_and_again_keeps_its_data() {
-    let mut cluster = Cluster::start(&program(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = cluster.endpoints().remove(0);
     let mut all = BTreeMap::new();
     for round in 0..3 {
         let mut client = kv(&url);
         for number in 0..50 {
             let key = format!("w/{round}/{number}");
-            let answer = client.put(put_request(&key, "value")).await.expect("a put");
-            let revision = answer.into_inner().header.expect("a header").revision;
+            let response = client.put(put_request(&key, "value")).await.expect("a put");
+            let revision = response.into_inner().header.expect("a header").revision;
             all.insert(key, revision);
         }
         cluster.kill(0).expect("the member dies");

@@ -10,8 +10,8 @@ mod checkpoint;
 mod client;
 mod connections;
 mod corruption;
-mod damage;
 mod deployments;
+mod disk_corruption;
 mod input;
 mod kill;
 mod membership;
@@ -28,7 +28,7 @@ mod wal_dump;
 use std::path::PathBuf;
 
 /// The server under test.
-fn program() -> PathBuf {
+fn binary() -> PathBuf {
     let other = std::env::var_os("DETCD_PROGRAM").map(PathBuf::from);
     other.unwrap_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_detcd")))
 }

@@ -1,8 +1,8 @@
 //! Tests that add and remove members while clients write. The history of the clients must be
 //! linearizable, and a removed member must report its removal and end.
 
+use crate::binary;
 use crate::client::{bounded, channel, kv, leader, put, wait_writable};
-use crate::program;
 use detcd_proto::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
 use process::Cluster;
@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 /// Limit for a change of membership, a start or an end on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
 /// How long a client waits for an answer.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS: u64 = 4;
 
 /// The data that the clients share: the addresses of the members, and the history.
@@ -41,7 +41,7 @@ impl Load {
         let called = self.now();
         let mut caller = kv(&url);
         let call = wire::send(&mut caller, &request);
-        let outcome = match tokio::time::timeout(ANSWER_MAX, call).await {
+        let outcome = match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
             Ok(Ok(reply)) => Outcome::Done(reply),
             Ok(Err(status)) => match wire::failure(&status) {
                 // On a real network, the request may have arrived before the connection broke.
@@ -164,7 +164,7 @@ async fn shrink(cluster: &mut Cluster, load: &Load, at_work: &mut Vec<usize>, vi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_clients_see_is_linearizable_while_members_come_and_go() {
-    let mut cluster = Cluster::start(&program(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let load = Arc::new(Load {
         begin: Instant::now(),
         urls: Mutex::new(cluster.endpoints()),
@@ -215,7 +215,7 @@ fn ended(cluster: &mut Cluster, index: usize) -> String {
 
 #[tokio::test]
 async fn a_member_without_its_data_is_refused_and_replaced() {
-    let mut cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let url = cluster.members[0].client_url.clone();
     put(&url, "key", "value").await.expect("a put");
     cluster.kill(2).expect("a member dies");
@@ -242,7 +242,7 @@ async fn a_member_without_its_data_is_refused_and_replaced() {
 
 #[tokio::test]
 async fn a_member_removed_while_it_was_down_ends_when_it_comes_back() {
-    let mut cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let url = cluster.members[0].client_url.clone();
     cluster.kill(2).expect("a member dies");
     let id = id_of(&url, "m2").await;
@@ -256,7 +256,7 @@ async fn a_member_removed_while_it_was_down_ends_when_it_comes_back() {
 #[tokio::test]
 async fn a_removed_member_stays_until_a_quorum_of_the_others_knows() {
     let flags = ["--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start(&program(), 3, &flags).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let leads = leader(&cluster.endpoints(), SOON).await.expect("a leader");
     let (stays, away) = ((leads + 1) % 3, (leads + 2) % 3);
     cluster.kill(away).expect("a member dies");
@@ -274,8 +274,8 @@ async fn a_removed_member_stays_until_a_quorum_of_the_others_knows() {
 
 /// The checkpoints of a member, newest last.
 fn checkpoints(cluster: &Cluster, index: usize) -> Vec<String> {
-    let runs = cluster.members[index].dir.join("member/runs");
-    let files = std::fs::read_dir(runs).expect("a member has checkpoints");
+    let data_files = cluster.members[index].dir.join("member/runs");
+    let files = std::fs::read_dir(data_files).expect("a member has checkpoints");
     let names = files.map(|file| file.expect("a readable directory").file_name());
     let names = names.map(|name| name.to_string_lossy().into_owned());
     let mut names: Vec<String> = names.filter(|name| name.ends_with(".manifest")).collect();
@@ -286,7 +286,7 @@ fn checkpoints(cluster: &Cluster, index: usize) -> Vec<String> {
 #[tokio::test]
 async fn a_removed_member_that_is_killed_while_it_waits_comes_back_to_wait() {
     let flags = ["--strict-reconfig-check=false", "--snapshot-count=1"];
-    let mut cluster = Cluster::start(&program(), 3, &flags).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let leads = leader(&cluster.endpoints(), SOON).await.expect("a leader");
     let (stays, away) = ((leads + 1) % 3, (leads + 2) % 3);
     cluster.kill(away).expect("a member dies");
@@ -318,7 +318,7 @@ async fn a_removed_member_that_is_killed_while_it_waits_comes_back_to_wait() {
 
 #[tokio::test]
 async fn the_data_of_another_member_is_refused_by_name() {
-    let mut cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     cluster.kill(1).expect("a member dies");
     cluster.kill(2).expect("another dies");
     cluster.members[2].dir = cluster.members[1].dir.clone();
@@ -329,7 +329,7 @@ async fn the_data_of_another_member_is_refused_by_name() {
 
 #[tokio::test]
 async fn a_survivor_goes_on_alone_and_the_others_cannot_come_back() {
-    let mut cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let url = cluster.members[0].client_url.clone();
     let learner = add(&url, "http://127.0.0.1:1", true).await;
     put(&url, "key", "value").await.expect("a put");
@@ -364,7 +364,7 @@ async fn failures(url: &str) -> Result<usize, Status> {
 
 #[tokio::test]
 async fn a_rolling_restart_costs_a_client_a_retry_at_the_most() {
-    let mut cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], SOON).await, "a fresh cluster takes writes");
     for index in 0..3 {

@@ -1,7 +1,7 @@
 //! Tests that every declared metric gets values, with three busy members.
 
+use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, leader, put, put_request, wait_writable};
-use crate::program;
 use detcd_proto::etcdserverpb as pb;
 use detcd_server::metrics::NAMES;
 use pb::alarm_request::AlarmAction;
@@ -160,7 +160,7 @@ async fn watch(url: &str) -> tonic::Streaming<pb::WatchResponse> {
 async fn every_declared_metric_moves_or_is_known_not_to() {
     // Any gate will do.
     let flags = ["--feature-gates=PriorityRequest=true"];
-    let mut cluster = Cluster::start(&program(), 3, &flags).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], LIMIT).await, "a fresh cluster takes writes");
     let mut events = watch(&urls[0]).await;

@@ -1,10 +1,10 @@
 //! Tests thousands of clients at once while nothing can be committed: all of them wait, and all
 //! succeed afterwards.
 
+use crate::binary;
 use crate::client::{CALL_MAX, channel, kv, leader, put_request, wait_writable};
 use crate::kill::everything;
 use crate::metrics::get;
-use crate::program;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use process::{Cluster, usage};
 use std::process::Command;
@@ -13,7 +13,7 @@ use tonic::Status;
 
 const CLIENTS: usize = 8_000;
 const CONNECTIONS: usize = 50;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Shorter than the leader needs to notice that the others are gone.
 const STOPPED_MAX: Duration = Duration::from_secs(7);
 /// About 30 KiB for each client, in a build without optimisation.
@@ -38,10 +38,10 @@ fn waiting(url: &str) -> usize {
 async fn thousands_of_puts_wait_for_a_quorum_and_are_served() {
     // With this election timeout, the leader does not step down while the others are stopped.
     let flags = ["--heartbeat-interval=1000", "--election-timeout=10000"];
-    let cluster = Cluster::start(&program(), 3, &flags).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], PATIENCE).await, "a fresh cluster takes writes");
-    let led = leader(&urls, PATIENCE).await.expect("a leader");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+    let led = leader(&urls, TIMEOUT).await.expect("a leader");
     let pids = cluster.pids();
     let others: Vec<u32> = (0..3).filter(|member| *member != led).map(|m| pids[m]).collect();
     // Without the others nothing is committed.
@@ -52,8 +52,8 @@ async fn thousands_of_puts_wait_for_a_quorum_and_are_served() {
         let mut client = KvClient::new(channels[number % CONNECTIONS].clone());
         let request = put_request(&format!("w/{number:05}"), &"v".repeat(1024));
         calls.push(tokio::spawn(async move {
-            let answer = tokio::time::timeout(CALL_MAX, client.put(request)).await;
-            answer.unwrap_or_else(|_| Err(Status::internal("no answer"))).map(drop)
+            let response = tokio::time::timeout(CALL_MAX, client.put(request)).await;
+            response.unwrap_or_else(|_| Err(Status::internal("no answer"))).map(drop)
         }));
     }
     let begin = Instant::now();
@@ -62,8 +62,8 @@ async fn thousands_of_puts_wait_for_a_quorum_and_are_served() {
     }
     signal(&others, "-CONT");
     for call in calls {
-        let answer = call.await.expect("a client does not panic");
-        assert!(answer.is_ok(), "{answer:?}");
+        let response = call.await.expect("a client does not panic");
+        assert!(response.is_ok(), "{response:?}");
     }
     assert_eq!(everything(&urls[led]).await.len(), CLIENTS);
     let memory = usage::peak_rss_mib(&pids[led..=led]);

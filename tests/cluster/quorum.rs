@@ -1,7 +1,7 @@
 //! Tests the answers of a member that is the only one left of three.
 
+use crate::binary;
 use crate::client::{bounded, get_request, kv, put, put_request, status, wait_writable};
-use crate::program;
 use crate::states::wait_state;
 use process::Cluster;
 use std::time::{Duration, Instant};
@@ -29,12 +29,12 @@ async fn without_leader(url: &str) {
 /// Checks code and text of an answer, and that it took a time between these limits.
 fn expect<T: std::fmt::Debug>(
     what: &str,
-    answer: Result<T, Status>,
+    response: Result<T, Status>,
     texts: &[&str],
     took: Duration,
     between: std::ops::Range<Duration>,
 ) {
-    let status = answer.expect_err(what);
+    let status = response.expect_err(what);
     assert_eq!(status.code(), Code::Unavailable, "{what}: {status:?}");
     assert!(texts.contains(&status.message()), "{what}: {status:?}");
     assert!(between.contains(&took), "{what} took {took:?}, not {between:?}");
@@ -42,7 +42,7 @@ fn expect<T: std::fmt::Debug>(
 
 #[tokio::test]
 async fn a_member_alone_refuses_and_says_why() {
-    let mut cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let urls = cluster.endpoints();
     let url = urls[0].clone();
     assert!(wait_writable(&url, SLACK + REQUEST_TIMEOUT).await, "a fresh cluster takes writes");
@@ -61,9 +61,9 @@ async fn a_member_alone_refuses_and_says_why() {
     let begin = Instant::now();
     let mut request = tonic::Request::new(put_request("key", "value"));
     request.metadata_mut().insert("hasleader", "true".parse().expect("a metadata value"));
-    let answer = bounded(kv(&url).put(request)).await;
+    let response = bounded(kv(&url).put(request)).await;
     let at_once = Duration::ZERO..SOON;
-    expect("hasleader", answer, &["etcdserver: no leader"], begin.elapsed(), at_once);
+    expect("hasleader", response, &["etcdserver: no leader"], begin.elapsed(), at_once);
 
     let mut reader = kv(&url);
     let begin = Instant::now();
@@ -87,7 +87,7 @@ async fn a_member_alone_refuses_and_says_why() {
 
 #[tokio::test]
 async fn the_first_member_of_three_names_the_others_and_is_ready_when_one_has_come() {
-    let mut cluster = Cluster::prepare(&program(), 3, &[]).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
     cluster.spawn(0).expect("the first one starts");
     let (begin, missing) = (Instant::now(), "no quorum yet: waiting for m1 http://");
     while !cluster.log(0).expect("its log").contains(missing) {

@@ -1,13 +1,13 @@
 //! Tests that `detcdutl timeline` shows an outage from the recordings of real members, and that the
 //! simulator can repeat it.
 
+use crate::binary;
 use crate::client::wait_writable;
-use crate::program;
 use detcd_env::real_disk::RealDisk;
 use detcd_timeline::fold::fold;
 use detcd_timeline::recording;
+use detcd_timeline::recording::faults::{Cast, Kind, ObservedFault, find_faults};
 use detcd_timeline::recording::merge::merge;
-use detcd_timeline::recording::trouble::{Cast, Kind, Trouble, troubles};
 use process::Cluster;
 use process::simulator::simulator;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Generous, because the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 /// How long two of the three members are down.
 const OUTAGE: Duration = Duration::from_secs(6);
 
@@ -25,12 +25,11 @@ const OUTAGE: Duration = Duration::from_secs(6);
 fn told(dirs: &[PathBuf]) -> (u64, usize) {
     let recordings = recording::read(&RealDisk::default(), dirs).expect("recordings can be read");
     let cast = Cast::of(&recordings);
-    let troubles = troubles(&recordings, &cast);
+    let faults = find_faults(&recordings, &cast);
     let long = u64::try_from(OUTAGE.as_micros() / 2).expect("a short test");
-    let is_long =
-        |trouble: &&Trouble| trouble.kind == Kind::Down && trouble.to - trouble.from > long;
-    let down = troubles.iter().filter(is_long).count();
-    let timeline = fold(&merge(&recordings, &cast, &troubles));
+    let is_long = |fault: &&ObservedFault| fault.kind == Kind::Down && fault.to - fault.from > long;
+    let down = faults.iter().filter(is_long).count();
+    let timeline = fold(&merge(&recordings, &cast, &faults));
     let (from, to) = timeline.longest_gap().unwrap_or_default();
     ((to - from) / 1_000, down)
 }
@@ -52,20 +51,20 @@ fn repeated(dir: &Path) -> (u64, u64) {
 
 #[tokio::test]
 async fn an_outage_is_read_off_the_recordings_and_repeated() {
-    let mut cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], PATIENCE).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
     // A second without trouble, so that the recordings also contain summaries.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     // The write shows that there is a leader, so the gap can't begin earlier.
     let began = Instant::now();
-    assert!(wait_writable(&urls[0], PATIENCE).await, "there is a leader");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "there is a leader");
     cluster.kill(1).expect("a member dies");
     cluster.kill(2).expect("another dies");
     tokio::time::sleep(OUTAGE).await;
     cluster.spawn(1).expect("a member starts again");
     cluster.spawn(2).expect("another starts again");
-    assert!(wait_writable(&urls[0], PATIENCE).await, "three of three take writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "three of three take writes");
     let outage_ms = u64::try_from(began.elapsed().as_millis()).expect("a short test");
     // The last events are still being written to the files.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
@@ -85,15 +84,15 @@ async fn an_outage_is_read_off_the_recordings_and_repeated() {
 
 #[tokio::test]
 async fn detcdutl_tells_when_a_member_was_down_and_draws_a_page() {
-    let mut cluster = Cluster::start(&program(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = cluster.endpoints().remove(0);
-    assert!(wait_writable(&url, PATIENCE).await, "a fresh member takes writes");
+    assert!(wait_writable(&url, TIMEOUT).await, "a fresh member takes writes");
     // What happened in the last second before a kill is not in the file yet.
     tokio::time::sleep(Duration::from_secs(2)).await;
     cluster.kill(0).expect("the member dies");
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.spawn(0).expect("the member starts again");
-    assert!(wait_writable(&url, PATIENCE).await, "it takes writes again");
+    assert!(wait_writable(&url, TIMEOUT).await, "it takes writes again");
 
     let page = cluster.members[0].dir.with_extension("html");
     let mut command = Command::new(process::binary("detcdutl"));
@@ -107,7 +106,7 @@ async fn detcdutl_tells_when_a_member_was_down_and_draws_a_page() {
         if told.matches("leads term").count() == 2 {
             break told;
         }
-        assert!(began.elapsed() < PATIENCE, "it led twice: {told}");
+        assert!(began.elapsed() < TIMEOUT, "it led twice: {told}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
     let down = told.lines().find(|line| line.contains("m0 is down for")).expect("a line for it");

@@ -1,7 +1,7 @@
 //! A restored cluster is a new cluster, and no start destroys or replaces one that runs.
 
+use crate::binary;
 use crate::client::{bounded, get_request, kv, put, status, wait_writable};
-use crate::program;
 use process::Cluster;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,7 +12,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// A cluster of three with one key, and a backup of it.
 async fn with_backup() -> (Cluster, PathBuf) {
-    let cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let file = cluster.members[0].dir.with_file_name("backup.db");
     save(&cluster, "saved", &file).await;
     (cluster, file)
@@ -100,12 +100,15 @@ async fn the_same_settings_give_another_cluster_id_and_the_same_member_ids() {
     let old = ids(&cluster).await;
     wipe(&mut cluster, &[0, 1, 2]);
     let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
-    let said = restore(&cluster, 0, &file, &[&alone]);
-    assert!(said.contains("names 1 of the 3 members in the backup"), "{said}");
+    let output = restore(&cluster, 0, &file, &[&alone]);
+    assert!(output.contains("names 1 of the 3 members in the backup"), "{output}");
     wipe(&mut cluster, &[0]);
     for index in 0..3 {
-        let said = restore(&cluster, index, &file, &[]);
-        assert!(said.contains("a new --initial-cluster-token") && !said.contains("Warn"), "{said}");
+        let output = restore(&cluster, index, &file, &[]);
+        assert!(
+            output.contains("a new --initial-cluster-token") && !output.contains("Warn"),
+            "{output}"
+        );
     }
     start(&mut cluster, &[0, 1, 2], &[]);
     let new = ids(&cluster).await;
@@ -184,7 +187,7 @@ async fn members_of_different_backups_refuse_each_other_and_both_say_why() {
 
 #[tokio::test]
 async fn no_member_is_forced_out_of_a_cluster_that_can_work() {
-    let mut cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     cluster.kill(0).expect("a member dies");
     assert_eq!(value(&cluster, 1).await, "");
     // As in the manifest of kubeadm's first node, the settings name nobody else.

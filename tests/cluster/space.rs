@@ -1,10 +1,10 @@
 //! Tests of an exceeded quota and of a full disk: what is refused, what still works, and how the
 //! member recovers.
 
+use crate::binary;
 use crate::client::{
     bounded, channel, get_request, kv, leader, put, put_request, status, wait_writable,
 };
-use crate::program;
 use detcd_proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use pb::lease_client::LeaseClient;
@@ -25,8 +25,8 @@ fn value(bytes: usize) -> String {
     "v".repeat(bytes)
 }
 
-fn assert_refused<T: std::fmt::Debug>(what: &str, answer: Result<T, Status>) {
-    let status = answer.expect_err(what);
+fn assert_refused<T: std::fmt::Debug>(what: &str, response: Result<T, Status>) {
+    let status = response.expect_err(what);
     assert_eq!(status.code(), Code::ResourceExhausted, "{what}: {status:?}");
     assert_eq!(status.message(), EXCEEDED, "{what}");
 }
@@ -83,7 +83,7 @@ async fn fill(url: &str, bytes: usize) -> usize {
 #[tokio::test]
 async fn a_quota_refuses_what_takes_room_and_is_cleared_by_compaction() {
     let quota = ["--quota-backend-bytes=4194304"];
-    let cluster = Cluster::start(&program(), 3, &quota).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &quota).expect("three members start");
     let urls = cluster.endpoints();
     let (first, second) = (&urls[0], &urls[1]);
     assert!(wait_writable(first, LIMIT).await, "a fresh cluster takes writes");
@@ -99,10 +99,10 @@ async fn a_quota_refuses_what_takes_room_and_is_cleared_by_compaction() {
     bounded(kv(second).txn(reads)).await.expect("a transaction without a put");
     let read = bounded(kv(second).range(get_request("fill/0", false))).await;
     assert_eq!(read.expect("reads go on").kvs.len(), 1);
-    let said = status(first).await.expect("the status goes on");
-    assert!(said.errors.iter().any(|text| text.contains("alarm:NOSPACE")), "{:?}", said.errors);
-    assert_eq!(said.db_size_quota, 4 << 20);
-    assert!(said.db_size as u64 > (4 << 20) * 9 / 10, "{}", said.db_size);
+    let output = status(first).await.expect("the status goes on");
+    assert!(output.errors.iter().any(|text| text.contains("alarm:NOSPACE")), "{:?}", output.errors);
+    assert_eq!(output.db_size_quota, 4 << 20);
+    assert!(output.db_size as u64 > (4 << 20) * 9 / 10, "{}", output.db_size);
 
     // If an operator clears the alarm, the next write that exceeds the quota raises it again.
     for alarm in alarms(first, AlarmAction::Get, 0).await {
@@ -200,7 +200,7 @@ async fn a_full_disk_stops_one_member_from_writing_and_nobody_else() {
         return;
     };
     let reserve = ["--disk-reserve-bytes=134217728"];
-    let mut cluster = Cluster::prepare(&program(), 3, &reserve).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 3, &reserve).expect("ports are free");
     cluster.members[0].dir = disk.0.join("m0");
     (0..3).for_each(|index| cluster.spawn(index).expect("it starts"));
     (0..3).for_each(|index| cluster.wait_ready(index, LIMIT).expect("it is ready"));
@@ -223,8 +223,8 @@ async fn a_full_disk_stops_one_member_from_writing_and_nobody_else() {
     // More than the free part of a segment, so that the log needs the reserve.
     grow_log(&urls[0], 80).await;
     assert!(cluster.is_running(0));
-    let said = status(&urls[0]).await.expect("the status goes on").errors;
-    assert!(said.iter().any(|text| text.contains("disk of this member is full")), "{said:?}");
+    let output = status(&urls[0]).await.expect("the status goes on").errors;
+    assert!(output.iter().any(|text| text.contains("disk of this member is full")), "{output:?}");
 
     std::fs::remove_file(filler).expect("it is there");
     assert!(wait_writable(&urls[0], LIMIT).await, "the member takes writes again");

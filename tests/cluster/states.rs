@@ -1,9 +1,9 @@
 //! Tests what a member does while it joins, is cut off, comes back from the past, or stops
 //! (`docs/member-states.md`).
 
+use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, leader, page, put, put_request};
 use crate::client::{status, wait_writable};
-use crate::program;
 use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
 use pb::auth_client::AuthClient;
@@ -37,7 +37,7 @@ pub async fn wait_state(url: &str, wanted: &str) {
 }
 
 async fn three(flags: &[&str]) -> (Cluster, Vec<String>) {
-    let cluster = Cluster::start(&program(), 3, flags).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, flags).expect("three members start");
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], LIMIT).await, "a fresh cluster takes writes");
     (cluster, urls)
@@ -62,7 +62,7 @@ async fn enable_authentication(url: &str) {
 #[tokio::test]
 async fn a_joiner_without_data_raises_no_alarm_and_lets_no_stranger_through() {
     let flags = [KUBEADM, NO_WAIT, "--snapshot-count=20", "--snapshot-catchup-entries=1"];
-    let mut cluster = Cluster::start(&program(), 1, &flags).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &flags).expect("a member starts");
     let first = cluster.members[0].client_url.clone();
     for number in 0..100 {
         put(&first, &format!("key/{number}"), "value").await.expect("a put");
@@ -130,7 +130,7 @@ async fn a_member_that_starts_alone_turns_clients_away_and_says_why() {
 
 #[tokio::test]
 async fn a_member_that_takes_long_to_start_answers_its_probes() {
-    let mut cluster = Cluster::prepare(&program(), 1, &[]).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
     let dir = scratch_dir("starting").expect("a directory");
     let library = faults::library(&dir).expect("the library is built");
     cluster.members[0].launcher = faults::launcher(&library, "SYNC_MS=60000");
@@ -194,7 +194,7 @@ async fn a_member_that_stops_answers_every_write_that_it_has_taken() {
 
 #[tokio::test]
 async fn a_first_member_that_founds_its_cluster_again_halts_when_the_real_one_reaches_it() {
-    let mut cluster = Cluster::start(&program(), 1, &[KUBEADM]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[KUBEADM]).expect("a member starts");
     let first = cluster.members[0].client_url.clone();
     for others in [&[0][..], &[0, 1]] {
         let joiner = cluster.add().expect("ports are free");

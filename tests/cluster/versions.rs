@@ -1,7 +1,7 @@
 //! Tests a downgrade of the cluster by one minor version, and its cancellation.
 
+use crate::binary;
 use crate::client::{bounded, channel, status, wait_writable};
-use crate::program;
 use detcd_proto::etcdserverpb as pb;
 use pb::downgrade_request::DowngradeAction;
 use pb::maintenance_client::MaintenanceClient;
@@ -14,30 +14,30 @@ const LIMIT: Duration = Duration::from_secs(30);
 async fn ask(url: &str, action: DowngradeAction, version: &str) -> Result<String, Status> {
     let request = pb::DowngradeRequest { action: action.into(), version: version.to_string() };
     let mut client = MaintenanceClient::new(channel(url));
-    bounded(client.downgrade(request)).await.map(|answer| answer.version)
+    bounded(client.downgrade(request)).await.map(|response| response.version)
 }
 
 /// Waits until a member reports this storage version.
 async fn wait_for(url: &str, version: &str) -> pb::StatusResponse {
     let begin = Instant::now();
     loop {
-        let said = status(url).await.expect("it is up");
-        if said.storage_version == version {
-            return said;
+        let output = status(url).await.expect("it is up");
+        if output.storage_version == version {
+            return output;
         }
-        assert!(begin.elapsed() < LIMIT, "not {version} but {}", said.storage_version);
+        assert!(begin.elapsed() < LIMIT, "not {version} but {}", output.storage_version);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 #[tokio::test]
 async fn a_downgrade_is_checked_begun_and_given_up() {
-    let cluster = Cluster::start(&program(), 3, &[]).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let urls = cluster.endpoints();
     let (one, other) = (&urls[0], &urls[1]);
     assert!(wait_writable(one, LIMIT).await, "a fresh cluster takes writes");
-    let refused = |answer: Result<String, Status>, code: Code, text: &str| {
-        let status = answer.expect_err(text);
+    let refused = |response: Result<String, Status>, code: Code, text: &str| {
+        let status = response.expect_err(text);
         assert_eq!((status.code(), status.message()), (code, text));
     };
     let (validate, enable, cancel) =

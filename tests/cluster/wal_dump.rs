@@ -1,7 +1,7 @@
 //! Tests that `detcdutl wal dump` shows what a member has written, and reports damage.
 
+use crate::binary;
 use crate::client::{bounded, channel, put, wait_writable};
-use crate::program;
 use detcd_proto::etcdserverpb as pb;
 use pb::lease_client::LeaseClient;
 use process::Cluster;
@@ -37,7 +37,7 @@ fn segment(dir: &Path) -> PathBuf {
 
 #[tokio::test]
 async fn a_log_is_shown_with_its_requests_and_up_to_the_first_damage() {
-    let mut cluster = Cluster::start(&program(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = cluster.endpoints().remove(0);
     assert!(wait_writable(&url, SOON).await, "a fresh member takes writes");
     put(&url, "shown", "as it is").await.expect("a put");
@@ -83,9 +83,9 @@ async fn a_log_is_shown_with_its_requests_and_up_to_the_first_damage() {
     fs::write(&path, &rotten).expect("room");
     let dumped = dump(&[&data_dir, "-w", "json"]);
     assert!(!dumped.status.success(), "damage is an error");
-    let said = text(&dumped.stderr);
-    assert!(said.contains("is damaged at byte 5"), "{said}");
-    assert!(said.contains(&*path.to_string_lossy()), "{said}");
+    let output = text(&dumped.stderr);
+    assert!(output.contains("is damaged at byte 5"), "{output}");
+    assert!(output.contains(&*path.to_string_lossy()), "{output}");
     assert!(entries(&dumped).is_empty(), "nothing before it");
 }
 

@@ -29,7 +29,7 @@ struct Options {
     other: PathBuf,
     etcdctls: Vec<PathBuf>,
     python: Option<PathBuf>,
-    programs: Vec<PathBuf>,
+    binaries: Vec<PathBuf>,
     /// Print what the clients printed.
     verbose: bool,
 }
@@ -55,7 +55,7 @@ fn options() -> Result<Options, String> {
             "--other" => options.other = value,
             "--etcdctl" => options.etcdctls.push(value),
             "--python" => options.python = Some(value),
-            "--program" => options.programs.push(value),
+            "--program" => options.binaries.push(value),
             unknown => return Err(format!("no option {unknown}")),
         }
     }
@@ -138,8 +138,8 @@ fn transcripts(options: &Options, cluster: &mut Cluster) -> Result<Vec<Transcrip
             command.arg(root.join("python/client.py"));
             commands.push((format!("python {part}"), command));
         }
-        for program in &options.programs {
-            commands.push((format!("{} {part}", program.display()), Command::new(program)));
+        for binary in &options.binaries {
+            commands.push((format!("{} {part}", binary.display()), Command::new(binary)));
         }
         for (name, mut command) in commands {
             command.args([part, &endpoints]);
@@ -148,9 +148,9 @@ fn transcripts(options: &Options, cluster: &mut Cluster) -> Result<Vec<Transcrip
             }
         }
     }
-    for program in &options.programs {
-        if let Some(text) = held::run(program, cluster)? {
-            let name = format!("{} held, while the leader is killed", program.display());
+    for binary in &options.binaries {
+        if let Some(text) = held::run(binary, cluster)? {
+            let name = format!("{} held, while the leader is killed", binary.display());
             all.push(Transcript { name, text });
         }
     }
@@ -188,25 +188,25 @@ fn own_client(
 }
 
 /// Runs clients that need TLS and a password, on a member of their own.
-fn secure(options: &Options, program: &Path) -> Result<Option<Transcript>, String> {
+fn secure(options: &Options, binary: &Path) -> Result<Option<Transcript>, String> {
     let Some(python) = &options.python else { return Ok(None) };
     let certificates = Certificates::new().map_err(|error| error.to_string())?;
-    let start = certificates.start(program, 1, false);
-    let cluster = start.map_err(|error| format!("{}: {error}", program.display()))?;
+    let start = certificates.start(binary, 1, false);
+    let cluster = start.map_err(|error| format!("{}: {error}", binary.display()))?;
     let mut command = Command::new(python);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/python/client.py"));
-    command.args(["secure", &cluster.members[0].client_url, &certificates.authority()]);
+    command.args(["secure", &cluster.members[0].client_url, &certificates.ca()]);
     let text = bounded_output(&mut command)?.ok_or("python has no part `secure`")?;
     if !text.ends_with("ended with Some(0)\n") {
-        return Err(format!("{}: python secure: {text}", program.display()));
+        return Err(format!("{}: python secure: {text}", binary.display()));
     }
     Ok(Some(Transcript { name: "python secure".to_string(), text }))
 }
 
 /// The output of the command and how it ended. None if it does not have the part.
 fn bounded_output(command: &mut Command) -> Result<Option<String>, String> {
-    let program = command.get_program().to_os_string();
-    let failed = |error: std::io::Error| format!("{program:?}: {error}");
+    let binary = command.get_program().to_os_string();
+    let failed = |error: std::io::Error| format!("{binary:?}: {error}");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().map_err(failed)?;
     let begin = Instant::now();

@@ -10,7 +10,7 @@ mod users;
 mod watches;
 
 use generate::{Call, Generator};
-use side::{Answer, Side};
+use side::{Reply, Side};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -100,7 +100,7 @@ fn main() -> ExitCode {
 /// Sends all requests one after the other to both servers. Returns the number of differences.
 async fn requests(options: &Options, etcd: &mut Side, other: &mut Side) -> usize {
     let mut generator = Generator::new(options.seed, options.leases);
-    let mut answers: BTreeMap<String, u64> = BTreeMap::new();
+    let mut responses: BTreeMap<String, u64> = BTreeMap::new();
     let mut differences = 0;
     let begin = Instant::now();
     let mut sent = 0;
@@ -112,13 +112,13 @@ async fn requests(options: &Options, etcd: &mut Side, other: &mut Side) -> usize
         }
         let (theirs, ours) = futures::join!(etcd.send(&call), other.send(&call));
         generator.revision = generator.revision.max(theirs.revision);
-        *answers.entry(label(&call, &theirs)).or_default() += 1;
+        *responses.entry(label(&call, &theirs)).or_default() += 1;
         if theirs != ours {
             differences += 1;
             print_difference(sent, &call, (&etcd.name, &theirs), (&other.name, &ours));
         }
     }
-    for (label, count) in answers {
+    for (label, count) in responses {
         println!("{count:>8} {label}");
     }
     let took = begin.elapsed().as_secs_f64();
@@ -142,7 +142,7 @@ async fn unknown_enum(generator: &mut Generator, call: Call, other: &mut Side) -
 }
 
 /// The kind of call and the kind of answer, for the summary table.
-fn label(call: &Call, answer: &Answer) -> String {
+fn label(call: &Call, response: &Reply) -> String {
     let kind = match call {
         Call::Range(_) => "Range",
         Call::Put(_) => "Put",
@@ -153,16 +153,16 @@ fn label(call: &Call, answer: &Answer) -> String {
         Call::LeaseRevoke(_) => "LeaseRevoke",
         Call::LeaseTimeToLive(_) => "LeaseTimeToLive",
     };
-    if answer.code == "Ok" {
+    if response.code == "Ok" {
         return format!("{kind}: Ok");
     }
-    format!("{kind}: {} {}", answer.code, answer.text)
+    format!("{kind}: {} {}", response.code, response.text)
 }
 
-fn print_difference(number: u64, call: &Call, theirs: (&str, &Answer), ours: (&str, &Answer)) {
+fn print_difference(number: u64, call: &Call, theirs: (&str, &Reply), ours: (&str, &Reply)) {
     println!("request {number}: {}", cut(&format!("{call:?}")));
-    for (name, answer) in [theirs, ours] {
-        println!("  {name}: {} {}", answer.code, cut(&answer.text));
+    for (name, response) in [theirs, ours] {
+        println!("  {name}: {} {}", response.code, cut(&response.text));
     }
 }
 

@@ -13,9 +13,9 @@ use tonic::transport::Endpoint;
 const READY_MAX: Duration = Duration::from_secs(30);
 
 /// Runs the part `held` of a client program. None if the program does not have this part.
-pub fn run(program: &Path, cluster: &mut Cluster) -> Result<Option<String>, String> {
-    let failed = |error: std::io::Error| format!("{}: {error}", program.display());
-    let mut command = Command::new(program);
+pub fn run(binary: &Path, cluster: &mut Cluster) -> Result<Option<String>, String> {
+    let failed = |error: std::io::Error| format!("{}: {error}", binary.display());
+    let mut command = Command::new(binary);
     command.args(["held", &cluster.endpoints().join(",")]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().map_err(failed)?;

@@ -185,9 +185,9 @@ async fn connect(cluster: &Cluster) -> Outcome<Channel> {
 async fn put(channel: &Channel, key: &str, value: &str, lease: i64) -> Outcome<i64> {
     let (key, value) = (key.to_string().into(), value.to_string().into());
     let request = pb::PutRequest { key, value, lease, ..Default::default() };
-    let answer = KvClient::new(channel.clone()).put(request).await;
-    let answer = answer.map_err(|error| error.to_string())?.into_inner();
-    Ok(answer.header.map_or(0, |header| header.revision))
+    let response = KvClient::new(channel.clone()).put(request).await;
+    let response = response.map_err(|error| error.to_string())?.into_inner();
+    Ok(response.header.map_or(0, |header| header.revision))
 }
 
 /// Creates keys with history, deletes, large values, leases and users, and compacts in between.

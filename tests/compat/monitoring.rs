@@ -56,7 +56,7 @@ impl Drop for Prometheus {
 
 impl Prometheus {
     /// Watches a cluster, and one with TLS.
-    fn start(program: &Path, cluster: &Cluster, secure: &Cluster) -> Result<Prometheus, String> {
+    fn start(binary: &Path, cluster: &Cluster, secure: &Cluster) -> Result<Prometheus, String> {
         let text = |error: std::io::Error| error.to_string();
         let dir = scratch_dir("prometheus").map_err(text)?;
         let port = process::free_ports(1).map_err(text)?[0];
@@ -80,14 +80,14 @@ impl Prometheus {
             jobs.join("}, {")
         );
         std::fs::write(dir.join("prometheus.yml"), config).map_err(text)?;
-        let child = Command::new(program)
+        let child = Command::new(binary)
             .arg(format!("--config.file={}", dir.join("prometheus.yml").display()))
             .arg(format!("--storage.tsdb.path={}", dir.join("data").display()))
             .arg(format!("--web.listen-address=127.0.0.1:{port}"))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .map_err(|error| format!("{}: {error}", program.display()))?;
+            .map_err(|error| format!("{}: {error}", binary.display()))?;
         Ok(Prometheus { child, port, dir })
     }
 
@@ -96,14 +96,14 @@ impl Prometheus {
         let text = |error: std::io::Error| format!("{path}: {error}");
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).map_err(text)?;
         write!(stream, "GET {path} HTTP/1.0\r\nhost: localhost\r\n\r\n").map_err(text)?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).map_err(text)?;
-        let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-        let answer: Value =
+        let mut response = String::new();
+        stream.read_to_string(&mut response).map_err(text)?;
+        let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+        let response: Value =
             serde_json::from_str(body).map_err(|error| format!("{path}: {error}: {body}"))?;
-        match answer["status"] == "success" {
-            true => Ok(answer["data"].clone()),
-            false => Err(format!("{path}: {answer}")),
+        match response["status"] == "success" {
+            true => Ok(response["data"].clone()),
+            false => Err(format!("{path}: {response}")),
         }
     }
 
@@ -162,9 +162,9 @@ fn ctl(cluster: &Cluster, words: &[&str]) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-fn run(program: &Path) -> Result<(), String> {
+fn run(binary: &Path) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
-    let checked = Command::new(program.with_file_name("promtool"))
+    let checked = Command::new(binary.with_file_name("promtool"))
         .args(["test", "rules", "packaging/prometheus/alerts_test.yaml"])
         .output()
         .map_err(text)?;
@@ -179,7 +179,7 @@ fn run(program: &Path) -> Result<(), String> {
     let few_days = Duration::from_secs(5 * 86_400);
     let certificates = Certificates::valid_for(Some(few_days)).map_err(|e| e.to_string())?;
     let secure = certificates.start(detcd, 1, false).map_err(text)?;
-    let prometheus = Prometheus::start(program, &cluster, &secure)?;
+    let prometheus = Prometheus::start(binary, &cluster, &secure)?;
     let begin = Instant::now();
     while !matches!(prometheus.query("up == 1"), Ok(4)) {
         if begin.elapsed() > ALERT_MAX {

@@ -23,12 +23,12 @@ struct Step {
 }
 
 fn main() -> ExitCode {
-    let mut programs = Vec::new();
+    let mut binaries = Vec::new();
     let mut pages = Vec::new();
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         match word.as_str() {
-            "--etcd" | "--etcdctl" => programs.extend(words.next().map(PathBuf::from)),
+            "--etcd" | "--etcdctl" => binaries.extend(words.next().map(PathBuf::from)),
             _ => pages.push(word),
         }
     }
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
     let (mut passed, mut failed) = (0, 0);
     for page in pages {
         let begin = Instant::now();
-        match check(&page, &programs) {
+        match check(&page, &binaries) {
             Ok(()) => {
                 println!("docs/{page}.md works, {:.1?}", begin.elapsed());
                 passed += 1;
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn check(page: &str, programs: &[PathBuf]) -> Result<(), String> {
+fn check(page: &str, binaries: &[PathBuf]) -> Result<(), String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/{page}.md"));
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
     let steps = steps(&text);
@@ -62,7 +62,7 @@ fn check(page: &str, programs: &[PathBuf]) -> Result<(), String> {
         return Err("it has no commands".to_string());
     }
     let dir = scratch_dir("page").map_err(|error| error.to_string())?;
-    let outcome = run(&steps, &dir, programs);
+    let outcome = run(&steps, &dir, binaries);
     std::fs::remove_dir_all(dir).map_err(|error| error.to_string())?;
     outcome
 }
@@ -95,11 +95,11 @@ fn steps(page: &str) -> Vec<Step> {
 }
 
 /// Runs all steps in one shell. An error contains what was printed.
-fn run(steps: &[Step], dir: &Path, programs: &[PathBuf]) -> Result<(), String> {
+fn run(steps: &[Step], dir: &Path, binaries: &[PathBuf]) -> Result<(), String> {
     let commands = steps.iter().map(|step| format!("{}echo '{MARK}'\n", step.commands));
     let script = format!("set -e\n{}", commands.collect::<String>());
     let own = Path::new(env!("CARGO_BIN_EXE_detcd"));
-    let places = programs.iter().map(PathBuf::as_path).chain([own]);
+    let places = binaries.iter().map(PathBuf::as_path).chain([own]);
     let mut search: Vec<PathBuf> = places.filter_map(Path::parent).map(Path::to_path_buf).collect();
     search.extend(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
     let search = std::env::join_paths(search).map_err(|error| error.to_string())?;

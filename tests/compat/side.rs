@@ -23,7 +23,7 @@ pub struct Side {
 
 /// An answer as text, with the revision in its header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Reply {
     pub revision: i64,
     /// The status code, or "Ok".
     pub code: String,
@@ -32,8 +32,8 @@ pub struct Answer {
 
 impl Side {
     /// Starts one member with fresh data.
-    pub async fn start(name: &str, program: &Path) -> Result<Side, String> {
-        let cluster = Cluster::start(program, 1, &[]).map_err(|error| error.to_string())?;
+    pub async fn start(name: &str, binary: &Path) -> Result<Side, String> {
+        let cluster = Cluster::start(binary, 1, &[]).map_err(|error| error.to_string())?;
         let url = cluster.endpoints().remove(0);
         let endpoint = Endpoint::from_shared(url).map_err(|error| error.to_string())?;
         let channel = endpoint.connect().await.map_err(|error| error.to_string())?;
@@ -43,13 +43,13 @@ impl Side {
     }
 
     /// Sends one call and waits for its answer.
-    pub async fn send(&mut self, call: &Call) -> Answer {
+    pub async fn send(&mut self, call: &Call) -> Reply {
         match call.clone() {
-            Call::Range(request) => answer(self.kv.range(request).await),
-            Call::Put(request) => answer(self.kv.put(request).await),
-            Call::DeleteRange(request) => answer(self.kv.delete_range(request).await),
-            Call::Txn(request) => answer(self.kv.txn(request).await),
-            Call::Compact(request) => answer(self.kv.compact(request).await),
+            Call::Range(request) => to_response(self.kv.range(request).await),
+            Call::Put(request) => to_response(self.kv.put(request).await),
+            Call::DeleteRange(request) => to_response(self.kv.delete_range(request).await),
+            Call::Txn(request) => to_response(self.kv.txn(request).await),
+            Call::Compact(request) => to_response(self.kv.compact(request).await),
             Call::LeaseGrant(request) => {
                 let chosen = request.id != 0;
                 let answered = self.lease.lease_grant(request).await.map(|mut response| {
@@ -59,9 +59,9 @@ impl Side {
                     }
                     response
                 });
-                answer(answered)
+                to_response(answered)
             }
-            Call::LeaseRevoke(request) => answer(self.lease.lease_revoke(request).await),
+            Call::LeaseRevoke(request) => to_response(self.lease.lease_revoke(request).await),
             Call::LeaseTimeToLive(request) => {
                 let answered = self.lease.lease_time_to_live(request).await.map(|mut response| {
                     // Compare only whether time is left, because the seconds pass.
@@ -71,7 +71,7 @@ impl Side {
                     lease.keys.sort();
                     response
                 });
-                answer(answered)
+                to_response(answered)
             }
         }
     }
@@ -125,14 +125,14 @@ pub fn clear(response: &mut impl Headed) -> Option<i64> {
     Some(header.revision)
 }
 
-fn answer<R: Headed>(answered: Result<Answered<R>, Status>) -> Answer {
+fn to_response<R: Headed>(answered: Result<Answered<R>, Status>) -> Reply {
     match answered {
         Ok(response) => {
             let mut response = response.into_inner();
             let revision = clear(&mut response).unwrap_or(0);
-            Answer { revision, code: "Ok".to_string(), text: format!("{response:?}") }
+            Reply { revision, code: "Ok".to_string(), text: format!("{response:?}") }
         }
-        Err(status) => Answer {
+        Err(status) => Reply {
             revision: 0,
             code: format!("{:?}", status.code()),
             text: status.message().to_string(),

@@ -20,7 +20,7 @@ pub fn run(etcd: &Path, etcdctl: &Path, dir: &Path) -> Outcome<()> {
     ctl(&cluster, 0, &["put", "key", "saved"])?;
     let file = dir.join("three.db");
     ctl(&cluster, 0, &["snapshot", "save", &file.display().to_string()])?;
-    cluster.set_program(Path::new(DETCD));
+    cluster.set_binary(Path::new(DETCD));
     does_not_mix(&mut cluster)?;
     follow_the_advice(&mut cluster, &file)?;
     for (index, tool) in

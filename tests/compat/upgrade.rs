@@ -61,8 +61,8 @@ fn run(old: &Path) -> Outcome<usize> {
     let load = Load::start(urls.clone())?;
     let new = Path::new(NEW);
     // Forward, back, and forward again.
-    for program in [new, old, new] {
-        replace(&mut cluster, 0, program)?;
+    for binary in [new, old, new] {
+        replace(&mut cluster, 0, binary)?;
         load.go_on()?;
     }
     for member in [1, 2] {
@@ -80,14 +80,14 @@ fn run(old: &Path) -> Outcome<usize> {
 }
 
 /// Ends a member as an operator does, and starts another program with its data.
-fn replace(cluster: &mut Cluster, member: usize, program: &Path) -> Outcome<()> {
+fn replace(cluster: &mut Cluster, member: usize, binary: &Path) -> Outcome<()> {
     cluster.terminate(member).map_err(text)?;
     let ended = cluster.wait_exit(member, READY_MAX).map_err(text)?;
     ended.ok_or_else(|| format!("member {member} does not end"))?;
-    cluster.set_program(program);
+    cluster.set_binary(binary);
     cluster.spawn(member).map_err(text)?;
     cluster.wait_ready(member, READY_MAX).map_err(text)?;
-    println!("member {member} runs {}", program.display());
+    println!("member {member} runs {}", binary.display());
     Ok(())
 }
 
@@ -132,8 +132,8 @@ async fn compare(urls: &[String], acknowledged: &Acknowledged) -> Outcome<()> {
     let mut hashes = Vec::new();
     for url in urls {
         let request = pb::HashKvRequest { revision };
-        let answer = MaintenanceClient::new(channel(url)).hash_kv(request).await.map_err(text)?;
-        hashes.push(answer.into_inner().hash);
+        let response = MaintenanceClient::new(channel(url)).hash_kv(request).await.map_err(text)?;
+        hashes.push(response.into_inner().hash);
     }
     match hashes.iter().all(|hash| *hash == hashes[0]) {
         true => Ok(()),
@@ -189,8 +189,8 @@ async fn write(urls: &[String], ended: &AtomicBool, count: &AtomicUsize) -> Ackn
         let key = format!("{PREFIX}{number:08}");
         let request = pb::PutRequest { key: key.clone().into(), ..Default::default() };
         let client = number % clients.len();
-        if let Ok(answer) = clients[client].put(request).await {
-            let revision = answer.into_inner().header.map_or(0, |header| header.revision);
+        if let Ok(response) = clients[client].put(request).await {
+            let revision = response.into_inner().header.map_or(0, |header| header.revision);
             assert!(revision > last, "revision {revision} was acknowledged after {last}");
             last = revision;
             acknowledged.insert(key, revision);

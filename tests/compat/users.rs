@@ -230,11 +230,13 @@ async fn send(side: &Side, token: Option<&str>, call: &Call) -> String {
     }
     let path = call.path.parse().expect("a path");
     let answered = async {
-        let mut answers = client.streaming(request, path, Raw).await?.into_inner();
-        answers.message().await
+        let mut responses = client.streaming(request, path, Raw).await?.into_inner();
+        responses.message().await
     };
     match tokio::time::timeout(Duration::from_secs(20), answered).await {
-        Ok(Ok(Some(answer))) if call.is_comparable => format!("Ok {:?}", without_header(answer)),
+        Ok(Ok(Some(response))) if call.is_comparable => {
+            format!("Ok {:?}", without_header(response))
+        }
         Ok(Ok(_)) => "Ok".to_string(),
         Ok(Err(status)) => format!("{:?} {}", status.code(), status.message()),
         Err(_) => Status::new(Code::DeadlineExceeded, "the test waits no longer").to_string(),
@@ -242,20 +244,20 @@ async fn send(side: &Side, token: Option<&str>, call: &Call) -> String {
 }
 
 /// The header is the first field of every answer.
-fn without_header(mut answer: Bytes) -> Bytes {
-    if answer.first() == Some(&0x0a) {
-        let header = usize::from(answer[1]);
-        answer.advance(2 + header);
+fn without_header(mut response: Bytes) -> Bytes {
+    if response.first() == Some(&0x0a) {
+        let header = usize::from(response[1]);
+        response.advance(2 + header);
     }
-    answer
+    response
 }
 
 /// Exchanges a password for a token.
 async fn token(side: &Side, name: &str) -> Result<String, String> {
     let mut client = pb::auth_client::AuthClient::new(side.channel.clone());
     let request = pb::AuthenticateRequest { name: name.into(), password: "secret".into() };
-    let answer = client.authenticate(request).await.map_err(|status| status.to_string())?;
-    Ok(answer.into_inner().token)
+    let response = client.authenticate(request).await.map_err(|status| status.to_string())?;
+    Ok(response.into_inner().token)
 }
 
 /// The answers of one server, a line each.
@@ -267,9 +269,9 @@ struct Record<'a> {
 impl Record<'_> {
     async fn add(&mut self, who: &str, token: Option<&str>, calls: &[Call]) {
         for call in calls {
-            let answer = send(self.side, token, call).await;
+            let response = send(self.side, token, call).await;
             let (path, request) = (call.path.trim_start_matches('/'), &call.request);
-            self.lines.push(format!("{who}: {path} {request:?} -> {answer}\n"));
+            self.lines.push(format!("{who}: {path} {request:?} -> {response}\n"));
         }
     }
 

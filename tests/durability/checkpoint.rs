@@ -9,12 +9,12 @@ use detcd_env::pace::Pace;
 use detcd_raft::message::{ConfState, Entry, EntryKind, HardState};
 use detcd_storage::checkpoint::{self, Checkpoint, Recovery, next_numbers};
 use detcd_storage::data_dir::DataDir;
+use detcd_storage::data_file::Format;
+use detcd_storage::data_file_receiver::{DataFileReceiver, verify_file};
+use detcd_storage::data_file_writer::{DataFileWriter, rewrite, write_file};
 use detcd_storage::error::StorageError;
 use detcd_storage::manifest::Manifest;
 use detcd_storage::record::Record;
-use detcd_storage::run::Format;
-use detcd_storage::run_receiver::{RunReceiver, verify_run};
-use detcd_storage::run_writer::{RunWriter, rewrite, write_run};
 use detcd_storage::segment::WalMetadata;
 use detcd_storage::wal::{Wal, WalBatch, WalOptions};
 use futures::executor::block_on;
@@ -34,7 +34,7 @@ fn root() -> &'static Path {
     Path::new("/data")
 }
 
-fn run_dir() -> PathBuf {
+fn checkpoint_dir() -> PathBuf {
     root().join("member/runs")
 }
 
@@ -101,8 +101,8 @@ const WORKLOAD: [Step; 16] = [
 ];
 
 /// Old runs are not compressed, and stay beside new ones.
-fn format_of(run: u64) -> Format {
-    if run.is_multiple_of(2) { Format::Plain } else { Format::Compressed }
+fn format_of(file: u64) -> Format {
+    if file.is_multiple_of(2) { Format::Plain } else { Format::Compressed }
 }
 
 /// A running member.
@@ -171,25 +171,27 @@ impl Member {
 
     async fn adopt(&mut self, mut manifest: Manifest) -> Result<(), StorageError> {
         let disk = shared(&self.disk);
-        manifest.sequence = next_numbers(&*disk, &run_dir(), 0, None)?.manifest;
-        manifest.store(&*disk, &run_dir()).await?;
-        self.checkpoint = Some(Checkpoint::open(&*disk, &run_dir(), manifest.sequence).await?);
+        manifest.sequence = next_numbers(&*disk, &checkpoint_dir(), 0, None)?.manifest;
+        manifest.store(&*disk, &checkpoint_dir()).await?;
+        self.checkpoint =
+            Some(Checkpoint::open(&*disk, &checkpoint_dir(), manifest.sequence).await?);
         Ok(())
     }
 
     async fn store(&mut self) -> Result<(), StorageError> {
         let disk = shared(&self.disk);
         let mut manifest = self.manifest();
-        let id = next_numbers(&*disk, &run_dir(), 0, None)?.run;
+        let id = next_numbers(&*disk, &checkpoint_dir(), 0, None)?.file;
         let fresh = (manifest.applied_index + 1..=self.last).map(record);
-        let run = write_run(&disk, &run_dir(), (id, format_of(id)), fresh, |_, _| {}).await?;
-        manifest.runs.extend(run);
+        let file =
+            write_file(&disk, &checkpoint_dir(), (id, format_of(id)), fresh, |_, _| {}).await?;
+        manifest.files.extend(file);
         let leases = Bytes::from(self.last.to_le_bytes().to_vec());
         manifest.sections = vec![("leases".to_string(), leases)];
         (manifest.applied_index, manifest.applied_term) = (self.last, self.term);
         manifest.revision = self.last as i64;
         self.adopt(manifest).await?;
-        let cleaned = checkpoint::clean_up(&*disk, &run_dir(), &BTreeSet::new()).await?;
+        let cleaned = checkpoint::clean_up(&*disk, &checkpoint_dir(), &BTreeSet::new()).await?;
         self.wal.release(cleaned.releasable).await.map(drop)
     }
 
@@ -198,16 +200,16 @@ impl Member {
         let mut manifest = self.manifest();
         let compact = manifest.revision / 2;
         let Some(checkpoint) = &self.checkpoint else { return Ok(()) };
-        let runs: Vec<_> = checkpoint.runs.iter().collect();
-        let id = next_numbers(&*disk, &run_dir(), 0, None)?.run;
+        let files: Vec<_> = checkpoint.files.iter().collect();
+        let id = next_numbers(&*disk, &checkpoint_dir(), 0, None)?.file;
         let keep = |record: &Record| !is_dead(record.main, compact);
         let mut pace = Pace::new(Arc::new(ManualClock::new()));
-        let writer = RunWriter::new(disk.clone(), &run_dir(), id, format_of(id))?;
-        let run = rewrite(writer, &runs, keep, &mut pace).await?;
-        manifest.runs = run.into_iter().collect();
+        let writer = DataFileWriter::new(disk.clone(), &checkpoint_dir(), id, format_of(id))?;
+        let file = rewrite(writer, &files, keep, &mut pace).await?;
+        manifest.files = file.into_iter().collect();
         manifest.compact_revision = compact;
         self.adopt(manifest).await?;
-        checkpoint::clean_up(&*disk, &run_dir(), &BTreeSet::new()).await.map(drop)
+        checkpoint::clean_up(&*disk, &checkpoint_dir(), &BTreeSet::new()).await.map(drop)
     }
 
     /// Another member has a state that is `ahead` entries further, and in a later term.
@@ -215,16 +217,21 @@ impl Member {
         let index = self.last + ahead;
         let theirs = sim_disk(99);
         let sender = shared(&theirs);
-        sender.create_dir_all(&run_dir()).expect("the sender is healthy");
+        sender.create_dir_all(&checkpoint_dir()).expect("the sender is healthy");
         let disk = shared(&self.disk);
-        let id = next_numbers(&*disk, &run_dir(), 0, None)?.run;
-        let run =
-            write_run(&sender, &run_dir(), (id, format_of(id)), (1..=index).map(record), |_, _| {})
-                .await;
-        let meta = run.expect("the sender is healthy").expect("there are records");
+        let id = next_numbers(&*disk, &checkpoint_dir(), 0, None)?.file;
+        let file = write_file(
+            &sender,
+            &checkpoint_dir(),
+            (id, format_of(id)),
+            (1..=index).map(record),
+            |_, _| {},
+        )
+        .await;
+        let meta = file.expect("the sender is healthy").expect("there are records");
         let bytes =
-            theirs.platter(&run_dir().join(format!("{id:016x}.run"))).expect("it is synced");
-        let mut receiver = RunReceiver::new(disk.clone(), &run_dir(), meta)?;
+            theirs.platter(&checkpoint_dir().join(format!("{id:016x}.run"))).expect("it is synced");
+        let mut receiver = DataFileReceiver::new(disk.clone(), &checkpoint_dir(), meta)?;
         for piece in bytes.chunks(1000) {
             receiver.push(Bytes::copy_from_slice(piece)).await?;
         }
@@ -233,14 +240,14 @@ impl Member {
         manifest.installed = true;
         (manifest.applied_index, manifest.applied_term) = (index, LATER_TERM);
         (manifest.revision, manifest.compact_revision) = (index as i64, 0);
-        manifest.runs = vec![meta];
+        manifest.files = vec![meta];
         let leases = Bytes::from(index.to_le_bytes().to_vec());
         manifest.sections = vec![("leases".to_string(), leases)];
         self.adopt(manifest).await?;
         let hard_state = HardState { term: LATER_TERM, vote: 0, commit: index };
         self.wal.reset(index, LATER_TERM, hard_state).await?;
         (self.last, self.term) = (index, LATER_TERM);
-        checkpoint::clean_up(&*disk, &run_dir(), &BTreeSet::new()).await.map(drop)
+        checkpoint::clean_up(&*disk, &checkpoint_dir(), &BTreeSet::new()).await.map(drop)
     }
 
     /// Checks that checkpoint and log together contain each revision once, without gaps.
@@ -254,12 +261,12 @@ impl Member {
         let manifest = &checkpoint.manifest;
         let compact = manifest.compact_revision;
         let mut found = Vec::new();
-        for run in &checkpoint.runs {
-            let mut scan = run.scan();
+        for file in &checkpoint.files {
+            let mut scan = file.scan();
             loop {
                 let next = scan.next().await.unwrap_or_else(|error| panic!("{story}: {error}"));
                 let Some(stored) = next else { break };
-                let value = run.value(stored.place).await.expect("it was just scanned");
+                let value = file.value(stored.position).await.expect("it was just scanned");
                 assert_eq!(value, stored.record.value, "{story}");
                 found.push(stored.record);
             }
@@ -311,7 +318,7 @@ async fn goes_on(disk: &SimDisk, mut member: Member, story: &str) {
     let again = Member::recover(disk).await;
     let again = again.unwrap_or_else(|error| panic!("{story}: after going on: {error}"));
     again.check(last, last, story).await;
-    let mut unfinished = disk.list(&run_dir()).expect("it is healthy");
+    let mut unfinished = disk.list(&checkpoint_dir()).expect("it is healthy");
     unfinished.extend(disk.list(&root().join("member/wal")).expect("it is healthy"));
     assert!(unfinished.iter().all(|name| !name.ends_with(".tmp")), "{story}: {unfinished:?}");
 }
@@ -369,10 +376,10 @@ fn finished() -> (SimDisk, u64) {
 #[test]
 fn a_rotten_manifest_gives_way_to_the_one_before() {
     let (disk, last) = finished();
-    let names = disk.list(&run_dir()).expect("it is healthy");
+    let names = disk.list(&checkpoint_dir()).expect("it is healthy");
     let manifests: Vec<_> = names.iter().filter(|name| name.ends_with(".manifest")).collect();
     assert_eq!(manifests.len(), 2, "{names:?}");
-    assert!(disk.rot(&run_dir().join(manifests[1]), 60, 2));
+    assert!(disk.rot(&checkpoint_dir().join(manifests[1]), 60, 2));
     let member = block_on(Member::recover(&disk)).expect("the older one is continued");
     assert_eq!(member.last, last);
     block_on(member.check(last, last, "the newest manifest rotted"));
@@ -388,9 +395,9 @@ fn a_manifest_that_the_log_does_not_continue_is_not_used() {
     block_on(member.step(Step::Append(40))).expect("it is healthy");
     assert!(block_on(member.wal.release(reached)).expect("it is healthy") > 0);
     drop(member);
-    let newest = Manifest::sequences(&disk, &run_dir()).expect("it is healthy")[0];
+    let newest = Manifest::sequences(&disk, &checkpoint_dir()).expect("it is healthy")[0];
     disk.kill();
-    assert!(disk.rot(&run_dir().join(format!("{newest:016x}.manifest")), 60, 2));
+    assert!(disk.rot(&checkpoint_dir().join(format!("{newest:016x}.manifest")), 60, 2));
     let error = block_on(Member::recover(&disk)).map(drop).expect_err("nothing can be trusted");
     let text = error.to_string();
     assert!(text.contains(&format!("{newest:016x}.manifest")), "{text}");
@@ -401,9 +408,9 @@ fn a_rotten_run_is_refused_when_it_is_read() {
     let (disk, _) = finished();
     let member = block_on(Member::recover(&disk)).expect("it is healthy");
     let checkpoint = member.checkpoint.as_ref().expect("there is one");
-    let run = &checkpoint.runs[0];
-    assert!(disk.rot(&run_dir().join(format!("{:016x}.run", run.meta().id)), 100, 0));
-    let error = block_on(verify_run(run)).expect_err("a block has rotted").to_string();
+    let file = &checkpoint.files[0];
+    assert!(disk.rot(&checkpoint_dir().join(format!("{:016x}.run", file.meta().id)), 100, 0));
+    let error = block_on(verify_file(file)).expect_err("a block has rotted").to_string();
     assert!(error.contains("checksum of a block"), "{error}");
 }
 

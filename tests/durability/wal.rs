@@ -81,13 +81,13 @@ fn workload() -> Vec<Step> {
 
 /// A simple model of what the log should contain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Twin {
+struct Model {
     hard_state: HardState,
     entries: Vec<Entry>,
     after: u64,
 }
 
-impl Twin {
+impl Model {
     fn step(&mut self, step: &Step) {
         match step {
             Step::Append(batches) => {
@@ -118,47 +118,52 @@ impl Twin {
 
 /// Runs steps until one fails. Returns the log as acknowledged, and the log as it is if the failed
 /// step took effect anyway.
-async fn run(disk: &SimDisk, steps: &[Step]) -> (Option<Twin>, Option<Twin>) {
-    let founding = [batch(Some((1, 0, 2)), vec![entry(1, 1, 60), entry(1, 2, 70)])];
-    let mut twin = Twin::default();
-    twin.step(&Step::Append(founding.to_vec()));
-    let made = Wal::create_with(shared(disk), &wal_dir(), METADATA, OPTIONS, &founding).await;
-    let Ok(mut wal) = made else { return (None, Some(twin)) };
+async fn run(disk: &SimDisk, steps: &[Step]) -> (Option<Model>, Option<Model>) {
+    let bootstrap = [batch(Some((1, 0, 2)), vec![entry(1, 1, 60), entry(1, 2, 70)])];
+    let mut model = Model::default();
+    model.step(&Step::Append(bootstrap.to_vec()));
+    let made = Wal::create_with(shared(disk), &wal_dir(), METADATA, OPTIONS, &bootstrap).await;
+    let Ok(mut wal) = made else { return (None, Some(model)) };
     for step in steps {
-        let before = twin.clone();
-        twin.step(step);
+        let before = model.clone();
+        model.step(step);
         let done = match step {
             Step::Append(batches) => wal.append(batches).await,
             Step::Reset(index, term, state) => wal.reset(*index, *term, *state).await,
             Step::Release(up_to) => wal.release(*up_to).await.map(drop),
         };
         if done.is_err() {
-            return (Some(before), Some(twin));
+            return (Some(before), Some(model));
         }
     }
-    (Some(twin), None)
+    (Some(model), None)
 }
 
-fn says(state: &WalState, after: u64) -> Twin {
+fn says(state: &WalState, after: u64) -> Model {
     assert_eq!(state.metadata, METADATA);
-    Twin { hard_state: state.hard_state, entries: state.entries.clone(), after }
+    Model { hard_state: state.hard_state, entries: state.entries.clone(), after }
 }
 
 /// Opens the log for a checkpoint that reaches `twin.after`, and compares it with the model.
-async fn recovers_to(disk: &SimDisk, twin: &Twin) -> Result<(Wal, bool), StorageError> {
-    let (wal, state) = Wal::open(shared(disk), &wal_dir(), twin.after, OPTIONS).await?;
-    let equal = says(&state, twin.after) == *twin;
+async fn recovers_to(disk: &SimDisk, model: &Model) -> Result<(Wal, bool), StorageError> {
+    let (wal, state) = Wal::open(shared(disk), &wal_dir(), model.after, OPTIONS).await?;
+    let equal = says(&state, model.after) == *model;
     Ok((wal, equal))
 }
 
 /// Opens the log after a crash. It must contain the acknowledged steps, or these and the step that
 /// was interrupted. The checkpoint of a release or a reset is durable before the step begins.
-async fn check(disk: &SimDisk, acked: Option<Twin>, in_flight: Option<Twin>, story: &str) -> Twin {
+async fn check(
+    disk: &SimDisk,
+    acked: Option<Model>,
+    in_flight: Option<Model>,
+    story: &str,
+) -> Model {
     if !Wal::exists(&disk.clone(), &wal_dir()).expect("the directory can be listed") {
         assert!(acked.is_none(), "{story}: the log is gone");
         let created = Wal::create(shared(disk), &wal_dir(), METADATA, OPTIONS).await;
         created.unwrap_or_else(|error| panic!("{story}: making the log again: {error}"));
-        return Twin::default();
+        return Model::default();
     }
     let reached = in_flight.as_ref().or(acked.as_ref()).expect("a log was begun").after;
     let mut acked = acked.unwrap_or_default();
@@ -173,27 +178,27 @@ async fn check(disk: &SimDisk, acked: Option<Twin>, in_flight: Option<Twin>, sto
 }
 
 /// Appends `count` entries after the recovered ones, and reads all of them after a power cut.
-async fn goes_on(disk: &SimDisk, mut twin: Twin, count: u64, story: &str) {
-    let (mut wal, equal) = recovers_to(disk, &twin).await.expect("it was opened before");
+async fn goes_on(disk: &SimDisk, mut model: Model, count: u64, story: &str) {
+    let (mut wal, equal) = recovers_to(disk, &model).await.expect("it was opened before");
     assert!(equal, "{story}: a second opening says something else");
-    let term = twin.hard_state.term + 1;
-    if wal.last_index() < twin.after {
+    let term = model.hard_state.term + 1;
+    if wal.last_index() < model.after {
         // The crash came between the checkpoint and the reset, so recovery repeats the reset.
-        let state = HardState { term, vote: 0, commit: twin.after };
-        wal.reset(twin.after, term, state).await.expect("the disk is healthy");
-        twin.hard_state = state;
+        let state = HardState { term, vote: 0, commit: model.after };
+        wal.reset(model.after, term, state).await.expect("the disk is healthy");
+        model.hard_state = state;
     }
-    let next = twin.entries.last().map_or(twin.after, |entry| entry.index) + 1;
+    let next = model.entries.last().map_or(model.after, |entry| entry.index) + 1;
     for index in next..next + count {
         let entries = vec![entry(term, index, 600)];
-        let step = Step::Append(vec![batch(Some((term, 3, twin.hard_state.commit)), entries)]);
-        twin.step(&step);
+        let step = Step::Append(vec![batch(Some((term, 3, model.hard_state.commit)), entries)]);
+        model.step(&step);
         let Step::Append(batches) = step else { unreachable!("it was made above") };
         wal.append(&batches).await.unwrap_or_else(|error| panic!("{story}: going on: {error}"));
     }
     drop(wal);
     disk.power_cut();
-    let reopened = recovers_to(disk, &twin).await;
+    let reopened = recovers_to(disk, &model).await;
     let (_, equal) = reopened.unwrap_or_else(|error| panic!("{story}: after going on: {error}"));
     assert!(equal, "{story}: what was appended after the crash is not there");
 }
@@ -263,7 +268,7 @@ fn a_power_cut_during_recovery_changes_nothing() {
             let (acked, in_flight) = block_on(run(&disk, &steps));
             disk.power_cut();
             disk.arm_crash(during);
-            let after = in_flight.as_ref().or(acked.as_ref()).map_or(0, |twin| twin.after);
+            let after = in_flight.as_ref().or(acked.as_ref()).map_or(0, |model| model.after);
             let opened = block_on(Wal::open(shared(&disk), &wal_dir(), after, OPTIONS));
             let crashed = disk.has_crashed();
             drop(opened);
@@ -278,17 +283,17 @@ fn a_power_cut_during_recovery_changes_nothing() {
 }
 
 /// A log after all steps, with everything synced.
-fn finished(steps: &[Step]) -> (SimDisk, Twin) {
+fn finished(steps: &[Step]) -> (SimDisk, Model) {
     let disk = sim_disk(7);
-    let (twin, in_flight) = block_on(run(&disk, steps));
+    let (model, in_flight) = block_on(run(&disk, steps));
     assert!(in_flight.is_none());
     disk.power_cut();
-    (disk, twin.expect("the log was made"))
+    (disk, model.expect("the log was made"))
 }
 
 #[test]
 fn a_flipped_bit_anywhere_is_detected_or_harmless() {
-    let (pristine, twin) = finished(&workload());
+    let (pristine, model) = finished(&workload());
     let files = pristine.list(&wal_dir()).expect("the log is there");
     let (mut detected, mut harmless) = (0, 0);
     for name in &files {
@@ -297,7 +302,7 @@ fn a_flipped_bit_anywhere_is_detected_or_harmless() {
         for offset in 0..length {
             let disk = pristine.platter_image();
             assert!(disk.rot(&path, offset, (offset % 8) as u8));
-            match block_on(recovers_to(&disk, &twin)) {
+            match block_on(recovers_to(&disk, &model)) {
                 Ok((_, equal)) => {
                     assert!(equal, "byte {offset} of {name} flipped: another log is read");
                     harmless += 1;
@@ -345,7 +350,7 @@ fn a_torn_last_batch_is_cut_and_a_torn_middle_is_refused() {
     let second = Step::Append(vec![batch(None, vec![entry(1, 2, 1400), entry(1, 3, 700)])]);
     let options = WalOptions::equal(16384);
     let disk = sim_disk(1);
-    let mut kept = Twin::default();
+    let mut kept = Model::default();
     kept.step(&first);
     let steps = [first, second];
     block_on(async {
@@ -393,19 +398,19 @@ fn a_torn_last_batch_is_cut_and_a_torn_middle_is_refused() {
 fn without_a_checkpoint_all_that_a_log_holds_is_read() {
     let steps = workload();
     let reset = steps.iter().position(|step| matches!(step, Step::Reset(..))).expect("one of them");
-    let (disk, twin) = finished(&steps[..reset]);
+    let (disk, model) = finished(&steps[..reset]);
     let (_, state, base) =
         block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).expect("it is whole");
-    assert!(base.index > 0 && base.index <= twin.after, "{base:?}");
+    assert!(base.index > 0 && base.index <= model.after, "{base:?}");
     assert_eq!(base.term, None, "the entry before was released");
     assert_eq!(state.entries[0].index, base.index + 1);
-    assert!(state.entries.ends_with(&twin.entries));
-    assert_eq!(state.hard_state, twin.hard_state);
-    let (disk, twin) = finished(&steps[..reset + 2]);
+    assert!(state.entries.ends_with(&model.entries));
+    assert_eq!(state.hard_state, model.hard_state);
+    let (disk, model) = finished(&steps[..reset + 2]);
     let (_, state, base) =
         block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).expect("it is whole");
     assert_eq!(base, Base { index: 30, term: Some(4) });
-    assert_eq!((state.entries, state.hard_state), (twin.entries, twin.hard_state));
+    assert_eq!((state.entries, state.hard_state), (model.entries, model.hard_state));
 }
 
 #[test]
@@ -434,13 +439,13 @@ fn what_is_known_to_be_committed_must_be_there() {
 #[test]
 fn a_log_that_ends_where_it_started_over_goes_on() {
     let reset = Step::Reset(30, 4, HardState { term: 4, vote: 0, commit: 33 });
-    let (disk, twin) = finished(&[reset]);
-    let (mut wal, equal) = block_on(recovers_to(&disk, &twin)).expect("nothing promised is gone");
+    let (disk, model) = finished(&[reset]);
+    let (mut wal, equal) = block_on(recovers_to(&disk, &model)).expect("nothing promised is gone");
     assert!(equal && wal.last_index() == 30);
     let next = batch(Some((5, 0, 30)), vec![entry(5, 31, 100)]);
     block_on(wal.append(&[next])).expect("the disk is healthy");
     drop(wal);
-    let (wal, _) = block_on(recovers_to(&disk, &twin)).expect("it goes on");
+    let (wal, _) = block_on(recovers_to(&disk, &model)).expect("it goes on");
     assert_eq!(wal.last_index(), 31);
 }
 
@@ -557,12 +562,12 @@ fn a_full_disk_leaves_the_log_as_it_was() {
 
 #[test]
 fn a_later_format_is_refused_by_name() {
-    let (disk, twin) = finished(&workload());
+    let (disk, model) = finished(&workload());
     let name = disk.list(&wal_dir()).expect("the log is there").remove(0);
     let path: &Path = &wal_dir().join(&name);
     let file = disk.open(path).expect("it is there");
     file.write_at(8, &9u32.to_le_bytes()).expect("the disk is healthy");
-    let opened = block_on(recovers_to(&disk, &twin)).map(drop);
+    let opened = block_on(recovers_to(&disk, &model)).map(drop);
     let error = opened.expect_err("version 9 is not ours").to_string();
     assert!(error.contains("version 9") && error.contains(&name), "{error}");
 }

@@ -2,7 +2,7 @@
 
 use crate::client::{Client, b, until};
 use crate::start;
-use crate::strangers::{Generator, guarded};
+use crate::unauthorized::{Generator, guarded};
 use process::{Cluster, scratch_dir};
 use serde_json::{Value, json};
 use std::path::PathBuf;

@@ -7,14 +7,14 @@ mod client;
 mod passwords;
 mod process_log;
 mod routes;
-mod strangers;
 mod tokens;
+mod unauthorized;
 
 use process::Cluster;
 use std::path::{Path, PathBuf};
 
 /// The server under test.
-fn program() -> PathBuf {
+fn binary() -> PathBuf {
     let other = std::env::var_os("DETCD_PROGRAM").map(PathBuf::from);
     other.unwrap_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_detcd")))
 }
@@ -22,7 +22,7 @@ fn program() -> PathBuf {
 /// Starts members that hash passwords quickly.
 fn start(count: usize, flags: &[&str]) -> Cluster {
     let flags = [flags, &["--bcrypt-cost=4"]].concat();
-    Cluster::start(&program(), count, &flags).expect("the members start")
+    Cluster::start(&binary(), count, &flags).expect("the members start")
 }
 
 /// The text of all Rust files below a path.

@@ -1,13 +1,13 @@
 //! The log of the process stops no member, and holds no secrets.
 
+use crate::binary;
 use crate::client::{Client, until};
-use crate::program;
 use process::Cluster;
 use serde_json::json;
 
 /// Starts a member by a shell command, in which `"$@"` is the member.
 async fn launched(script: &str) -> (Cluster, Client) {
-    let mut cluster = Cluster::prepare(&program(), 1, &["--bcrypt-cost=4"]).expect("a directory");
+    let mut cluster = Cluster::prepare(&binary(), 1, &["--bcrypt-cost=4"]).expect("a directory");
     let beside = cluster.members[0].dir.with_extension("pipe").display().to_string();
     cluster.members[0].launcher = ["sh", "-c", script, &beside].map(String::from).into();
     cluster.spawn(0).expect("it starts");
@@ -45,7 +45,7 @@ async fn only_the_name_of_an_unknown_variable_is_logged() {
 
 #[tokio::test]
 async fn an_audit_log_in_a_pipe_without_a_reader_ends_the_start_with_a_reason() {
-    let mut cluster = Cluster::prepare(&program(), 1, &[]).expect("a directory");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a directory");
     let pipe = cluster.members[0].dir.with_extension("pipe").display().to_string();
     let script = r#"mkfifo "$0"; exec "$@" --audit-log="$0""#;
     cluster.members[0].launcher = ["sh", "-c", script, &pipe].map(String::from).into();

@@ -1,8 +1,8 @@
 //! A token that has ended stays ended, and a long call ends when its own permission does.
 
 use crate::client::{Client, PASSWORD, Responses, TIMEOUT, b, until};
-use crate::strangers::{Generator, guarded};
-use crate::{program, start};
+use crate::unauthorized::{Generator, guarded};
+use crate::{binary, start};
 use process::Cluster;
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,7 +12,7 @@ const KEY: &[u8] = b"a key that is long enough for HS256";
 /// Starts members with signed or simple tokens.
 fn start_with(is_signed: bool, count: usize, flags: &[&str]) -> Cluster {
     let flags = [flags, &["--bcrypt-cost=4"]].concat();
-    let mut cluster = Cluster::prepare(&program(), count, &flags).expect("a directory");
+    let mut cluster = Cluster::prepare(&binary(), count, &flags).expect("a directory");
     (0..count).for_each(|index| spawn(&mut cluster, index, is_signed));
     (0..count).for_each(|index| cluster.wait_ready(index, TIMEOUT).expect("it serves"));
     cluster
@@ -282,7 +282,7 @@ async fn a_wait_for_a_lock_ends_with_the_right_to_write() {
 
 #[test]
 fn an_empty_key_is_refused_and_a_short_one_gets_a_warning() {
-    let mut cluster = Cluster::prepare(&program(), 1, &[]).expect("a directory");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a directory");
     let file = cluster.members[0].dir.with_extension("key");
     let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", file.display());
     for (key, starts, words) in

@@ -2,7 +2,7 @@
 //!
 //! `cargo test --test tls chains -- --nocapture` prints the table.
 
-use crate::authority::{Client, LIMIT};
+use crate::ca::{Client, LIMIT};
 use crate::issuer::{
     ANY_USAGE, CLIENT_AUTH, DIRECTORY, DNS, EMAIL, IP, SEQUENCE, SERVER_AUTH, Subject, URI, der,
     distinguished,
@@ -269,16 +269,16 @@ fn cases() -> Vec<Case> {
 }
 
 /// Whether the owner of each chain is served. Both versions of TLS must agree.
-async fn verdicts(program: &Path, cases: &[Case]) -> Vec<bool> {
+async fn verdicts(binary: &Path, cases: &[Case]) -> Vec<bool> {
     let files = Files::new();
     let trusted: String = cases.iter().map(|(_, _, chain)| &chain.trusted[..]).collect();
     let revoked: Vec<u64> = cases.iter().flat_map(|(_, _, chain)| chain.revoked.clone()).collect();
     // etcd's gateway calls its own server with the server's certificate.
-    fs::write(files.path("ca.crt"), trusted + &files.authority.pem()).expect("written");
-    fs::write(files.path("crl"), files.authority.revoke(&revoked)).expect("written");
+    fs::write(files.path("ca.crt"), trusted + &files.ca.pem()).expect("written");
+    fs::write(files.path("crl"), files.ca.revoke(&revoked)).expect("written");
     let flags = [files.flags("", 1), vec![files.flag("client-crl-file", "crl")]].concat();
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let mut cluster = Cluster::prepare(program, 1, &flags).expect("free ports");
+    let mut cluster = Cluster::prepare(binary, 1, &flags).expect("free ports");
     secure(&mut cluster.members[0].client_url);
     cluster.spawn(0).expect("it starts");
     cluster.wait_ready(0, 3 * LIMIT).expect("it serves");
@@ -291,12 +291,12 @@ async fn verdicts(program: &Path, cases: &[Case]) -> Vec<bool> {
         let own = Arc::new(SingleCertAndKey::from(CertifiedKey::new(sent, key)));
         let mut served = Vec::new();
         for version in [&TLS12, &TLS13] {
-            let mut client = Client::of_versions(&files.authority, None, &[version]);
+            let mut client = Client::of_versions(&files.ca, None, &[version]);
             client.0.client_auth_cert_resolver = own.clone();
             served.push(client.is_served(&at).await);
         }
         // etcd 3.4 has no TLS 1.3.
-        let is_ours = program.ends_with("detcd");
+        let is_ours = binary.ends_with("detcd");
         assert!(served[0] == served[1] || !is_ours, "{name}: {served:?}");
         verdicts.push(served[0]);
     }
@@ -363,9 +363,9 @@ fn a_server_needs_its_name_and_a_root_that_may_sign_for_servers() {
 #[test]
 fn where_etcd_would_accept_the_reason_names_the_certificate_and_the_cure() {
     for (name, verdict, chain) in cases() {
-        let Stricter(cure) = verdict else { continue };
+        let Stricter(remedy) = verdict else { continue };
         let reason = as_server(&chain).expect_err(name);
-        assert!(reason.contains("the certificate \"") && reason.contains(cure), "{reason}");
+        assert!(reason.contains("the certificate \"") && reason.contains(remedy), "{reason}");
     }
 }
 
@@ -374,7 +374,7 @@ async fn the_log_names_a_root_that_may_not_sign_and_version_1_serves_detcdctl() 
     let files = Files::new();
     let (root, old) = (new().no_ca(), chain(&[ca(), new().version_1()]));
     let forged = chain(&[root.clone(), new()]);
-    let trusted = files.authority.pem() + &forged.trusted + &old.trusted;
+    let trusted = files.ca.pem() + &forged.trusted + &old.trusted;
     fs::write(files.path("ca.crt"), trusted).expect("written");
     let cluster = start(1, &files.flags("", 1), |member| secure(&mut member.client_url));
     let puts = |chain: &Chain| {

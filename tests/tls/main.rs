@@ -1,12 +1,12 @@
 //! Tests of TLS and of unix sockets, with real processes on loopback and certificates made here.
 
-mod authority;
+mod ca;
 mod chains;
 mod issuer;
 mod peer_port;
 mod users;
 
-use authority::{Authority, Client, LIMIT, Pair};
+use ca::{Ca, Client, LIMIT, Pair};
 use detcd_config::settings::{self, Config, Start};
 use detcd_config::url::Url;
 use detcd_env::clock::RealClock;
@@ -32,7 +32,7 @@ use tonic::transport::{Channel, Endpoint};
 /// One authority, with its files in a directory of their own.
 struct Files {
     dir: PathBuf,
-    authority: Authority,
+    ca: Ca,
 }
 
 impl Drop for Files {
@@ -43,8 +43,8 @@ impl Drop for Files {
 
 impl Files {
     fn new() -> Files {
-        let files = Files { dir: scratch_dir("tls").expect("it"), authority: Authority::new("ca") };
-        fs::write(files.path("ca.crt"), files.authority.pem()).expect("written");
+        let files = Files { dir: scratch_dir("tls").expect("it"), ca: Ca::new("ca") };
+        fs::write(files.path("ca.crt"), files.ca.pem()).expect("written");
         files
     }
 
@@ -58,7 +58,7 @@ impl Files {
 
     /// The flags for a new certificate with a port's prefix, and for the authority.
     fn flags(&self, prefix: &str, serial: u64) -> Vec<String> {
-        self.authority.sign(serial, "server").write(&self.dir, &format!("{prefix}server"));
+        self.ca.sign(serial, "server").write(&self.dir, &format!("{prefix}server"));
         vec![
             self.flag(&format!("{prefix}cert-file"), &format!("{prefix}server.crt")),
             self.flag(&format!("{prefix}key-file"), &format!("{prefix}server.key")),
@@ -71,8 +71,8 @@ impl Files {
 /// Starts members whose URLs have been changed by `change`.
 fn start(count: usize, flags: &[String], change: impl Fn(&mut process::Member)) -> Cluster {
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let program = Path::new(env!("CARGO_BIN_EXE_detcd"));
-    let mut cluster = Cluster::prepare(program, count, &flags).expect("free ports");
+    let binary = Path::new(env!("CARGO_BIN_EXE_detcd"));
+    let mut cluster = Cluster::prepare(binary, count, &flags).expect("free ports");
     cluster.members.iter_mut().for_each(change);
     for index in 0..count {
         cluster.spawn(index).expect("it starts");
@@ -93,22 +93,22 @@ fn address(url: &str) -> String {
 
 async fn put(channel: Channel, value: &str) -> Result<i64, tonic::Status> {
     let put = PutRequest { key: "a".into(), value: value.to_string().into(), ..Default::default() };
-    let answer = KvClient::new(channel).put(put).await?.into_inner();
-    Ok(answer.header.expect("it has one").revision)
+    let response = KvClient::new(channel).put(put).await?.into_inner();
+    Ok(response.header.expect("it has one").revision)
 }
 
 #[tokio::test]
 async fn every_change_of_a_file_counts_from_the_next_connection() {
     let files = Files::new();
-    fs::write(files.path("crl"), files.authority.revoke(&[])).expect("written");
+    fs::write(files.path("crl"), files.ca.revoke(&[])).expect("written");
     // The list of host names holds only without TLS, as in etcd.
     let more = vec![files.flag("client-crl-file", "crl"), "--host-whitelist=b".to_string()];
     let flags = [files.flags("", 1), more].concat();
     let cluster = start(1, &flags, |member| secure(&mut member.client_url));
     let at = address(&cluster.members[0].client_url);
-    let other = Authority::new("other");
-    let (alice, bob) = (files.authority.sign(2, "alice"), files.authority.sign(3, "bob"));
-    let client = |pair: &Pair| Client::new(&files.authority, Some(pair));
+    let other = Ca::new("other");
+    let (alice, bob) = (files.ca.sign(2, "alice"), files.ca.sign(3, "bob"));
+    let client = |pair: &Pair| Client::new(&files.ca, Some(pair));
     let stranger = client(&other.sign(4, "alice"));
     let (alice, bob) = (client(&alice), client(&bob));
     assert!(alice.is_served(&at).await && bob.is_served(&at).await);
@@ -117,9 +117,9 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
     let end = "detcd_certificate_end_timestamp_seconds{file=\"cert-file\"} 67";
     assert!(String::from_utf8_lossy(&metrics).contains(end), "the year 4096");
     assert!(!stranger.is_served(&at).await, "signed by another authority");
-    assert!(!Client::new(&files.authority, None).is_served(&at).await, "no certificate");
+    assert!(!Client::new(&files.ca, None).is_served(&at).await, "no certificate");
 
-    fs::write(files.path("crl"), files.authority.revoke(&[2, 77])).expect("written");
+    fs::write(files.path("crl"), files.ca.revoke(&[2, 77])).expect("written");
     assert!(!alice.is_served(&at).await && bob.is_served(&at).await);
 
     // Another certificate, whose key comes later.
@@ -127,7 +127,7 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
         let stream = bob.connect(&at).await.expect("a handshake");
         stream.get_ref().1.peer_certificates().expect("one")[0].clone()
     };
-    let (before, renewed) = (shown().await, files.authority.sign(5, "server"));
+    let (before, renewed) = (shown().await, files.ca.sign(5, "server"));
     fs::write(files.path("server.crt"), &renewed.cert).expect("written");
     assert_eq!(shown().await, before);
     fs::write(files.path("server.key"), &renewed.key[..80]).expect("written");
@@ -136,7 +136,7 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
     assert_eq!(shown().await, renewed.der());
 
     // Two authorities, and then only the other one.
-    fs::write(files.path("ca.crt"), files.authority.pem() + &other.pem()).expect("written");
+    fs::write(files.path("ca.crt"), files.ca.pem() + &other.pem()).expect("written");
     assert!(stranger.is_served(&at).await && bob.is_served(&at).await);
     fs::write(files.path("ca.crt"), other.pem()).expect("written");
     assert!(stranger.is_served(&at).await && !bob.is_served(&at).await);
@@ -149,24 +149,24 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
 #[tokio::test]
 async fn while_files_are_replaced_each_client_is_judged_as_before() {
     let files = Files::new();
-    let (sound, revoked) = (files.authority.sign(2, "alice"), files.authority.sign(3, "bob"));
-    let other = Authority::new("other");
-    let lists: Vec<Vec<u8>> = (4..44).map(|n| files.authority.revoke(&[3, n])).collect();
+    let (sound, revoked) = (files.ca.sign(2, "alice"), files.ca.sign(3, "bob"));
+    let other = Ca::new("other");
+    let lists: Vec<Vec<u8>> = (4..44).map(|n| files.ca.revoke(&[3, n])).collect();
     fs::write(files.path("crl"), &lists[0]).expect("written");
     let flags = [files.flags("", 1), vec![files.flag("client-crl-file", "crl")]].concat();
     let cluster = start(1, &flags, |member| secure(&mut member.client_url));
     let at = address(&cluster.members[0].client_url);
-    let client = |pair: &Pair| Client::new(&files.authority, Some(pair));
+    let client = |pair: &Pair| Client::new(&files.ca, Some(pair));
     let alice = client(&sound);
     let strangers = [client(&revoked), client(&other.sign(2, "alice"))];
-    let renewed: Vec<Pair> = (50..90).map(|n| files.authority.sign(n, "server")).collect();
-    let (dir, authorities) = (files.dir.clone(), [Authority::new("third").pem(), String::new()]);
-    let ca = files.authority.pem();
+    let renewed: Vec<Pair> = (50..90).map(|n| files.ca.sign(n, "server")).collect();
+    let (dir, cas) = (files.dir.clone(), [Ca::new("third").pem(), String::new()]);
+    let ca = files.ca.pem();
     let replacing = std::thread::Builder::new().spawn(move || {
         for (turn, (pair, list)) in renewed.iter().zip(lists).enumerate() {
             pair.write(&dir, "server");
             replace(&dir.join("crl"), &list);
-            replace(&dir.join("ca.crt"), (ca.clone() + &authorities[turn % 2]).as_bytes());
+            replace(&dir.join("ca.crt"), (ca.clone() + &cas[turn % 2]).as_bytes());
             std::thread::sleep(Duration::from_millis(50));
         }
     });
@@ -194,13 +194,13 @@ async fn a_json_call_is_not_signed_by_its_certificate() {
     let flags = [files.flags("", 1), audit].concat();
     let cluster = start(1, &flags, |member| secure(&mut member.client_url));
     let at = address(&cluster.members[0].client_url);
-    let root = Client::new(&files.authority, Some(&files.authority.sign(2, "root")));
+    let root = Client::new(&files.ca, Some(&files.ca.sign(2, "root")));
     let call = async |path: &str, token: &str, body: &str| {
         let token = if token.is_empty() { "" } else { &format!("authorization: {token}\r\n") };
         let head = format!("POST /v3/{path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{token}");
         let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
-        let answer = root.exchange(&at, request.as_bytes()).await.expect("it is served");
-        String::from_utf8(answer).expect("text")
+        let response = root.exchange(&at, request.as_bytes()).await.expect("it is served");
+        String::from_utf8(response).expect("text")
     };
     let user = r#"{"name":"root","password":"a"}"#;
     for (path, body) in [
@@ -209,8 +209,8 @@ async fn a_json_call_is_not_signed_by_its_certificate() {
         ("kv/put", r#"{"key":"YQ==","value":"YQ=="}"#),
         ("auth/enable", "{}"),
     ] {
-        let answer = call(path, "", body).await;
-        assert!(answer.starts_with("HTTP/1.1 200"), "{path}: {answer}");
+        let response = call(path, "", body).await;
+        assert!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
     }
     let range = r#"{"key":"YQ=="}"#;
     let refused = call("kv/range", "", range).await;
@@ -236,7 +236,7 @@ async fn a_handshake_that_hangs_delays_nobody() {
     let flags = [files.flags("", 1), vec!["--tls-min-version=TLS1.3".to_string()]].concat();
     let cluster = start(1, &flags, |member| secure(&mut member.client_url));
     let at = address(&cluster.members[0].client_url);
-    let alice = files.authority.sign(2, "alice");
+    let alice = files.ca.sign(2, "alice");
     let begin = Instant::now();
     let mut hanging = Vec::new();
     for half in [&b""[..], &[22, 3, 1], &[22, 3, 1, 2, 0, 1]].repeat(20) {
@@ -244,8 +244,8 @@ async fn a_handshake_that_hangs_delays_nobody() {
         stream.write_all(half).await.expect("it reads");
         hanging.push(stream);
     }
-    let newer = Client::of_versions(&files.authority, Some(&alice), &[&TLS13]);
-    let older = Client::of_versions(&files.authority, Some(&alice), &[&TLS12]);
+    let newer = Client::of_versions(&files.ca, Some(&alice), &[&TLS13]);
+    let older = Client::of_versions(&files.ca, Some(&alice), &[&TLS12]);
     assert!(newer.is_served(&at).await);
     assert!(older.connect(&at).await.is_err(), "TLS 1.2 is too old here");
     assert!(begin.elapsed() < Duration::from_secs(8), "the handshakes still hang");
@@ -284,24 +284,24 @@ async fn members_know_each_other_by_certificates() {
         last = revision;
     }
     let at = address(&cluster.members[0].peer_url);
-    let member = files.authority.sign(2, "x");
-    assert!(Client::new(&files.authority, Some(&member)).is_served(&at).await);
+    let member = files.ca.sign(2, "x");
+    assert!(Client::new(&files.ca, Some(&member)).is_served(&at).await);
     let elsewhere = rcgen::SanType::IpAddress(IpAddr::from([192, 0, 2, 1]));
     let refused = [
-        Some(files.authority.sign(3, "client")),
-        Some(Authority::new("ca").sign(4, "server")),
-        Some(files.authority.sign_for(5, "server", &[elsewhere])),
+        Some(files.ca.sign(3, "client")),
+        Some(Ca::new("ca").sign(4, "server")),
+        Some(files.ca.sign_for(5, "server", &[elsewhere])),
         None,
     ];
     for pair in &refused {
-        assert!(!Client::new(&files.authority, pair.as_ref()).is_served(&at).await);
+        assert!(!Client::new(&files.ca, pair.as_ref()).is_served(&at).await);
     }
     // One failure a second is logged.
     let begin = Instant::now();
     let words = "client certificate authentication failed";
     while !cluster.log(0).expect("a log").contains(words) {
         assert!(begin.elapsed() < LIMIT, "{}", cluster.log(0).expect("a log"));
-        let client = Client::new(&files.authority, refused[0].as_ref());
+        let client = Client::new(&files.ca, refused[0].as_ref());
         assert!(!client.is_served(&at).await);
     }
     assert!(cluster.log(0).expect("a log").contains("rejected connection on peer endpoint"));
@@ -372,7 +372,7 @@ async fn sockets_in_the_file_system_are_served() {
     let channel = Endpoint::from_shared(format!("unix://{}", plain.display())).expect("a URL");
     put(channel.connect_lazy(), "b").await.expect("it is served");
 
-    let (cert, key) = files.authority.sign(2, "alice").write(&files.dir, "alice");
+    let (cert, key) = files.ca.sign(2, "alice").write(&files.dir, "alice");
     let text = |path: &Path| path.display().to_string();
     let mut settings = config(&[]).tls;
     settings.members.trusted_ca_file = text(&files.path("ca.crt"));
@@ -384,9 +384,9 @@ async fn sockets_in_the_file_system_are_served() {
     put(dialer.channel(&url, LIMIT).expect("a URL"), "c").await.expect("it is served");
     let mut first = UnixStream::connect(&tls).await.expect("it listens");
     first.write_all(b"GET /version HTTP/1.1\r\n\r\n").await.expect("it reads");
-    let mut answer = Vec::new();
-    drop(tokio::time::timeout(LIMIT, first.read_to_end(&mut answer)).await.expect("it closes"));
-    assert!(!answer.starts_with(b"HTTP"), "it does not answer without TLS");
+    let mut response = Vec::new();
+    drop(tokio::time::timeout(LIMIT, first.read_to_end(&mut response)).await.expect("it closes"));
+    assert!(!response.starts_with(b"HTTP"), "it does not answer without TLS");
 
     let found = RangeRequest { key: "a".into(), ..Default::default() };
     let found = KvClient::new(channel.connect_lazy()).range(found).await.expect("it is served");
@@ -410,7 +410,7 @@ async fn a_connection_tells_who_its_client_is() {
         let url = Url::parse(&format!("https://127.0.0.1:{port}")).expect("a URL");
         let bound = Listener::bind_all(&[url], ports.clients.as_ref(), "clients").await;
         let listener = bound.expect("a free port").remove(0);
-        let alice = Client::new(&files.authority, Some(&files.authority.sign(2, "alice")));
+        let alice = Client::new(&files.ca, Some(&files.ca.sign(2, "alice")));
         let connecting = tokio::spawn(async move {
             alice.connect(&format!("127.0.0.1:{port}")).await.expect("a handshake")
         });

@@ -1,6 +1,6 @@
 //! Clients must not be able to act as members, and both tools say so if they can.
 
-use crate::authority::Authority;
+use crate::ca::Ca;
 use crate::issuer::{IP, Subject};
 use crate::{Files, secure, start};
 use std::fs;
@@ -8,8 +8,8 @@ use std::process::Command;
 
 const FINDING: &str = "may act as a member";
 
-fn printed(program: &str, args: &[String]) -> String {
-    let output = Command::new(program).args(args).output().expect("it runs");
+fn printed(binary: &str, args: &[String]) -> String {
+    let output = Command::new(binary).args(args).output().expect("it runs");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
@@ -20,7 +20,7 @@ fn check(flags: &[String]) -> String {
 #[test]
 fn doctor_and_check_and_the_log_find_a_peer_port_that_accepts_clients() {
     let (files, of_members) = (Files::new(), Files::new());
-    files.authority.sign(2, "alice").write(&files.dir, "alice");
+    files.ca.sign(2, "alice").write(&files.dir, "alice");
     let finds = |peer_flags: Vec<String>| {
         let has_tls = !peer_flags.is_empty();
         let cluster = start(1, &[files.flags("", 1), peer_flags].concat(), |member| {
@@ -40,7 +40,7 @@ fn doctor_and_check_and_the_log_find_a_peer_port_that_accepts_clients() {
     assert_eq!(finds(of_members.flags("peer-", 3)), [false; 3], "two CAs");
     let named = [files.flags("peer-", 3), vec!["--peer-cert-allowed-cn=server".into()]].concat();
     assert_eq!(finds(named), [false; 3], "members are named");
-    let both = of_members.authority.pem() + &files.authority.pem();
+    let both = of_members.ca.pem() + &files.ca.pem();
     fs::write(of_members.path("ca.crt"), both).expect("written");
     assert_eq!(finds(of_members.flags("peer-", 3)), [true; 3], "a copy in another file");
 }
@@ -66,7 +66,7 @@ fn check_judges_each_listener_and_follows_an_intermediate() {
     }
     let (root, below) = (Subject::new().ca(), Subject::new().ca());
     fs::write(of_members.path("ca.crt"), root.signed_by(&root)).expect("written");
-    fs::write(files.path("ca.crt"), Authority::new("other").pem() + &below.signed_by(&root))
+    fs::write(files.path("ca.crt"), Ca::new("other").pem() + &below.signed_by(&root))
         .expect("written");
     assert!(found(client, peer).contains(FINDING));
 }

@@ -1,6 +1,6 @@
 //! Users whose proof is a certificate.
 
-use crate::authority::{Client, LIMIT};
+use crate::ca::{Client, LIMIT};
 use crate::{Files, address, put, secure, start};
 use detcd_proto::etcdserverpb as api;
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
@@ -38,7 +38,7 @@ impl Service<Uri> for Dialer {
 }
 
 async fn connect(files: &Files, url: &str, name: &str) -> Channel {
-    let client = Client::new(&files.authority, Some(&files.authority.sign(2, name)));
+    let client = Client::new(&files.ca, Some(&files.ca.sign(2, name)));
     let endpoint = Endpoint::from_shared(format!("http://{}", address(url))).expect("a URL");
     let endpoint = endpoint.timeout(3 * LIMIT);
     endpoint.connect_with_connector(Dialer(Arc::new(client))).await.expect("a connection")

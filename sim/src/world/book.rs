@@ -31,7 +31,7 @@ use crate::trace::Trace;
 use detcd_env::clock::Clock;
 use detcd_env::signal::Signal;
 use detcd_raft::message::Entry;
-use detcd_timeline::record::{Happening, Loss, What};
+use detcd_timeline::record::{Loss, TimedEvent, What};
 use ending::Ending;
 use short::{Short, ShortOutcome};
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,7 +103,7 @@ pub struct Book {
     /// Entries that members may have released from their logs.
     pub released: BTreeMap<u64, Entry>,
     /// The data for a timeline, if one is wanted.
-    pub happenings: Option<Vec<Happening>>,
+    pub events: Option<Vec<TimedEvent>>,
     /// The demands on leases at the end of the run.
     pub closing: Option<Closing>,
     /// When leases had to end that another leader took over at the end of the run.
@@ -163,7 +163,7 @@ impl SharedBook {
             first_fault: None,
             acknowledged_revision: 1,
             released: BTreeMap::new(),
-            happenings: keep_trace.then(Vec::new),
+            events: keep_trace.then(Vec::new),
             founders: ids.len(),
             joined: 0,
             has_quotas: false,
@@ -200,8 +200,8 @@ impl SharedBook {
 
     /// Records an event for the timeline, if one is wanted.
     pub fn keep(&self, member: Option<usize>, what: impl FnOnce() -> What) {
-        if let Some(happenings) = &mut self.lock().happenings {
-            happenings.push(Happening { at: self.now(), member, what: what() });
+        if let Some(events) = &mut self.lock().events {
+            events.push(TimedEvent { at: self.now(), member, what: what() });
         }
     }
 

@@ -381,7 +381,7 @@ pub struct Given {
 
 /// The request that a command line makes of the program.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum Action {
     Run(Given),
     Help,
     Version,
@@ -442,10 +442,10 @@ fn is_bool(name: &str) -> bool {
 ///
 /// # Errors
 /// The text to print before the process exits with code 2.
-pub fn parse_args(args: &[String]) -> Result<(Wish, Option<String>), String> {
+pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), String> {
     match args.first().map(String::as_str) {
-        Some("help") => return Ok((Wish::Help, None)),
-        Some("version") => return Ok((Wish::Version, None)),
+        Some("help") => return Ok((Action::Help, None)),
+        Some("version") => return Ok((Action::Version, None)),
         _ => {}
     }
     let mut given = Given::default();
@@ -462,8 +462,8 @@ pub fn parse_args(args: &[String]) -> Result<(Wish, Option<String>), String> {
             None => (name, None),
         };
         match name {
-            "help" | "h" => return Ok((Wish::Help, None)),
-            "version" if value.as_deref() != Some("false") => return Ok((Wish::Version, None)),
+            "help" | "h" => return Ok((Action::Help, None)),
+            "version" if value.as_deref() != Some("false") => return Ok((Action::Version, None)),
             "version" => continue,
             _ => {}
         }
@@ -485,7 +485,7 @@ pub fn parse_args(args: &[String]) -> Result<(Wish, Option<String>), String> {
             return Err(unknown_flag(name));
         }
     }
-    Ok((Wish::Run(given), file))
+    Ok((Action::Run(given), file))
 }
 
 /// The error for an argument without a dash. `switch` is the last boolean flag without a value.
@@ -594,13 +594,13 @@ mod tests {
         }
     }
 
-    fn parse(args: &[&str]) -> Result<(Wish, Option<String>), String> {
+    fn parse(args: &[&str]) -> Result<(Action, Option<String>), String> {
         parse_args(&args.iter().map(|arg| arg.to_string()).collect::<Vec<_>>())
     }
 
     fn values(args: &[&str]) -> Vec<(&'static str, String)> {
         match parse(args) {
-            Ok((Wish::Run(given), _)) => given.values.into_iter().collect(),
+            Ok((Action::Run(given), _)) => given.values.into_iter().collect(),
             other => panic!("{args:?} gives {other:?}"),
         }
     }
@@ -630,15 +630,15 @@ mod tests {
         assert_eq!(values(&["--name=x", "--name=a", "--pre-vote"]), two);
         assert_eq!(parse(&["--nonsense"]), Err("flag provided but not defined: -nonsense".into()));
         assert_eq!(parse(&["--name"]), Err("flag needs an argument: -name".into()));
-        assert_eq!(parse(&["--version"]), Ok((Wish::Version, None)));
-        assert_eq!(parse(&["-h", "--nonsense"]), Ok((Wish::Help, None)));
+        assert_eq!(parse(&["--version"]), Ok((Action::Version, None)));
+        assert_eq!(parse(&["-h", "--nonsense"]), Ok((Action::Help, None)));
         assert_eq!(parse(&["--config-file", "a.yml"]).expect("fine").1.as_deref(), Some("a.yml"));
     }
 
     #[test]
     fn what_is_wrong_with_a_command_line_is_said_with_what_is_right() {
-        assert_eq!(parse(&["help"]), Ok((Wish::Help, None)));
-        assert_eq!(parse(&["version"]), Ok((Wish::Version, None)));
+        assert_eq!(parse(&["help"]), Ok((Action::Help, None)));
+        assert_eq!(parse(&["version"]), Ok((Action::Version, None)));
         let refusal = |args: &[&str]| parse(args).expect_err("it is wrong");
         let commands = "the commands are local-cluster, help, version";
         assert_eq!(refusal(&["serve"]), format!("\"serve\" is not a valid flag; {commands}"));

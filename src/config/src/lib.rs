@@ -9,8 +9,8 @@
 pub mod auth_token;
 pub mod duration;
 pub mod flags;
-pub mod openings;
 pub mod raw;
+pub mod security_warnings;
 pub mod settings;
 pub mod similar;
 pub mod tls;

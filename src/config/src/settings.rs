@@ -3,7 +3,7 @@
 
 use crate::auth_token::{self, AuthToken};
 use crate::duration;
-use crate::flags::{self, Given, Wish};
+use crate::flags::{self, Action, Given};
 use crate::raw::{Raw, go_bool};
 use crate::tls::Tls;
 use crate::url::{self, Url};
@@ -184,9 +184,9 @@ pub fn load(
 ) -> Result<Start, ConfigError> {
     let (wish, file) = flags::parse_args(args).map_err(ConfigError::Usage)?;
     let mut given = match wish {
-        Wish::Help => return Ok(Start::Help),
-        Wish::Version => return Ok(Start::Version),
-        Wish::Run(given) => given,
+        Action::Help => return Ok(Start::Help),
+        Action::Version => return Ok(Start::Version),
+        Action::Run(given) => given,
     };
     let named = variables.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE");
     match file.or_else(|| named.map(|(_, path)| path.clone())) {
@@ -536,8 +536,8 @@ mod tests {
     fn without_a_word_it_is_a_member_of_its_own() {
         let config = config(&[]);
         assert_eq!((config.name.as_str(), config.data_dir.as_str()), ("default", "default.etcd"));
-        let founders = [("default".to_string(), vec!["http://localhost:2380".to_string()])];
-        assert_eq!(config.initial_cluster, founders);
+        let initial_members = [("default".to_string(), vec!["http://localhost:2380".to_string()])];
+        assert_eq!(config.initial_cluster, initial_members);
         assert_eq!((config.heartbeat_ms, config.election_ms), (100, 1000));
         assert_eq!((config.max_txn_ops, config.max_request_bytes), (128, 1_572_864));
         assert_eq!((config.snapshot_count, config.snapshot_catchup_entries), (10_000, 5_000));
@@ -551,8 +551,8 @@ mod tests {
         let config =
             config(&["--name", "m1", "--initial-advertise-peer-urls", "http://10.0.0.1:1"]);
         assert_eq!(config.data_dir, "m1.etcd");
-        let founders = [("m1".to_string(), vec!["http://10.0.0.1:1".to_string()])];
-        assert_eq!(config.initial_cluster, founders);
+        let initial_members = [("m1".to_string(), vec!["http://10.0.0.1:1".to_string()])];
+        assert_eq!(config.initial_cluster, initial_members);
     }
 
     #[test]

@@ -309,12 +309,12 @@ fn known_suites(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::{self, Wish};
+    use crate::flags::{self, Action};
     use crate::settings::{Config, ConfigError};
 
     fn config(args: &[&str]) -> Result<Config, String> {
         let args: Vec<String> = args.iter().map(|arg| arg.to_string()).collect();
-        let Ok((Wish::Run(given), _)) = flags::parse_args(&args) else { panic!("{args:?}") };
+        let Ok((Action::Run(given), _)) = flags::parse_args(&args) else { panic!("{args:?}") };
         Config::new(given).map_err(|error| match error {
             ConfigError::Invalid(text) | ConfigError::Usage(text) => text,
         })

@@ -63,11 +63,11 @@ impl Appender {
         let continues = self.end.take() == Some(offset);
         let earlier = (offset % BLOCK_BYTES as u64) as usize;
         let (start, used) = (offset - earlier as u64, earlier + data.len());
-        let room = self.file_bytes.saturating_sub(start).min(BUFFER_BYTES as u64) as usize;
-        let room = room - room % BLOCK_BYTES;
-        let Some(direct) = self.direct.as_ref().filter(|_| used <= room) else { return Ok(false) };
+        let space = self.file_bytes.saturating_sub(start).min(BUFFER_BYTES as u64) as usize;
+        let space = space - space % BLOCK_BYTES;
+        let Some(direct) = self.direct.as_ref().filter(|_| used <= space) else { return Ok(false) };
         let needs_zeros = data.len() <= SHORT_BYTES && start + used as u64 > self.touched;
-        let length = if needs_zeros { room } else { used.next_multiple_of(BLOCK_BYTES) };
+        let length = if needs_zeros { space } else { used.next_multiple_of(BLOCK_BYTES) };
         let aligned = self.memory.as_ptr().align_offset(BLOCK_BYTES);
         let buffer = &mut self.memory[aligned..][..length];
         if !continues {
@@ -104,18 +104,18 @@ mod tests {
             let dir = process::scratch_dir("appender")?;
             let path = dir.join("log");
             let file = Arc::new(File::create_new(&path)?);
-            let mut twin = vec![0; writes.iter().map(|write| write.0).sum::<usize>() + spare];
-            file.set_len(twin.len() as u64)?;
+            let mut model = vec![0; writes.iter().map(|write| write.0).sum::<usize>() + spare];
+            file.set_len(model.len() as u64)?;
             let (mut appender, mut offset) = (Appender::new(file.clone())?, 0);
             for (length, restarts) in writes {
                 if restarts {
                     appender = Appender::new(file.clone())?;
                 }
                 let range = offset..offset + length;
-                range.clone().for_each(|at| twin[at] = (at % 251) as u8 + 1);
-                appender.write(offset as u64, &twin[range])?;
+                range.clone().for_each(|at| model[at] = (at % 251) as u8 + 1);
+                appender.write(offset as u64, &model[range])?;
                 offset += length;
-                prop_assert!(std::fs::read(&path)? == twin, "after {offset} bytes");
+                prop_assert!(std::fs::read(&path)? == model, "after {offset} bytes");
             }
             std::fs::remove_dir_all(dir)?;
         }

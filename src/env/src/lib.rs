@@ -20,7 +20,7 @@ pub mod mem_disk;
 pub mod names;
 pub mod pace;
 pub mod passwords;
-pub mod rarely;
+pub mod rate_limiter;
 pub mod real_disk;
 pub mod recorder;
 pub mod secrets;
@@ -51,7 +51,7 @@ pub struct Env {
 /// Does work that takes long on a thread of the blocking pool. In the simulator it is done at once:
 /// the simulated runtime marks the pool as deprecated, because it blocks the simulation.
 #[allow(deprecated)]
-pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("the work does not panic")
 }
 

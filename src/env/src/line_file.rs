@@ -54,8 +54,16 @@ impl LineFile {
         let (jobs, inbox) = sync_channel(QUEUE_LINES);
         let (lost, waiting) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicUsize::new(0)));
         let (counted, read) = (lost.clone(), waiting.clone());
-        let pen = Pen { path, file, waiting: read, lost: counted, told: 0, torn: false, tell_lost };
-        thread::Builder::new().name("lines".to_string()).spawn(move || pen.write(&inbox))?;
+        let output = Output {
+            path,
+            file,
+            waiting: read,
+            lost: counted,
+            reported: 0,
+            torn: false,
+            tell_lost,
+        };
+        thread::Builder::new().name("lines".to_string()).spawn(move || output.write(&inbox))?;
         Ok(LineFile { jobs, waiting, lost, is_stalled: AtomicBool::new(false) })
     }
 
@@ -101,20 +109,20 @@ impl Write for &LineFile {
 }
 
 /// The part that the thread owns.
-struct Pen {
+struct Output {
     /// `None` for the standard error.
     path: Option<PathBuf>,
     file: File,
     waiting: Arc<AtomicUsize>,
     lost: Arc<AtomicU64>,
     /// How many lost lines the file tells of.
-    told: u64,
+    reported: u64,
     /// The last write failed, perhaps in the middle of a line.
     torn: bool,
     tell_lost: fn(u64) -> String,
 }
 
-impl Pen {
+impl Output {
     fn write(mut self, jobs: &Receiver<Job>) {
         while let Ok(first) = jobs.recv() {
             let (mut text, mut lines, mut waiting) = (String::new(), 0, Vec::new());
@@ -158,12 +166,12 @@ impl Pen {
         if self.torn {
             before.push('\n');
         }
-        if lost > self.told {
-            before.push_str(&(self.tell_lost)(lost - self.told));
+        if lost > self.reported {
+            before.push_str(&(self.tell_lost)(lost - self.reported));
             before.push('\n');
         }
         file.write_all(before.as_bytes())?;
-        (self.told, self.torn) = (lost, false);
+        (self.reported, self.torn) = (lost, false);
         file.write_all(text.as_bytes())
     }
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 const STEP_BYTES: u64 = 1 << 20;
 /// The steps double each time a file has waited this long, so that slow devices keep up too.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const DOUBLINGS_MAX: u64 = 10;
 /// The pause after a step is as long as the step, but not longer than this.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
@@ -82,7 +82,7 @@ fn shorten(Removed { file, mut length, at }: Removed) {
 }
 
 fn step_bytes(waited: Duration) -> u64 {
-    STEP_BYTES << (waited.as_secs() / PATIENCE.as_secs()).min(DOUBLINGS_MAX)
+    STEP_BYTES << (waited.as_secs() / TIMEOUT.as_secs()).min(DOUBLINGS_MAX)
 }
 
 /// Asks the kernel for a write lease, which it grants only if nobody else has the file open.

@@ -35,7 +35,7 @@ fn is_one_of(names: &[String], address: IpAddr) -> bool {
 /// The name of an address, if it has one.
 fn name_of(address: IpAddr) -> Option<String> {
     let mut name = [0_u8; HOST_BYTES];
-    let answer = match SocketAddr::new(address, 0) {
+    let response = match SocketAddr::new(address, 0) {
         SocketAddr::V4(v4) => {
             // SAFETY: all zeros are a valid address of this type.
             let mut raw: libc::sockaddr_in = unsafe { std::mem::zeroed() };
@@ -52,7 +52,7 @@ fn name_of(address: IpAddr) -> Option<String> {
         }
     };
     let name = CStr::from_bytes_until_nul(&name).ok()?.to_str().ok()?;
-    (answer == 0).then(|| name.trim_end_matches('.').to_string())
+    (response == 0).then(|| name.trim_end_matches('.').to_string())
 }
 
 /// Asks the resolver for the name of `address`, which must be one of the system's address types.

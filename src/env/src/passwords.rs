@@ -1,7 +1,7 @@
 //! Hashes passwords with bcrypt. That takes long on purpose, so it happens on the blocking pool,
 //! and only a few passwords are hashed at once.
 
-use crate::aside;
+use crate::spawn_blocking;
 use tokio::sync::Semaphore;
 
 /// Passwords that are hashed at the same time. Others wait.
@@ -48,7 +48,7 @@ impl Passwords {
 
     async fn work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let _turn = self.turns.acquire().await.expect("the semaphore is never closed");
-        aside(work).await
+        spawn_blocking(work).await
     }
 }
 

@@ -16,7 +16,7 @@ pub enum RoleName {
 
 /// Whether a member's state is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Integrity {
     /// Clients are served from it.
     Trusted,
     /// No damage is known, but it must be compared with other members before clients are served.
@@ -66,7 +66,7 @@ pub enum Event {
     Committed { index: u64, term: u64, checksum: u32 },
     /// The entry that is about to be applied, or a checkpoint that begins after it, is known only
     /// to members of this level or later ones. It is not reported for the first level.
-    NeedsLevel { index: u64, level: u32 },
+    NeedsFeatureVersion { index: u64, feature_version: u32 },
     /// The state machine has applied an entry.
     Applied { index: u64, term: u64, revision: i64, state_hash: u64 },
     /// The members after this entry: the id of each, whether it votes, and its peer URLs, separated
@@ -80,25 +80,25 @@ pub enum Event {
     /// A lease ended in an entry of this term, and `keys` keys were deleted with it, at `revision`.
     LeaseEnded { index: u64, term: u64, id: i64, keys: usize, revision: i64, expired: bool },
     /// A checkpoint with the state after entry `index` is durable. It consists of `runs` runs.
-    Checkpointed { index: u64, revision: i64, state_hash: u64, runs: usize, took: Duration },
+    Checkpointed { index: u64, revision: i64, state_hash: u64, files: usize, took: Duration },
     /// `runs` runs of `bytes` bytes were merged into one, which kept `kept` bytes.
-    Rewritten { runs: usize, bytes: u64, kept: u64 },
+    Rewritten { files: usize, bytes: u64, kept: u64 },
     /// A step in the transfer of another member's state.
     Transfer(Transfer),
     /// Another member's state has replaced this one's.
     Installed { index: u64, term: u64, revision: i64, state_hash: u64 },
     /// The standing of the state has changed. `index` is the last applied entry.
-    Standing { standing: Standing, index: u64 },
+    Integrity { integrity: Integrity, index: u64 },
     /// The newest checkpoint could not be loaded, and the member starts from an older one.
     FellBack,
     /// A run is damaged.
-    Damaged { run: u64 },
+    Corrupt { file: u64 },
     /// The scrub has found damage.
     ScrubFound,
     /// Other members have sent `values` values of a damaged run.
-    ValuesRepaired { run: u64, values: usize },
+    ValuesRepaired { file: u64, values: usize },
     /// An undamaged run has replaced a damaged one.
-    RunRepaired { run: u64 },
+    FileRepaired { file: u64 },
     /// A write to the log has not completed for longer than an election timeout.
     SyncStalled { outstanding: Duration },
     /// `count` requests were proposed, on this member or through the leader.

@@ -118,19 +118,19 @@ mod thread_orders {
     #[test]
     fn no_wake_is_lost() {
         let order = || {
-            let (mut questions, mut threads) = (Vec::new(), Vec::new());
+            let (mut requests, mut threads) = (Vec::new(), Vec::new());
             for _ in 0..2 {
                 let (asks, asked): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
-                questions.extend(asked);
+                requests.extend(asked);
                 let call = async |ask: oneshot::Sender<oneshot::Sender<u8>>| {
-                    let (reply, answer) = oneshot::channel();
+                    let (reply, response) = oneshot::channel();
                     ask.send(reply).expect("the other thread listens");
-                    assert_eq!(answer.await, Ok(7));
+                    assert_eq!(response.await, Ok(7));
                 };
                 threads.push(thread::spawn(move || run(asks.into_iter().map(call))));
             }
-            run(questions.into_iter().map(|question| {
-                question.map(|reply| reply.expect("it is asked").send(7).expect("it waits"))
+            run(requests.into_iter().map(|request| {
+                request.map(|reply| reply.expect("it is asked").send(7).expect("it waits"))
             }));
             threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
         };
@@ -155,10 +155,10 @@ mod thread_orders {
             assert!(relay.as_mut().poll(&mut cx).is_pending());
             let channels = (0..100).map(|_| oneshot::channel());
             let (replies, mut calls): (Vec<_>, Vec<_>) =
-                channels.map(|(reply, answer)| (reply, batched(answer))).unzip();
+                channels.map(|(reply, response)| (reply, batched(response))).unzip();
             assert!(calls.iter_mut().all(|call| call.poll_unpin(&mut cx).is_pending()));
-            let answer = async |reply: oneshot::Sender<()>| reply.send(()).expect("it waits");
-            thread::spawn(move || run(replies.into_iter().map(answer))).join().expect("it ends");
+            let response = async |reply: oneshot::Sender<()>| reply.send(()).expect("it waits");
+            thread::spawn(move || run(replies.into_iter().map(response))).join().expect("it ends");
             assert_eq!(count.0.load(Ordering::SeqCst), 1);
             assert!(relay.poll(&mut cx).is_pending());
             assert_eq!(count.0.load(Ordering::SeqCst), 101);

@@ -118,12 +118,12 @@ impl State {
     /// Whether this member leads, or heard from a leader so recently that it refuses to help
     /// replace it. A request from the leader itself is fine: then that member obviously no longer
     /// leads.
-    pub(super) fn is_loyal_against(&self, candidate: NodeId) -> bool {
+    pub(super) fn has_lease_against(&self, candidate: NodeId) -> bool {
         let leader = self.leader();
         self.config.check_quorum
             && leader != 0
             && leader != candidate
-            && (leader == self.id() || self.election_elapsed < self.patience())
+            && (leader == self.id() || self.election_elapsed < self.pre_vote_timeout())
     }
 
     pub(super) fn handle_pre_vote(
@@ -136,11 +136,11 @@ impl State {
         let granted = free && self.log.is_up_to_date(last_index, last_term);
         // A refusal carries this member's own term, so that a candidate with an older term adopts
         // it instead of asking forever.
-        let answer_term = if granted { term } else { self.term };
+        let response_term = if granted { term } else { self.term };
         if !granted {
             self.tell_committed(from, last_index);
         }
-        self.send_in_term(from, answer_term, Payload::PreVoteResponse { granted });
+        self.send_in_term(from, response_term, Payload::PreVoteResponse { granted });
         // A member that asks for pre-votes follows no leader. If its log is too old to win, this
         // member may win. Its own earlier request may have been ignored because the other still
         // followed a leader.

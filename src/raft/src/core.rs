@@ -159,7 +159,7 @@ impl RaftCore {
             || !state.read_states.is_empty()
             || state.snapshot_offer.is_some()
             || !state.violations.is_empty()
-            || state.soft_state() != state.soft_state_told
+            || state.soft_state() != state.soft_state_reported
     }
 
     /// Takes everything that the driver must do now. `ready.rs` says in which order.
@@ -175,8 +175,8 @@ impl RaftCore {
         state.log.assert_marks();
         let soft = state.soft_state();
         assert!(!state.halted || soft.leader == 0, "halted, but still {soft:?}");
-        let soft_state = (soft != state.soft_state_told).then_some(soft);
-        state.soft_state_told = soft;
+        let soft_state = (soft != state.soft_state_reported).then_some(soft);
+        state.soft_state_reported = soft;
         Ready {
             messages: std::mem::take(&mut state.outbox),
             write,

@@ -178,8 +178,8 @@ impl State {
         if self.leader() != peer || peer == self.id() {
             return;
         }
-        if self.election_elapsed < self.patience() {
-            self.election_elapsed = self.patience();
+        if self.election_elapsed < self.pre_vote_timeout() {
+            self.election_elapsed = self.pre_vote_timeout();
             self.miss_leader(self.config.heartbeat_ticks);
         }
     }
@@ -218,7 +218,7 @@ impl State {
             }
         }
         self.election_elapsed += 1;
-        if self.election_elapsed == self.patience() && self.leader() != 0 {
+        if self.election_elapsed == self.pre_vote_timeout() && self.leader() != 0 {
             // The last heartbeat may have reached only some members. With turns as long as the
             // interval of heartbeats, two of them would then campaign at the same moment.
             self.miss_leader(self.config.heartbeat_ticks * 3 / 2);

@@ -198,7 +198,7 @@ impl State {
     pub(super) fn handle_heartbeat_response(&mut self, from: NodeId, read_seq: u64) {
         let State { role: Role::Leader(leader), log, ticks, .. } = self else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
-        progress.answered_heartbeat(log.last_index());
+        progress.acked_heartbeat(log.last_index());
         progress.heard_at = Some(*ticks);
         leader.dirty = true;
         if read_seq > progress.read_seq && read_seq <= leader.reads.seq() {
@@ -240,7 +240,7 @@ impl State {
             None => 0,
         }));
         for (read, index) in reads.confirm(agreed(scratch)) {
-            self.answer_read(read.from, read.ctx, index);
+            self.respond_to_read(read.from, read.ctx, index);
         }
     }
 
@@ -264,13 +264,13 @@ impl State {
         if heartbeat_due {
             leader.heartbeat_elapsed = 0;
         }
-        let patience = u64::from(self.config.election_ticks);
-        let overdue = match self.ticks.checked_sub(patience) {
+        let timeout = u64::from(self.config.election_ticks);
+        let overdue = match self.ticks.checked_sub(timeout) {
             Some(tick) if !leader.reads.is_empty() => leader.reads.expire(tick),
             Some(_) | None => Vec::new(),
         };
         for read in overdue {
-            self.answer_read(read.from, read.ctx, 0);
+            self.respond_to_read(read.from, read.ctx, 0);
         }
         self.election_elapsed += 1;
         if self.election_elapsed >= self.config.election_ticks {
@@ -357,11 +357,11 @@ impl State {
     /// Asks the next voter to take over, if the last one that was asked has not done so in time or
     /// is gone. After all voters were asked, it begins again with the best one.
     fn ask_another_in_time(&mut self) {
-        let patience = u64::from(TAKEOVER_HEARTBEATS * self.config.heartbeat_ticks);
+        let timeout = u64::from(TAKEOVER_HEARTBEATS * self.config.heartbeat_ticks);
         let Role::Leader(leader) = &self.role else { return };
         let successor = leader.progress.get(&leader.transfer_to);
         let is_gone = successor.is_none_or(|progress| progress.heard_at.is_none());
-        if !leader.asked.is_empty() && (is_gone || self.ticks - leader.asked_at >= patience) {
+        if !leader.asked.is_empty() && (is_gone || self.ticks - leader.asked_at >= timeout) {
             self.ask_another();
         }
     }
@@ -416,8 +416,8 @@ impl State {
             .filter(|(peer, _)| !leader.asked.contains(peer))
             .filter(|(_, progress)| !is_silent(progress, self.config.election_ticks))
             .max_by_key(|(_, progress)| {
-                let answers = !is_silent(progress, 2 * self.config.heartbeat_ticks);
-                (answers, progress.matched, progress.heard_at)
+                let responses = !is_silent(progress, 2 * self.config.heartbeat_ticks);
+                (responses, progress.matched, progress.heard_at)
             })
             .map(|(peer, _)| *peer)
     }

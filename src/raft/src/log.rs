@@ -459,7 +459,7 @@ mod tests {
 
     /// A simple model to compare with: a list of terms, and a disk that stores whole writes.
     #[derive(Default)]
-    struct Twin {
+    struct Model {
         terms: Vec<Term>,
         disk: Vec<Term>,
         /// Writes in flight: where each begins, and its terms.
@@ -467,7 +467,7 @@ mod tests {
         unwritten: usize,
     }
 
-    impl Twin {
+    impl Model {
         fn append(&mut self, prev: usize, terms: &[Term]) {
             for (offset, term) in terms.iter().enumerate() {
                 let position = prev + offset;
@@ -521,37 +521,37 @@ mod tests {
             ops in prop::collection::vec(any_op(), 1..60),
         ) {
             let mut log = Log::new(0, 0, Vec::new(), 0, 0);
-            let mut twin = Twin::default();
+            let mut model = Model::default();
             let (mut term, mut written, mut synced) = (1, 0, 0);
             for op in ops {
                 match op {
                     Op::Append { prev, count, term_step } => {
                         term += term_step;
-                        let prev = prev.min(twin.terms.len());
-                        let prev_term = if prev == 0 { 0 } else { twin.terms[prev - 1] };
+                        let prev = prev.min(model.terms.len());
+                        let prev_term = if prev == 0 { 0 } else { model.terms[prev - 1] };
                         let terms = vec![term; count];
                         let first = prev as u64 + 1;
                         let entries = (first..).take(count).map(|i| entry(i, term)).collect();
                         let appended = log.try_append(prev as u64, prev_term, entries);
                         prop_assert_eq!(appended, Appended::Matched((prev + count) as u64));
-                        twin.append(prev, &terms);
+                        model.append(prev, &terms);
                     }
                     Op::Write => {
                         written += 1;
                         let (_, entries) = log.start_write(written);
-                        twin.write();
-                        let (_, terms) = twin.writes.back().expect("just written");
+                        model.write();
+                        let (_, terms) = model.writes.back().expect("just written");
                         prop_assert_eq!(&entries.iter().map(|e| e.term).collect::<Vec<_>>(), terms);
                     }
                     Op::Sync if synced < written => {
                         synced += 1;
                         log.finish_writes(synced);
-                        twin.sync();
+                        model.sync();
                     }
                     Op::Sync => {}
                 }
-                prop_assert_eq!(log.last_index(), twin.terms.len() as u64);
-                prop_assert!(log.persisted() <= twin.agreed());
+                prop_assert_eq!(log.last_index(), model.terms.len() as u64);
+                prop_assert!(log.persisted() <= model.agreed());
                 if synced == written && log.unwritten == log.last_index() + 1 {
                     prop_assert_eq!(log.persisted(), log.last_index());
                 }

@@ -202,7 +202,7 @@ impl Progress {
     }
 
     /// The follower answered a heartbeat, so an append can now show whether something was lost.
-    pub fn answered_heartbeat(&mut self, last_index: Index) {
+    pub fn acked_heartbeat(&mut self, last_index: Index) {
         self.recent_active = true;
         match &mut self.state {
             ProgressState::Probe { sent } => {
@@ -285,21 +285,21 @@ mod tests {
             ops in prop::collection::vec(any_op(), 1..60),
         ) {
             let mut progress = Progress::new(1, 3, 150);
-            let mut twin: Vec<(u64, usize)> = Vec::new();
+            let mut model: Vec<(u64, usize)> = Vec::new();
             for op in ops {
                 let before = progress.matched;
                 match op {
                     Op::Send { count, bytes } if !progress.is_paused() => {
                         progress.sent(count, bytes, 0);
                         if progress.state == ProgressState::Replicate && count > 0 {
-                            twin.push((progress.next - 1, bytes));
+                            model.push((progress.next - 1, bytes));
                         }
                     }
                     Op::Send { .. } => {}
                     Op::Accept(index) => {
                         let index = index.min(progress.next - 1);
                         progress.accepted(index);
-                        twin.retain(|(last, _)| *last > index);
+                        model.retain(|(last, _)| *last > index);
                         if matches!(progress.state, ProgressState::Probe { .. }) {
                             progress.become_replicate();
                         }
@@ -307,21 +307,21 @@ mod tests {
                     Op::Refuse { rejected, hint } => {
                         progress.refused(rejected, hint);
                     }
-                    Op::Heartbeat => progress.answered_heartbeat(30),
+                    Op::Heartbeat => progress.acked_heartbeat(30),
                     Op::Unreachable => progress.become_probe(),
                     Op::Snapshot(pending) => progress.become_snapshot(pending),
                     Op::SnapshotEnded(ok) => progress.snapshot_ended(ok),
                 }
                 if progress.state != ProgressState::Replicate {
-                    twin.clear();
+                    model.clear();
                 }
                 let view = progress.view(false);
                 prop_assert!(progress.matched < progress.next);
                 prop_assert!(progress.matched >= before);
-                prop_assert_eq!(view.inflight_messages, twin.len());
-                prop_assert_eq!(view.inflight_bytes, twin.iter().map(|(_, b)| b).sum::<usize>());
+                prop_assert_eq!(view.inflight_messages, model.len());
+                prop_assert_eq!(view.inflight_bytes, model.iter().map(|(_, b)| b).sum::<usize>());
                 if progress.state == ProgressState::Replicate {
-                    let full = twin.len() >= 3 || view.inflight_bytes >= 150;
+                    let full = model.len() >= 3 || view.inflight_bytes >= 150;
                     prop_assert_eq!(progress.is_paused(), full);
                 }
             }

@@ -61,11 +61,11 @@ pub struct Recovered {
 
 /// A seeded random generator: SplitMix64 (Steele, Lea, Flood 2014).
 #[derive(Clone, Debug)]
-pub(super) struct Chance(u64);
+pub(super) struct SplitMix(u64);
 
-impl Chance {
-    pub(super) fn new(seed: u64) -> Chance {
-        Chance(seed)
+impl SplitMix {
+    pub(super) fn new(seed: u64) -> SplitMix {
+        SplitMix(seed)
     }
 
     fn next(&mut self) -> u64 {
@@ -147,7 +147,7 @@ pub(super) struct State {
     pub(super) ticks: u64,
     pub(super) election_elapsed: u32,
     pub(super) election_timeout: u32,
-    chance: Chance,
+    rng: SplitMix,
     /// Messages that may leave at once.
     pub(super) outbox: Vec<Message>,
     /// Messages that leave once everything decided so far is durable.
@@ -173,7 +173,7 @@ pub(super) struct State {
     /// The term and the vote that are durable.
     pub(super) durable_vote: (Term, NodeId),
     pub(super) write_seq: u64,
-    pub(super) soft_state_told: SoftState,
+    pub(super) soft_state_reported: SoftState,
 }
 
 impl State {
@@ -197,7 +197,7 @@ impl State {
             std::cmp::Ordering::Equal | std::cmp::Ordering::Greater => (hard.term, hard.vote),
         };
         let mut state = State {
-            chance: Chance::new(config.seed ^ config.id.rotate_left(32)),
+            rng: SplitMix::new(config.seed ^ config.id.rotate_left(32)),
             config,
             term,
             vote,
@@ -221,7 +221,7 @@ impl State {
             votes_in_flight: VecDeque::new(),
             durable_vote: (hard.term, hard.vote),
             write_seq: 0,
-            soft_state_told: SoftState { leader: 0, role: RoleKind::Follower, term: hard.term },
+            soft_state_reported: SoftState { leader: 0, role: RoleKind::Follower, term: hard.term },
         };
         state.shorten_first_wait();
         state
@@ -281,7 +281,7 @@ impl State {
     /// How long a follower waits for its leader until it asks the others whether they miss it too.
     /// With pre-votes this is less than an election timeout, because a leader that a quorum still
     /// hears can't lose its office by that.
-    pub(super) fn patience(&self) -> u32 {
+    pub(super) fn pre_vote_timeout(&self) -> u32 {
         let Config { election_ticks, heartbeat_ticks, pre_vote, .. } = self.config;
         let early = (election_ticks / 5 * 3).max(3 * heartbeat_ticks).min(election_ticks);
         if pre_vote { early } else { election_ticks }
@@ -290,7 +290,7 @@ impl State {
     pub(super) fn reset_election_timer(&mut self) {
         let ticks = self.config.election_ticks;
         self.election_elapsed = 0;
-        self.election_timeout = ticks + self.chance.below(ticks);
+        self.election_timeout = ticks + self.rng.below(ticks);
     }
 
     /// Sends a message without waiting for a write.
@@ -334,14 +334,14 @@ impl State {
             Role::PreCandidate { .. } | Role::Candidate { .. } => {}
             Role::Leader(mut leader) => {
                 for read in leader.reads.expire(u64::MAX) {
-                    self.answer_read(read.from, read.ctx, 0);
+                    self.respond_to_read(read.from, read.ctx, 0);
                 }
             }
         }
     }
 
     /// Answers a read, on this member or at the follower that asked. Index 0 refuses it.
-    pub(super) fn answer_read(&mut self, from: NodeId, ctx: u64, index: Index) {
+    pub(super) fn respond_to_read(&mut self, from: NodeId, ctx: u64, index: Index) {
         if from == self.id() {
             let index = (index != 0).then_some(index);
             self.read_states.push(ReadState { ctx, index });

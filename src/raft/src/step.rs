@@ -133,7 +133,7 @@ impl State {
         }
         // A granted pre-vote and its request carry a term that nobody has entered yet.
         if message.term < self.term {
-            self.answer_stale(&message);
+            self.respond_to_stale(&message);
             return;
         }
         let Message { from, term, payload, .. } = message;
@@ -177,16 +177,16 @@ impl State {
     fn meet_higher_term(&mut self, message: &Message) -> bool {
         match message.payload {
             Payload::PreVote { last_index, last_term } => {
-                let loyal = self.is_loyal_against(message.from);
-                if loyal {
+                let in_lease = self.has_lease_against(message.from);
+                if in_lease {
                     self.passed_over = Some((message.from, message.term, (last_index, last_term)));
                 }
-                !loyal
+                !in_lease
             }
             // It carries the term of the planned campaign, which no member has entered yet.
             Payload::PreVoteResponse { granted: true } => true,
             Payload::Vote { transfer, .. } => {
-                if !transfer && self.is_loyal_against(message.from) {
+                if !transfer && self.has_lease_against(message.from) {
                     return false;
                 }
                 self.become_follower(message.term, 0);
@@ -217,7 +217,7 @@ impl State {
     /// Tells the sender of a message with a lower term the present term. Otherwise a member with a
     /// higher term but an older log would stay isolated: it ignores the leader, and no member
     /// elects it.
-    fn answer_stale(&mut self, message: &Message) {
+    fn respond_to_stale(&mut self, message: &Message) {
         match message.payload {
             Payload::Append { .. } | Payload::Heartbeat { .. } | Payload::Snapshot { .. } => {
                 // The answer only has to carry the term; a rejection of index 0 changes no

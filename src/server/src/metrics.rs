@@ -119,7 +119,7 @@ macro_rules! family {
         impl Metrics {
             pub fn new() -> Metrics {
                 let registry = Registry::new();
-                let make = Maker(&registry);
+                let make = Registrar(&registry);
                 Metrics {
                     $($($field: make.$make(concat!($prefix, stringify!($field)), $($with),*),)*)*
                     grpc: GrpcMetrics::new(&make),
@@ -131,7 +131,7 @@ macro_rules! family {
     };
 }
 
-/// The type that each method of `Maker` returns.
+/// The type that each method of `Registrar` returns.
 macro_rules! made_by {
     (counter) => {
         IntCounter
@@ -480,9 +480,9 @@ impl Metrics {
 }
 
 /// Creates metrics and registers them.
-struct Maker<'a>(&'a Registry);
+struct Registrar<'a>(&'a Registry);
 
-impl Maker<'_> {
+impl Registrar<'_> {
     fn add<C: Collector + Clone + 'static>(&self, made: prometheus::Result<C>) -> C {
         let collector = made.expect("names and buckets are well formed");
         self.0.register(Box::new(collector.clone())).expect("each name occurs once");
@@ -528,7 +528,7 @@ fn histogram_opts(name: &str, help: &str, Buckets(first, count): Buckets) -> His
 }
 
 impl GrpcMetrics {
-    fn new(make: &Maker) -> GrpcMetrics {
+    fn new(make: &Registrar) -> GrpcMetrics {
         let by = ["grpc_method", "grpc_service", "grpc_type"];
         let by_code = ["grpc_code", "grpc_method", "grpc_service", "grpc_type"];
         GrpcMetrics {

@@ -8,8 +8,8 @@ use crate::service::handle::Handle;
 use crate::service::reconfigure;
 use crate::transport::streams::{NO_STATE, PROTOCOL_VERSION, Peers, REFUSALS_LOG_INTERVAL};
 use crate::transport::wire;
-use detcd_env::rarely::Rarely;
-use detcd_env::recorder::Standing;
+use detcd_env::rate_limiter::RateLimiter;
+use detcd_env::recorder::Integrity;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
 use detcd_raft::message::{Message, NodeId};
@@ -26,13 +26,13 @@ pub struct PeerService {
     shared: Arc<Shared>,
     peers: Arc<Peers>,
     /// Limits the log lines about refused peers.
-    refusals: Arc<Rarely>,
+    refusals: Arc<RateLimiter>,
 }
 
 impl PeerService {
     pub fn new(handle: Handle) -> PeerService {
         let (shared, peers) = (handle.shared().clone(), handle.peers().clone());
-        let refusals = Arc::new(Rarely::every(REFUSALS_LOG_INTERVAL));
+        let refusals = Arc::new(RateLimiter::every(REFUSALS_LOG_INTERVAL));
         PeerService { handle, shared, peers, refusals }
     }
 
@@ -105,10 +105,10 @@ impl Peer for PeerService {
         request: Request<Streaming<pb::PeerBatch>>,
     ) -> Result<Response<pb::PeerClosed>, Status> {
         let mut stream = request.into_inner();
-        let Some(opening) = stream.message().await? else {
+        let Some(first_batch) = stream.message().await? else {
             return Ok(Response::new(pb::PeerClosed::default()));
         };
-        let header = self.check(opening.header)?;
+        let header = self.check(first_batch.header)?;
         let (from, to) = (header.from, header.to);
         if self.is_removed(from) {
             return Ok(Response::new(removed(from)));
@@ -196,8 +196,8 @@ impl Peer for PeerService {
             members: state.members.iter().cloned().collect(),
             removed: state.members.removed().collect(),
             applied: state.applied().index,
-            level: self.shared.level,
-            needed_level: state.members.level(),
+            feature_version: self.shared.feature_version,
+            needed_feature_version: state.members.feature_version(),
             leader,
         }))
     }
@@ -237,7 +237,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::FetchValuesResponse>, Status> {
         let request = request.into_inner();
         self.check(request.header)?;
-        if self.shared.standing() == Standing::Quarantined {
+        if self.shared.integrity() == Integrity::Quarantined {
             return Err(Status::unavailable("the state of this member is damaged"));
         }
         let values = crate::checkpoints::repair::values(&self.shared, &request.revisions).await;

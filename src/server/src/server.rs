@@ -129,9 +129,9 @@ use crate::background;
 use crate::checkpoints;
 use crate::checkpoints::checkpointer::Checkpointer;
 use crate::member;
+use crate::member::authenticator::Authenticator;
 use crate::member::halt_file::HaltFile;
 use crate::member::shared::{Parts, Shared, StopReason};
-use crate::member::sign_in::SignIn;
 use crate::member::space::{Space, SpaceParts};
 use crate::member::state::{Calls, Change};
 use crate::member::tokens::Tokens;
@@ -238,7 +238,7 @@ impl Server {
         recovery.report(&*env.recorder);
         let configured = config.known_members(&recovery.remotes);
         let lifecycle = startup::first_state::first_state(&recovery, &config, &*env.recorder);
-        let Recovery { data_dir, wal, cluster_id, member_id, state, core, runs, next, .. } =
+        let Recovery { data_dir, wal, cluster_id, member_id, state, core, files, next, .. } =
             recovery;
         let (inbox, events) = mpsc::channel(INBOX_EVENTS);
         let core_config = config.core_config(member_id, env.seed);
@@ -246,7 +246,7 @@ impl Server {
         metrics.quota_backend_bytes.set(config.quota_bytes);
         let space = config.space(&env, &data_dir, &wal);
         let hub = Hub::new(config.hub_options(env.seed), state.store.revision());
-        let sign_in = SignIn {
+        let authenticator = Authenticator {
             tokens: Tokens::new(config.token_ttl),
             signer: config.signer.clone(),
             passwords: Passwords::new(config.bcrypt_cost),
@@ -263,11 +263,11 @@ impl Server {
             inbox,
             checkpoints: config.checkpoints,
             peer_urls: config.advertise_peer_urls.clone(),
-            level: config.level,
-            sign_in,
+            feature_version: config.feature_version,
+            authenticator,
             configured,
-            runs,
-            run_dir: data_dir.run_dir(),
+            files,
+            checkpoint_dir: data_dir.checkpoint_dir(),
             lease_ttl_secs_min: config.lease_ttl_secs_min(),
             lease_checkpoint_interval: config.lease_checkpoint_interval,
             state,
@@ -285,7 +285,7 @@ impl Server {
         let (membership, halt_file) = (config.membership, HaltFile::new(&data_dir.beside_wal()));
         let recheck =
             background::state_check::recheck(shared.clone(), config.corrupt_check_interval);
-        let parts = RingParts { core, wal, next, events, heartbeat, membership, halt_file };
+        let parts = NodeParts { core, wal, next, events, heartbeat, membership, halt_file };
         let handle = Handle::new(shared, peers);
         let mut tasks = spawn_tasks(parts, &handle);
         let (name, client_urls) = (config.name, config.advertise_client_urls);
@@ -347,7 +347,7 @@ impl Server {
 }
 
 /// The state that is passed to the tasks of the ring.
-struct RingParts {
+struct NodeParts {
     core: RaftCore,
     wal: Wal,
     next: NextNumbers,
@@ -357,9 +357,9 @@ struct RingParts {
     halt_file: HaltFile,
 }
 
-fn spawn_tasks(parts: RingParts, handle: &Handle) -> Vec<JoinHandle<()>> {
+fn spawn_tasks(parts: NodeParts, handle: &Handle) -> Vec<JoinHandle<()>> {
     let (shared, peers) = (handle.shared(), handle.peers());
-    let RingParts { core, wal, next, events, heartbeat, membership, halt_file } = parts;
+    let NodeParts { core, wal, next, events, heartbeat, membership, halt_file } = parts;
     let (log, log_jobs) = mpsc::unbounded_channel();
     let (apply, apply_jobs) = mpsc::unbounded_channel();
     let (offers, offered) = mpsc::channel(1);
@@ -374,8 +374,8 @@ fn spawn_tasks(parts: RingParts, handle: &Handle) -> Vec<JoinHandle<()>> {
         tokio::spawn(node::log_writer::run(wal, log_jobs, peers.clone(), shared.clone())),
         tokio::spawn(node::applier::run(apply_jobs, shared.clone())),
         tokio::spawn(node::applier::compactor(shared.clone())),
-        tokio::spawn(checkpoints::run_dir::run(checkpointer, offered, wishes)),
-        tokio::spawn(checkpoints::outliner::run(shared.clone())),
+        tokio::spawn(checkpoints::checkpoint_dir::run(checkpointer, offered, wishes)),
+        tokio::spawn(checkpoints::hint_writer::run(shared.clone())),
         tokio::spawn(checkpoints::repair::run(shared.clone(), peers.clone())),
         tokio::spawn(checkpoints::scrub::run(shared.clone())),
         tokio::spawn(node::ticker::run(tick, shared.clone())),

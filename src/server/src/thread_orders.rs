@@ -16,7 +16,7 @@ use bytes::Bytes;
 use detcd_env::Env;
 use detcd_env::clock::ManualClock;
 use detcd_env::mem_disk::MemDisk;
-use detcd_env::recorder::{NoRecorder, Standing};
+use detcd_env::recorder::{Integrity, NoRecorder};
 use detcd_env::secrets::SeededSecrets;
 use detcd_proto::authpb::Permission;
 use detcd_proto::authpb::permission::Type;
@@ -253,7 +253,7 @@ fn a_member_in_quarantine_answers_nobody() {
         let tell = known.clone();
         // As a task of the ring does it.
         tokio::spawn(async move {
-            handle.shared().set_standing(Standing::Quarantined);
+            handle.shared().set_integrity(Integrity::Quarantined);
             tell.store(true, Ordering::SeqCst);
         });
         let is_known = known.clone();
@@ -312,7 +312,7 @@ fn a_user_without_permission_sees_nothing_more() {
     in_many_orders(|world| {
         world.client(|handle| {
             add_reader(&handle);
-            let reader = Identity::user("reader", handle.shared().state().access.revision());
+            let reader = Identity::user("reader", handle.shared().state().auth.revision());
             let watcher = handle.clone();
             let watcher = thread::spawn(move || {
                 let mut session = watcher.watch(true).expect("a leader");

@@ -23,7 +23,7 @@ pub struct Members {
     /// The target version of a running downgrade; empty if there is none.
     downgrade_target: String,
     /// Every member knows the operations up to this level (`apply/operations.rs`); 0 means 1.
-    level: u32,
+    feature_version: u32,
 }
 
 /// The encoding of `Members` in a checkpoint.
@@ -38,7 +38,7 @@ struct Stored {
     #[prost(string, tag = "4")]
     downgrade_target: String,
     #[prost(uint32, tag = "5")]
-    level: u32,
+    feature_version: u32,
 }
 
 /// The id of a member. It is computed from the member's URLs and the token of the cluster. For a
@@ -89,8 +89,8 @@ impl Members {
     }
 
     /// Members that are already known, for example from another member or from etcd's log.
-    pub fn of(founders: impl IntoIterator<Item = Member>) -> Members {
-        let members = founders.into_iter().map(|member| (member.id, member)).collect();
+    pub fn of(initial_members: impl IntoIterator<Item = Member>) -> Members {
+        let members = initial_members.into_iter().map(|member| (member.id, member)).collect();
         Members { members, ..Members::default() }
     }
 
@@ -144,14 +144,14 @@ impl Members {
     }
 
     /// The level up to which every member knows the operations.
-    pub fn level(&self) -> u32 {
-        self.level.max(1)
+    pub fn feature_version(&self) -> u32 {
+        self.feature_version.max(1)
     }
 
     /// Notes that every member knows the operations of a level. It never goes down, because the log
     /// may have such operations by now.
-    pub fn raise_level(&mut self, level: u32) {
-        self.level = self.level.max(level);
+    pub fn raise_feature_version(&mut self, feature_version: u32) {
+        self.feature_version = self.feature_version.max(feature_version);
     }
 
     /// The target version of a running downgrade.
@@ -180,8 +180,8 @@ impl Members {
             ConfChangeKind::AddVoter => self.check_peer_urls(member),
             ConfChangeKind::AddLearner => {
                 self.check_peer_urls(member)?;
-                let room = self.learners().len() < max_learners;
-                if room { Ok(()) } else { Err(Error::TooManyLearners) }
+                let space = self.learners().len() < max_learners;
+                if space { Ok(()) } else { Err(Error::TooManyLearners) }
             }
             ConfChangeKind::Promote => match known {
                 None => Err(Error::MemberNotFound),
@@ -275,7 +275,7 @@ impl Members {
             removed: self.removed.iter().copied().collect(),
             cluster_version: self.cluster_version.clone(),
             downgrade_target: self.downgrade_target.clone(),
-            level: self.level,
+            feature_version: self.feature_version,
         };
         stored.encode_to_vec()
     }
@@ -287,7 +287,7 @@ impl Members {
             removed: stored.removed.into_iter().collect(),
             cluster_version: stored.cluster_version,
             downgrade_target: stored.downgrade_target,
-            level: stored.level,
+            feature_version: stored.feature_version,
         })
     }
 }

@@ -8,9 +8,9 @@
 //!   one before it is used only if the log continues that one too; otherwise the member stops.
 
 use crate::data_dir::DataDir;
+use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::error::StorageError;
 use crate::manifest::{self, KEPT, Manifest};
-use crate::run::{self, Run, RunMeta};
 use crate::segment::{TEMPORARY, WalMetadata};
 use crate::wal::{Wal, WalOptions, WalState};
 use detcd_env::disk::Disk;
@@ -23,7 +23,7 @@ use std::path::Path;
 pub struct Checkpoint {
     pub manifest: Manifest,
     /// In the order of the manifest.
-    pub runs: Vec<Run>,
+    pub files: Vec<DataFile>,
 }
 
 impl Checkpoint {
@@ -35,17 +35,21 @@ impl Checkpoint {
         sequence: u64,
     ) -> Result<Checkpoint, StorageError> {
         let manifest = Manifest::load(disk, dir, sequence).await?;
-        let mut runs = Vec::with_capacity(manifest.runs.len());
-        for expected in &manifest.runs {
-            let run = Run::open(disk, dir, expected.id).await?;
-            let found = RunMeta { live_bytes: expected.live_bytes, ..*run.meta() };
+        let mut files = Vec::with_capacity(manifest.files.len());
+        for expected in &manifest.files {
+            let file = DataFile::open(disk, dir, expected.id).await?;
+            let found = DataFileMeta { live_bytes: expected.live_bytes, ..*file.meta() };
             if found != *expected {
                 let what = format!("manifest {sequence} names another run of this id");
-                return Err(StorageError::damaged(&dir.join(run::file_name(found.id)), 0, what));
+                return Err(StorageError::corrupt(
+                    &dir.join(data_file::file_name(found.id)),
+                    0,
+                    what,
+                ));
             }
-            runs.push(run);
+            files.push(file);
         }
-        Ok(Checkpoint { manifest, runs })
+        Ok(Checkpoint { manifest, files })
     }
 }
 
@@ -73,24 +77,24 @@ pub async fn recover_before(
     before: u64,
 ) -> Result<Recovery, StorageError> {
     let disk = dir.disk();
-    let run_dir = dir.run_dir();
+    let checkpoint_dir = dir.checkpoint_dir();
     // Make the names of the manifests durable before relying on them. Otherwise a power cut could
     // remove a manifest, but keep what depends on it, such as a reset of the log.
-    let synced = disk.sync_dir(&run_dir).await;
-    synced.map_err(|error| StorageError::io(&run_dir, "syncing", error))?;
+    let synced = disk.sync_dir(&checkpoint_dir).await;
+    synced.map_err(|error| StorageError::io(&checkpoint_dir, "syncing", error))?;
     let mut notes = Vec::new();
     let mut broken = None;
     let mut checkpoint = None;
-    let sequences = Manifest::sequences(&**disk, &run_dir)?;
+    let sequences = Manifest::sequences(&**disk, &checkpoint_dir)?;
     for sequence in sequences.into_iter().filter(|sequence| *sequence < before) {
-        match Checkpoint::open(&**disk, &run_dir, sequence).await {
+        match Checkpoint::open(&**disk, &checkpoint_dir, sequence).await {
             Ok(found) => {
                 checkpoint = Some(found);
                 break;
             }
             // A damaged checkpoint stays damaged, so try the one before. After a device error or
             // with a later format, a restart may succeed, so stop here.
-            Err(error @ (StorageError::Damaged { .. } | StorageError::Missing { .. })) => {
+            Err(error @ (StorageError::Corrupt { .. } | StorageError::Missing { .. })) => {
                 notes.push(error.to_string());
                 broken.get_or_insert(error);
             }
@@ -105,14 +109,14 @@ pub async fn recover_before(
         (opened, _) => opened?,
     };
     if let Some(found) = &checkpoint {
-        check_owner(&found.manifest, &log.metadata, &run_dir)?;
+        check_owner(&found.manifest, &log.metadata, &checkpoint_dir)?;
         let done = finish_install(&mut wal, &mut log, &found.manifest, &dir.wal_dir()).await?;
         notes.extend(done);
     }
     notes.extend(log.repaired.clone());
     // A damaged newest manifest stays until a newer one replaces it. Only unfinished files are
     // removed here.
-    remove_unfinished(&**disk, &run_dir)?;
+    remove_unfinished(&**disk, &checkpoint_dir)?;
     Ok(Recovery { checkpoint, wal, log, notes })
 }
 
@@ -126,7 +130,7 @@ fn check_owner(
         return Ok(());
     }
     let what = format!("the checkpoint belongs to {owner:x?} and the log to {metadata:x?}");
-    Err(StorageError::damaged(&dir.join(manifest::file_name(manifest.sequence)), 0, what))
+    Err(StorageError::corrupt(&dir.join(manifest::file_name(manifest.sequence)), 0, what))
 }
 
 /// Completes the install of a snapshot, if a crash came between the manifest and the reset of the
@@ -170,7 +174,7 @@ async fn finish_install(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NextNumbers {
     pub manifest: u64,
-    pub run: u64,
+    pub file: u64,
 }
 
 /// Finds the next numbers for member `member_id` after `newest`. Files that a crash left behind
@@ -185,13 +189,13 @@ pub fn next_numbers(
     let names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
     let sequences = names.iter().filter_map(|name| manifest::parse_name(name));
     let prefix = member_id << 32;
-    let own = names.iter().filter_map(|name| run::parse_name(name));
+    let own = names.iter().filter_map(|name| data_file::parse_name(name));
     let own = own.filter(|id| id >> 32 == prefix >> 32).chain([prefix]);
-    let known = newest.filter(|found| found.member_id == member_id).map(|found| found.next_run);
+    let known = newest.filter(|found| found.member_id == member_id).map(|found| found.next_file);
     let highest = own.max().expect("the prefix at least");
     Ok(NextNumbers {
         manifest: sequences.max().map_or(0, |number| number + 1),
-        run: (highest + 1).max(known.unwrap_or(0)),
+        file: (highest + 1).max(known.unwrap_or(0)),
     })
 }
 
@@ -227,22 +231,23 @@ pub async fn clean_up(
     for sequence in Manifest::sequences(disk, dir)? {
         match Manifest::load(disk, dir, sequence).await {
             Ok(manifest) if reached.len() < KEPT => {
-                wanted.extend(manifest.runs.iter().map(|run| run.id));
+                wanted.extend(manifest.files.iter().map(|file| file.id));
                 reached.push(manifest.applied_index);
             }
             // A damaged manifest does not count among those to fall back on.
-            Ok(_) | Err(StorageError::Damaged { .. }) => gone.push(manifest::file_name(sequence)),
+            Ok(_) | Err(StorageError::Corrupt { .. }) => gone.push(manifest::file_name(sequence)),
             Err(error) => return Err(error),
         }
     }
     let names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
-    let unwanted = |name: &&String| run::parse_name(name).is_some_and(|id| !wanted.contains(&id));
+    let unwanted =
+        |name: &&String| data_file::parse_name(name).is_some_and(|id| !wanted.contains(&id));
     // Remove the manifests first, durably, so that no manifest is left without its runs.
     remove_all(disk, dir, &gone).await?;
-    let runs: Vec<String> = names.iter().filter(unwanted).cloned().collect();
-    remove_all(disk, dir, &runs).await?;
+    let files: Vec<String> = names.iter().filter(unwanted).cloned().collect();
+    remove_all(disk, dir, &files).await?;
     let oldest = reached.iter().min().copied().filter(|_| reached.len() == KEPT);
-    Ok(CleanedUp { removed: gone.len() + runs.len(), releasable: oldest.unwrap_or(0) })
+    Ok(CleanedUp { removed: gone.len() + files.len(), releasable: oldest.unwrap_or(0) })
 }
 
 async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(), StorageError> {
@@ -262,24 +267,24 @@ const SMALL_BYTES: u64 = 4 << 20;
 /// This many small neighbours are worth a rewrite.
 const SMALL_NEIGHBOURS: usize = 4;
 /// A rewrite looks at each of its runs for each record.
-const MERGED_RUNS_MAX: usize = 32;
+const MERGED_FILES_MAX: usize = 32;
 
 /// The neighbouring runs that should be rewritten as one next, if any: a run that is more than half
 /// dead, otherwise a group of small ones.
-pub fn next_rewrite(runs: &[RunMeta]) -> Option<Range<usize>> {
-    let dead = runs.iter().position(|run| run.live_bytes < run.bytes / 2);
+pub fn next_rewrite(files: &[DataFileMeta]) -> Option<Range<usize>> {
+    let dead = files.iter().position(|file| file.live_bytes < file.bytes / 2);
     if let Some(position) = dead {
         return Some(position..position + 1);
     }
     let mut start = 0;
-    for (position, run) in runs.iter().enumerate() {
-        if run.bytes >= SMALL_BYTES {
+    for (position, file) in files.iter().enumerate() {
+        if file.bytes >= SMALL_BYTES {
             start = position + 1;
         } else if position + 1 - start >= SMALL_NEIGHBOURS {
             // Take the next ones too if the result stays small, or it would be rewritten again.
             let mut bytes = 0;
-            let small = runs[start..].iter().take(MERGED_RUNS_MAX).take_while(|run| {
-                bytes += run.bytes;
+            let small = files[start..].iter().take(MERGED_FILES_MAX).take_while(|file| {
+                bytes += file.bytes;
                 bytes < SMALL_BYTES
             });
             return Some(start..start + small.count().max(SMALL_NEIGHBOURS));
@@ -293,10 +298,10 @@ mod tests {
     use super::*;
     use crate::record::RecordRevision;
 
-    fn run(bytes: u64, live_bytes: u64) -> RunMeta {
+    fn run(bytes: u64, live_bytes: u64) -> DataFileMeta {
         let nowhere = RecordRevision::default();
         let (first, last) = (nowhere, nowhere);
-        RunMeta { id: 0, first, last, records: 1, bytes, live_bytes, fingerprint: 0 }
+        DataFileMeta { id: 0, first, last, records: 1, bytes, live_bytes, fingerprint: 0 }
     }
 
     #[test]
@@ -307,7 +312,7 @@ mod tests {
         assert_eq!(next_rewrite(&[large, small, small, small, small]), Some(1..5));
         assert_eq!(next_rewrite(&[small, small, large, small, small]), None);
         assert_eq!(next_rewrite(&[small; 9]), Some(0..4));
-        assert_eq!(next_rewrite(&[run(9000, 9000); 99]), Some(0..MERGED_RUNS_MAX));
+        assert_eq!(next_rewrite(&[run(9000, 9000); 99]), Some(0..MERGED_FILES_MAX));
         let dead = run(64 << 20, 31 << 20);
         assert_eq!(next_rewrite(&[small, small, small, small, dead]), Some(4..5));
     }

@@ -4,7 +4,7 @@ use crate::directory;
 use crate::error::StorageError;
 use crate::reserve;
 use crate::wal::Wal;
-use crate::wal_location::{self, WalPlace};
+use crate::wal_location::{self, WalDir};
 use detcd_env::disk::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ const MEMBER: &str = "member";
 pub struct DataDir {
     disk: Arc<dyn Disk>,
     root: PathBuf,
-    wal: WalPlace,
+    wal: WalDir,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -51,7 +51,7 @@ impl DataDir {
         })?;
         let wal = wal_location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
         let data_dir = DataDir { disk, root: root.to_path_buf(), wal, _lock: lock };
-        directory::make_durable(&*data_dir.disk, &data_dir.run_dir()).await?;
+        directory::make_durable(&*data_dir.disk, &data_dir.checkpoint_dir()).await?;
         data_dir.check_writable().await?;
         Ok(data_dir)
     }
@@ -75,7 +75,7 @@ impl DataDir {
         if Wal::exists(&*self.disk, &self.wal_dir())? {
             return Ok(true);
         }
-        let dir = self.run_dir();
+        let dir = self.checkpoint_dir();
         let names = self.disk.list(&dir);
         let names = names.map_err(|error| StorageError::io(&dir, "listing", error))?;
         match names.iter().find(|name| !name.ends_with(".tmp")) {
@@ -113,7 +113,7 @@ impl DataDir {
         self.beside_wal().join(reserve::FILE_NAME)
     }
 
-    pub fn run_dir(&self) -> PathBuf {
+    pub fn checkpoint_dir(&self) -> PathBuf {
         self.member_dir().join("runs")
     }
 }

@@ -19,9 +19,9 @@ pub enum StorageError {
     /// Too many files are open. Nothing was changed, and the caller may try again.
     NoDescriptors { path: PathBuf },
     /// A new file was damaged before anything needed it. The caller may write it again.
-    Spoiled { path: PathBuf },
+    CorruptOnWrite { path: PathBuf },
     /// Data that was durable does not verify.
-    Damaged { path: PathBuf, offset: u64, what: String },
+    Corrupt { path: PathBuf, offset: u64, what: String },
     /// The log lacks entries that a durable commit index or a checkpoint depends on.
     Missing { path: PathBuf, what: String },
     /// The file was written by a later version of this program.
@@ -58,20 +58,20 @@ impl StorageError {
             self,
             StorageError::NoSpace { .. }
                 | StorageError::NoDescriptors { .. }
-                | StorageError::Spoiled { .. }
+                | StorageError::CorruptOnWrite { .. }
         )
     }
 
     /// The same error for a file that was written a moment ago, and that nothing needs yet.
     pub fn of_new_file(self) -> StorageError {
         match self {
-            StorageError::Damaged { path, .. } => StorageError::Spoiled { path },
+            StorageError::Corrupt { path, .. } => StorageError::CorruptOnWrite { path },
             other => other,
         }
     }
 
-    pub fn damaged(path: &Path, offset: u64, what: impl Into<String>) -> StorageError {
-        StorageError::Damaged { path: path.to_path_buf(), offset, what: what.into() }
+    pub fn corrupt(path: &Path, offset: u64, what: impl Into<String>) -> StorageError {
+        StorageError::Corrupt { path: path.to_path_buf(), offset, what: what.into() }
     }
 
     pub fn missing(path: &Path, what: impl Into<String>) -> StorageError {
@@ -97,11 +97,11 @@ impl fmt::Display for StorageError {
                 write!(out, "{}: too many open files; raise the limit ", path.display())?;
                 out.write_str("(ulimit -n, LimitNOFILE)")
             }
-            StorageError::Spoiled { path } => {
+            StorageError::CorruptOnWrite { path } => {
                 write!(out, "{} was damaged as soon as it was written; ", path.display())?;
                 out.write_str("if this happens again, replace the device")
             }
-            StorageError::Damaged { path, offset, what } => {
+            StorageError::Corrupt { path, offset, what } => {
                 write!(out, "{} is damaged at byte {offset}: {what}; {REPLACE}", path.display())
             }
             StorageError::Missing { path, what } => {
@@ -152,8 +152,8 @@ impl std::error::Error for StorageError {
             StorageError::Io { source, .. } => Some(source),
             StorageError::NoSpace { .. }
             | StorageError::NoDescriptors { .. }
-            | StorageError::Spoiled { .. }
-            | StorageError::Damaged { .. }
+            | StorageError::CorruptOnWrite { .. }
+            | StorageError::Corrupt { .. }
             | StorageError::Missing { .. }
             | StorageError::Newer { .. }
             | StorageError::NotInitialised { .. }
@@ -179,7 +179,7 @@ mod tests {
         assert!(failed(libc::ENOSPC).may_pass() && failed(libc::EMFILE).may_pass());
         assert!(failed(libc::EMFILE).to_string().contains("raise the limit"));
         assert!(!failed(libc::EIO).may_pass());
-        let damaged = || StorageError::damaged(Path::new("x"), 7, "a bit");
-        assert!(!damaged().may_pass() && damaged().of_new_file().may_pass());
+        let corrupt = || StorageError::corrupt(Path::new("x"), 7, "a bit");
+        assert!(!corrupt().may_pass() && corrupt().of_new_file().may_pass());
     }
 }

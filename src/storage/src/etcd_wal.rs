@@ -79,13 +79,13 @@ pub struct FreshLog {
     pub member_id: u64,
     pub cluster_id: u64,
     /// The founding members. Each one is an entry, beginning at index 1.
-    pub founders: Vec<Founder>,
+    pub initial_members: Vec<InitialMember>,
 }
 
 /// A founding member of a cluster, as etcd writes it into its log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Founder {
+pub struct InitialMember {
     pub id: u64,
     pub name: String,
     #[serde(rename = "peerURLs")]
@@ -157,8 +157,8 @@ fn parse(mut bytes: &[u8]) -> Option<FreshLog> {
                 if change.kind != ADD_MEMBER {
                     return None;
                 }
-                log.founders.push(serde_json::from_slice(&change.member).ok()?);
-                if entry.index != log.founders.len() as u64 {
+                log.initial_members.push(serde_json::from_slice(&change.member).ok()?);
+                if entry.index != log.initial_members.len() as u64 {
                     return None;
                 }
             }
@@ -173,7 +173,7 @@ fn parse(mut bytes: &[u8]) -> Option<FreshLog> {
             _ => {}
         }
     }
-    let count = log.founders.len() as u64;
+    let count = log.initial_members.len() as u64;
     (count > 0 && commit == Some(count)).then_some(log)
 }
 
@@ -192,15 +192,15 @@ mod tests {
         bytes
     }
 
-    fn founder(number: u64) -> Founder {
+    fn initial_member(number: u64) -> InitialMember {
         let peer_urls = vec![format!("http://127.0.0.1:{number}")];
-        Founder { id: number, name: format!("m{number}"), peer_urls }
+        InitialMember { id: number, name: format!("m{number}"), peer_urls }
     }
 
     fn log(entries: &[(i32, u64)], hard_state: (u64, u64, u64)) -> Vec<u8> {
         let mut bytes = frame(METADATA, Metadata { node_id: 7, cluster_id: 9 }.encode_to_vec());
         for (at, (kind, term)) in entries.iter().enumerate() {
-            let member = serde_json::to_vec(&founder(at as u64)).expect("numbers and texts");
+            let member = serde_json::to_vec(&initial_member(at as u64)).expect("numbers and texts");
             let data = Change { kind: ADD_MEMBER, member }.encode_to_vec();
             let entry = Entry { kind: *kind, term: *term, index: at as u64 + 1, data };
             bytes.extend(frame(ENTRY, entry.encode_to_vec()));
@@ -213,8 +213,11 @@ mod tests {
 
     #[test]
     fn a_log_of_founders_is_fresh_and_any_other_is_not() {
-        let fresh =
-            FreshLog { member_id: 7, cluster_id: 9, founders: vec![founder(0), founder(1)] };
+        let fresh = FreshLog {
+            member_id: 7,
+            cluster_id: 9,
+            initial_members: vec![initial_member(0), initial_member(1)],
+        };
         assert_eq!(parse(&log(&[(1, 1), (1, 1)], (1, 7, 2))), Some(fresh));
         assert_eq!(parse(&log(&[(1, 1), (0, 1)], (1, 0, 2))), None, "a write");
         assert_eq!(parse(&log(&[(1, 1), (1, 2)], (1, 0, 2))), None, "a later term");

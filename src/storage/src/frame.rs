@@ -38,16 +38,16 @@ const KIND_RESET: u8 = 3;
 
 /// The position of a batch, which is part of the checksum of its header.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct BatchPosition {
     pub cluster_id: u64,
     pub member_id: u64,
     pub segment: u64,
     pub offset: u64,
 }
 
-impl Place {
+impl BatchPosition {
     fn salt(&self) -> u32 {
-        let Place { cluster_id, member_id, segment, offset } = *self;
+        let BatchPosition { cluster_id, member_id, segment, offset } = *self;
         let mut bytes = [0; 32];
         let numbers = [cluster_id, member_id, segment, offset];
         for (slot, number) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
@@ -154,7 +154,7 @@ impl<'a> BatchWriter<'a> {
     }
 
     /// Completes the batch. Returns the checksum chain after it.
-    pub fn finish(self, place: Place, sequence: u64) -> u32 {
+    pub fn finish(self, position: BatchPosition, sequence: u64) -> u32 {
         assert!(self.count > 0, "an empty batch has nothing to say");
         self.buffer.put_u32_le(END_MAGIC);
         self.buffer.put_u32_le(self.chain);
@@ -165,7 +165,7 @@ impl<'a> BatchWriter<'a> {
         header[16..24].copy_from_slice(&body.to_le_bytes());
         header[24..28].copy_from_slice(&self.chain_before.to_le_bytes());
         header[28..32].copy_from_slice(&self.count.to_le_bytes());
-        let crc = crc32c::crc32c_append(place.salt(), &header[8..]);
+        let crc = crc32c::crc32c_append(position.salt(), &header[8..]);
         header[4..8].copy_from_slice(&crc.to_le_bytes());
         self.chain
     }
@@ -193,11 +193,11 @@ struct BatchHeader {
     count: u32,
 }
 
-fn read_header(bytes: &[u8], place: Place) -> Option<BatchHeader> {
+fn read_header(bytes: &[u8], position: BatchPosition) -> Option<BatchHeader> {
     if bytes.len() < BATCH_HEADER_BYTES || u32_at(bytes, 0) != BATCH_MAGIC {
         return None;
     }
-    let crc = crc32c::crc32c_append(place.salt(), &bytes[8..BATCH_HEADER_BYTES]);
+    let crc = crc32c::crc32c_append(position.salt(), &bytes[8..BATCH_HEADER_BYTES]);
     (crc == u32_at(bytes, 4)).then(|| BatchHeader {
         sequence: u64_at(bytes, 8),
         body: u64_at(bytes, 16),
@@ -216,12 +216,12 @@ pub enum Found {
     },
     /// Zeros in place of the header: the end of the log, or a header that was torn off.
     Nothing,
-    Damage(Damage),
+    Corruption(Corruption),
 }
 
 /// Bytes that do not verify.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     pub offset: usize,
     pub what: &'static str,
     /// Whether a power cut during the write of this batch can have left these bytes.
@@ -236,9 +236,9 @@ pub struct Expected {
 }
 
 /// Reads the batch at `place.offset` of a segment.
-pub fn read_batch(segment: &[u8], place: Place, expected: Expected) -> Found {
-    let start = place.offset as usize;
-    let rot = |offset, what| Found::Damage(Damage { offset, what, can_be_torn: false });
+pub fn read_batch(segment: &[u8], position: BatchPosition, expected: Expected) -> Found {
+    let start = position.offset as usize;
+    let rot = |offset, what| Found::Corruption(Corruption { offset, what, can_be_torn: false });
     if segment.len() < start + BATCH_HEADER_BYTES {
         let rest = segment.get(start..).unwrap_or(&[]);
         return if is_zero(rest) {
@@ -251,11 +251,11 @@ pub fn read_batch(segment: &[u8], place: Place, expected: Expected) -> Found {
     if is_zero(header_bytes) {
         return Found::Nothing;
     }
-    let Some(header) = read_header(header_bytes, place) else {
+    let Some(header) = read_header(header_bytes, position) else {
         let range = start..start + BATCH_HEADER_BYTES;
         let can_be_torn = lacks_sector(segment, range.clone(), range);
         let what = "the header of a batch does not verify";
-        return Found::Damage(Damage { offset: start, what, can_be_torn });
+        return Found::Corruption(Corruption { offset: start, what, can_be_torn });
     };
     if header.sequence != expected.sequence {
         return rot(start, "a batch of another sequence number stands here");
@@ -263,8 +263,8 @@ pub fn read_batch(segment: &[u8], place: Place, expected: Expected) -> Found {
     if header.chain_before != expected.chain {
         return rot(start, "the checksum chain does not continue");
     }
-    let room = (segment.len() - start - BATCH_HEADER_BYTES) as u64;
-    if header.body > room || header.body < TRAILER_BYTES as u64 || header.body % 8 != 0 {
+    let space = (segment.len() - start - BATCH_HEADER_BYTES) as u64;
+    if header.body > space || header.body < TRAILER_BYTES as u64 || header.body % 8 != 0 {
         return rot(start, "a batch reaches beyond the end of its segment");
     }
     let end = start + BATCH_HEADER_BYTES + header.body as usize;
@@ -272,10 +272,10 @@ pub fn read_batch(segment: &[u8], place: Place, expected: Expected) -> Found {
 }
 
 fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> Found {
-    let damage = |range: std::ops::Range<usize>, what| {
+    let corruption = |range: std::ops::Range<usize>, what| {
         let offset = range.start;
         let can_be_torn = lacks_sector(segment, range, start..end);
-        Found::Damage(Damage { offset, what, can_be_torn })
+        Found::Corruption(Corruption { offset, what, can_be_torn })
     };
     let trailer = end - TRAILER_BYTES;
     let mut at = start + BATCH_HEADER_BYTES;
@@ -285,29 +285,29 @@ fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> 
         let length = u32_at(segment, at) as usize;
         let size = RECORD_HEADER_BYTES + padded(length);
         if length < TAG_BYTES || size > trailer - at {
-            return damage(at..at + RECORD_HEADER_BYTES, "a record has an impossible length");
+            return corruption(at..at + RECORD_HEADER_BYTES, "a record has an impossible length");
         }
         let record = &segment[at..at + size];
         chain = record_chain(chain, record);
         if chain != u32_at(record, 4) {
-            return damage(at..at + size, "the checksum of a record does not match");
+            return corruption(at..at + size, "the checksum of a record does not match");
         }
         match parse(&record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + length]) {
             Some(record) => records.push(record),
             // The record verifies, so it was written like this. A torn write can't produce it.
             None => {
                 let what = "a record of unknown kind";
-                return Found::Damage(Damage { offset: at, what, can_be_torn: false });
+                return Found::Corruption(Corruption { offset: at, what, can_be_torn: false });
             }
         }
         at += size;
     }
     let ends_well = u32_at(segment, trailer) == END_MAGIC && u32_at(segment, trailer + 4) == chain;
     if !ends_well {
-        return damage(trailer..end, "the end mark of a batch does not match");
+        return corruption(trailer..end, "the end mark of a batch does not match");
     }
     if records.len() != header.count as usize {
-        return Found::Damage(Damage {
+        return Found::Corruption(Corruption {
             offset: start,
             what: "a batch holds another number of records than it says",
             can_be_torn: false,
@@ -371,12 +371,19 @@ pub fn is_zero(bytes: &[u8]) -> bool {
 /// The position of a batch with a sequence number above `sequence`, at or after `from`.
 ///
 /// If there is one, all batches before it were synced.
-pub fn later_batch(segment: &[u8], place: Place, from: usize, sequence: u64) -> Option<usize> {
+pub fn later_batch(
+    segment: &[u8],
+    position: BatchPosition,
+    from: usize,
+    sequence: u64,
+) -> Option<usize> {
     let mut at = from.next_multiple_of(8);
     while at + BATCH_HEADER_BYTES <= segment.len() {
         if u32_at(segment, at) == BATCH_MAGIC {
-            let place = Place { offset: at as u64, ..place };
-            if read_header(&segment[at..], place).is_some_and(|header| header.sequence > sequence) {
+            let position = BatchPosition { offset: at as u64, ..position };
+            if read_header(&segment[at..], position)
+                .is_some_and(|header| header.sequence > sequence)
+            {
                 return Some(at);
             }
         }
@@ -391,7 +398,7 @@ mod tests {
 
     #[test]
     fn a_batch_is_read_only_at_its_place() {
-        let place = Place { cluster_id: 1, member_id: 2, segment: 3, offset: 64 };
+        let position = BatchPosition { cluster_id: 1, member_id: 2, segment: 3, offset: 64 };
         let expected = Expected { sequence: 9, chain: 77 };
         let entry = |index| Entry {
             term: 5,
@@ -406,13 +413,13 @@ mod tests {
         writer.entry(&entry(14));
         writer.reset(20, 5);
         writer.hard_state(&state);
-        let after = writer.finish(place, expected.sequence);
+        let after = writer.finish(position, expected.sequence);
         let sizes = entry_bytes(13) + entry_bytes(14) + reset_bytes() + hard_state_bytes();
         assert_eq!(buffer.len(), batch_bytes(sizes));
         let mut segment = vec![0; 64];
         segment.extend_from_slice(&buffer);
         segment.resize(1024, 0);
-        let Found::Batch { records, end, chain } = read_batch(&segment, place, expected) else {
+        let Found::Batch { records, end, chain } = read_batch(&segment, position, expected) else {
             panic!("a whole batch is found");
         };
         assert_eq!((end, chain), (64 + buffer.len(), after));
@@ -421,16 +428,19 @@ mod tests {
         assert_eq!(records[..2], entries);
         assert_eq!(records[2..], [reset, Record::HardState(state)]);
         let elsewhere = [
-            (Place { segment: 4, ..place }, expected),
-            (Place { member_id: 3, ..place }, expected),
-            (place, Expected { sequence: 8, ..expected }),
-            (place, Expected { chain: 78, ..expected }),
+            (BatchPosition { segment: 4, ..position }, expected),
+            (BatchPosition { member_id: 3, ..position }, expected),
+            (position, Expected { sequence: 8, ..expected }),
+            (position, Expected { chain: 78, ..expected }),
         ];
-        for (place, expected) in elsewhere {
-            let found = read_batch(&segment, place, expected);
-            assert!(matches!(found, Found::Damage(Damage { can_be_torn: false, .. })), "{found:?}");
+        for (position, expected) in elsewhere {
+            let found = read_batch(&segment, position, expected);
+            assert!(
+                matches!(found, Found::Corruption(Corruption { can_be_torn: false, .. })),
+                "{found:?}"
+            );
         }
-        assert_eq!(later_batch(&segment, place, 0, 8), Some(64));
-        assert_eq!(later_batch(&segment, place, 0, 9), None);
+        assert_eq!(later_batch(&segment, position, 0, 8), Some(64));
+        assert_eq!(later_batch(&segment, position, 0, 9), None);
     }
 }

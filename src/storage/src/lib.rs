@@ -7,7 +7,7 @@
 //! are.
 //!
 //! A `run` is an immutable file of key-value records in the order of their revisions.
-//! `run_writer` writes runs, and `run_receiver` receives them from another member. A
+//! `data_file_writer` writes runs, and `data_file_receiver` receives them from another member. A
 //! `manifest` names the runs, and the rest of the state, for one log index. A manifest with its
 //! runs is a checkpoint; `checkpoint` stores them, and finds the newest valid one at the start.
 //!
@@ -20,6 +20,9 @@
 pub mod bbolt;
 pub mod checkpoint;
 pub mod data_dir;
+pub mod data_file;
+pub mod data_file_receiver;
+pub mod data_file_writer;
 pub mod directory;
 pub mod error;
 pub mod etcd_wal;
@@ -32,9 +35,6 @@ pub mod reserve;
 pub mod restore;
 /// The id of a restored cluster.
 pub mod restored_id;
-pub mod run;
-pub mod run_receiver;
-pub mod run_writer;
 pub mod segment;
 pub mod varint;
 pub mod verify;

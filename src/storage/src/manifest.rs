@@ -8,10 +8,10 @@
 //! The newest manifest that verifies is the checkpoint. The manifest before it is kept with its
 //! runs, in case the newest gets corrupted.
 
+use crate::data_file::DataFileMeta;
+use crate::data_file_writer::create_afresh;
 use crate::error::StorageError;
 use crate::record::RecordRevision;
-use crate::run::RunMeta;
-use crate::run_writer::create_afresh;
 use crate::segment::TEMPORARY;
 use crate::varint::Reader;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -44,9 +44,9 @@ pub struct Manifest {
     pub revision: i64,
     pub compact_revision: i64,
     /// The id of the next run. Every earlier run of this member has a lower one.
-    pub next_run: u64,
+    pub next_file: u64,
     /// In the order of their revisions.
-    pub runs: Vec<RunMeta>,
+    pub files: Vec<DataFileMeta>,
     /// The rest of the state by name (leases, auth, members, alarms), each in its own encoding.
     pub sections: Vec<(String, Bytes)>,
 }
@@ -73,20 +73,20 @@ fn read_ids(reader: &mut Reader<'_>) -> Option<BTreeSet<u64>> {
     (0..count).map(|_| reader.u64()).collect()
 }
 
-fn put_run(out: &mut BytesMut, run: &RunMeta) {
-    out.put_u64_le(run.id);
-    for revision in [run.first, run.last] {
+fn put_file(out: &mut BytesMut, file: &DataFileMeta) {
+    out.put_u64_le(file.id);
+    for revision in [file.first, file.last] {
         out.put_i64_le(revision.main);
         out.put_i64_le(revision.sub);
     }
-    out.put_u64_le(run.records);
-    out.put_u64_le(run.bytes);
-    out.put_u64_le(run.live_bytes);
-    out.put_u32_le(run.fingerprint);
+    out.put_u64_le(file.records);
+    out.put_u64_le(file.bytes);
+    out.put_u64_le(file.live_bytes);
+    out.put_u32_le(file.fingerprint);
 }
 
-fn read_run(reader: &mut Reader<'_>) -> Option<RunMeta> {
-    Some(RunMeta {
+fn read_file(reader: &mut Reader<'_>) -> Option<DataFileMeta> {
+    Some(DataFileMeta {
         id: reader.u64()?,
         first: RecordRevision { main: reader.i64()?, sub: reader.i64()? },
         last: RecordRevision { main: reader.i64()?, sub: reader.i64()? },
@@ -119,10 +119,10 @@ impl Manifest {
         put_ids(&mut out, &self.conf_state.learners);
         out.put_i64_le(self.revision);
         out.put_i64_le(self.compact_revision);
-        out.put_u64_le(self.next_run);
-        out.put_u32_le(u32::try_from(self.runs.len()).expect("runs are merged when many"));
-        for run in &self.runs {
-            put_run(&mut out, run);
+        out.put_u64_le(self.next_file);
+        out.put_u32_le(u32::try_from(self.files.len()).expect("runs are merged when many"));
+        for file in &self.files {
+            put_file(&mut out, file);
         }
         out.put_u32_le(u32::try_from(self.sections.len()).expect("there are few sections"));
         for (name, bytes) in &self.sections {
@@ -140,17 +140,17 @@ impl Manifest {
 
     /// Decodes what `encode` wrote. `path` is only used in errors.
     pub fn decode(bytes: &[u8], path: &Path) -> Result<Manifest, StorageError> {
-        let damaged = |what: &str| StorageError::damaged(path, 0, what);
+        let corrupt = |what: &str| StorageError::corrupt(path, 0, what);
         let mut header = Reader::new(bytes);
         if header.slice(8) != Some(&MAGIC[..]) {
-            return Err(damaged("it does not begin with the magic of a manifest"));
+            return Err(corrupt("it does not begin with the magic of a manifest"));
         }
-        let version = header.u32().ok_or_else(|| damaged("it is too short"))?;
+        let version = header.u32().ok_or_else(|| corrupt("it is too short"))?;
         let (covered, crc) = bytes.split_at(bytes.len() - 4);
         // Check the checksum first: a corrupted version number does not mean a later version. Later
         // versions keep the checksum in this place.
         if crc != crc32c::crc32c(covered).to_le_bytes() {
-            return Err(damaged("its checksum does not match"));
+            return Err(corrupt("its checksum does not match"));
         }
         if version > VERSION {
             let path = path.to_path_buf();
@@ -161,7 +161,7 @@ impl Manifest {
         let fits = matches!(installed, Some(0 | 1)) && length == Some(body.len() as u64);
         let manifest = if fits { Manifest::decode_body(body) } else { None };
         let manifest = manifest.map(|body| Manifest { installed: installed == Some(1), ..body });
-        manifest.ok_or_else(|| damaged("its checksum matches and its fields do not"))
+        manifest.ok_or_else(|| corrupt("its checksum matches and its fields do not"))
     }
 
     fn decode_body(body: &[u8]) -> Option<Manifest> {
@@ -178,9 +178,9 @@ impl Manifest {
         manifest.conf_state.learners = read_ids(&mut reader)?;
         manifest.revision = reader.i64()?;
         manifest.compact_revision = reader.i64()?;
-        manifest.next_run = reader.u64()?;
-        let runs = reader.u32()?;
-        manifest.runs = (0..runs).map(|_| read_run(&mut reader)).collect::<Option<_>>()?;
+        manifest.next_file = reader.u64()?;
+        let files = reader.u32()?;
+        manifest.files = (0..files).map(|_| read_file(&mut reader)).collect::<Option<_>>()?;
         for _ in 0..reader.u32()? {
             let length = reader.u32()? as usize;
             let name = String::from_utf8(reader.slice(length)?.to_vec()).ok()?;
@@ -222,7 +222,7 @@ impl Manifest {
         let manifest = Manifest::decode(&bytes, &path)?;
         if manifest.sequence != sequence {
             let what = format!("it is manifest {} under another name", manifest.sequence);
-            return Err(StorageError::damaged(&path, 0, what));
+            return Err(StorageError::corrupt(&path, 0, what));
         }
         Ok(manifest)
     }
@@ -241,7 +241,7 @@ mod tests {
     use futures::executor::block_on;
 
     fn example() -> Manifest {
-        let run = |id: u64| RunMeta {
+        let file = |id: u64| DataFileMeta {
             id,
             first: RecordRevision { main: id as i64 * 10, sub: 0 },
             last: RecordRevision { main: id as i64 * 10 + 9, sub: 3 },
@@ -260,8 +260,8 @@ mod tests {
             conf_state: ConfState { voters: [1, 2, 3].into(), learners: [9].into() },
             revision: 80,
             compact_revision: 20,
-            next_run: 6,
-            runs: vec![run(1), run(5)],
+            next_file: 6,
+            files: vec![file(1), file(5)],
             sections: vec![
                 ("leases".to_string(), Bytes::from_static(b"some leases")),
                 ("auth".to_string(), Bytes::new()),
@@ -300,7 +300,7 @@ mod tests {
         let mut bytes = example().encode().to_vec();
         bytes[8] = 7;
         let rotten = Manifest::decode(&bytes, Path::new("x.manifest")).expect_err("its checksum");
-        assert!(matches!(rotten, StorageError::Damaged { .. }), "{rotten}");
+        assert!(matches!(rotten, StorageError::Corrupt { .. }), "{rotten}");
         let covered = bytes.len() - 4;
         let crc = crc32c::crc32c(&bytes[..covered]);
         bytes[covered..].copy_from_slice(&crc.to_le_bytes());

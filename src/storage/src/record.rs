@@ -39,8 +39,8 @@ pub struct RecordView<'a> {
 
 /// The place of a value in a run, from which it can be read again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ValuePlace {
-    pub run: u64,
+pub struct ValuePosition {
+    pub file: u64,
     /// From the start of the file of the run.
     pub offset: u64,
     pub length: u32,

@@ -2,7 +2,7 @@
 //! whether data that does not verify was torn by a power cut or corrupted.
 
 use crate::error::StorageError;
-use crate::frame::{self, Damage, Expected, Found, Place, Record};
+use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
 use crate::segment::{self, HEADER_BYTES, Segment, SegmentName, TEMPORARY, WalMetadata};
 use detcd_env::disk::{Disk, File};
 use detcd_raft::message::{Entry, HardState};
@@ -164,13 +164,13 @@ impl Reader {
             "it does not continue the segment before it, which ends at batch {} and index {}",
             self.expected.sequence, self.last_index
         );
-        Err(StorageError::damaged(&segment.path, 0, what))
+        Err(StorageError::corrupt(&segment.path, 0, what))
     }
 
     /// Reads all batches of a segment. Only the last segment may end with a torn batch: the others
     /// were completely synced before the next one began.
     fn read(&mut self, segment: Segment, is_last: bool) -> Result<Option<Tail>, StorageError> {
-        let mut place = Place {
+        let mut position = BatchPosition {
             cluster_id: self.metadata.cluster_id,
             member_id: self.metadata.member_id,
             segment: segment.header.name.sequence,
@@ -178,25 +178,29 @@ impl Reader {
         };
         let mut last_batch = HEADER_BYTES as usize;
         loop {
-            match frame::read_batch(&segment.bytes, place, self.expected) {
+            match frame::read_batch(&segment.bytes, position, self.expected) {
                 Found::Batch { records, end, chain } => {
                     for record in records {
                         self.apply(record);
                     }
-                    last_batch = place.offset as usize;
-                    place.offset = end as u64;
+                    last_batch = position.offset as usize;
+                    position.offset = end as u64;
                     self.expected = Expected { sequence: self.expected.sequence + 1, chain };
                 }
                 // In an earlier segment, this is checked with the next one: its header names its
                 // first batch.
                 Found::Nothing if !is_last => return Ok(None),
-                Found::Damage(damage) if !is_last => {
-                    let what = format!("{}, and a later segment exists", damage.what);
-                    return Err(StorageError::damaged(&segment.path, damage.offset as u64, what));
+                Found::Corruption(corruption) if !is_last => {
+                    let what = format!("{}, and a later segment exists", corruption.what);
+                    return Err(StorageError::corrupt(
+                        &segment.path,
+                        corruption.offset as u64,
+                        what,
+                    ));
                 }
-                Found::Nothing => return self.end(segment, place, last_batch, None).map(Some),
-                Found::Damage(damage) => {
-                    return self.end(segment, place, last_batch, Some(damage)).map(Some);
+                Found::Nothing => return self.end(segment, position, last_batch, None).map(Some),
+                Found::Corruption(corruption) => {
+                    return self.end(segment, position, last_batch, Some(corruption)).map(Some);
                 }
             }
         }
@@ -206,12 +210,12 @@ impl Reader {
     fn end(
         &mut self,
         segment: Segment,
-        place: Place,
+        position: BatchPosition,
         last_batch: usize,
-        damage: Option<Damage>,
+        corruption: Option<Corruption>,
     ) -> Result<Tail, StorageError> {
-        let (offset, sequence) = (place.offset, self.expected.sequence);
-        let torn = judge_end(&segment, place, sequence, damage)?;
+        let (offset, sequence) = (position.offset, self.expected.sequence);
+        let torn = classify_end(&segment, position, sequence, corruption)?;
         self.repaired = torn.map(|why| {
             let path = segment.path.display();
             format!("{path}: cut the torn last batch {sequence} at byte {offset} ({why})")
@@ -323,28 +327,28 @@ impl Reader {
 
 /// Judges the end of the log, where no further batch verifies. Returns None for a clean end, and
 /// the reason for a torn one. Fails if the data is corrupted and only looks like an end.
-pub(super) fn judge_end(
+pub(super) fn classify_end(
     segment: &Segment,
-    place: Place,
+    position: BatchPosition,
     sequence: u64,
-    damage: Option<Damage>,
+    corruption: Option<Corruption>,
 ) -> Result<Option<&'static str>, StorageError> {
-    let offset = place.offset as usize;
-    if let Some(damage) = &damage
-        && !damage.can_be_torn
+    let offset = position.offset as usize;
+    if let Some(corruption) = &corruption
+        && !corruption.can_be_torn
     {
-        let what = format!("{}, and no sector is missing as after a power cut", damage.what);
-        return Err(StorageError::damaged(&segment.path, damage.offset as u64, what));
+        let what = format!("{}, and no sector is missing as after a power cut", corruption.what);
+        return Err(StorageError::corrupt(&segment.path, corruption.offset as u64, what));
     }
     let rest = segment.bytes.get(offset..).unwrap_or(&[]);
     if frame::is_zero(rest) {
         return Ok(None);
     }
-    if let Some(later) = frame::later_batch(&segment.bytes, place, offset, sequence) {
+    if let Some(later) = frame::later_batch(&segment.bytes, position, offset, sequence) {
         let what = format!("a batch that was synced later stands at byte {later}");
-        return Err(StorageError::damaged(&segment.path, place.offset, what));
+        return Err(StorageError::corrupt(&segment.path, position.offset, what));
     }
-    Ok(Some(damage.map_or("its header is missing", |damage| damage.what)))
+    Ok(Some(corruption.map_or("its header is missing", |corruption| corruption.what)))
 }
 
 /// Prepares the log for appending: makes the last batch durable, writes zeros after it, and removes

@@ -8,12 +8,12 @@ use super::restored_id::RestoredId;
 use crate::bbolt::BboltError;
 use crate::bbolt::reader::{Bucket, Database};
 use crate::data_dir::DataDir;
+use crate::data_file::{DataFileMeta, Format};
+use crate::data_file_writer::DataFileWriter;
 use crate::error::StorageError;
-use crate::etcd_wal::Founder;
+use crate::etcd_wal::InitialMember;
 use crate::manifest::Manifest;
 use crate::record as stored;
-use crate::run::{Format, RunMeta};
-use crate::run_writer::RunWriter;
 use crate::segment::WalMetadata;
 use crate::wal::{FIRST_SEGMENT_BYTES, Wal, WalBatch, WalOptions};
 use bytes::Bytes;
@@ -40,7 +40,7 @@ const TRAILER_BYTES: u64 = 32;
 /// checksum.
 const LENGTH_UNIT: u64 = 512;
 /// Once a run exceeds this size, the next transaction starts a new run.
-const RUN_BYTES: u64 = 256 << 20;
+const FILE_BYTES: u64 = 256 << 20;
 /// The term of a cluster that has had no election yet.
 pub const FIRST_TERM: u64 = 1;
 
@@ -163,7 +163,7 @@ impl BackupFile {
     ///
     /// # Errors
     /// When the file is damaged.
-    pub fn voters(&self) -> Result<Vec<Founder>, String> {
+    pub fn voters(&self) -> Result<Vec<InitialMember>, String> {
         let mut voters = Vec::new();
         for (_, bucket) in self.buckets.iter().filter(|(name, _)| name == "members") {
             for item in self.database.items(bucket) {
@@ -287,8 +287,8 @@ pub async fn restore_as(
     let wal_dir = options.wal_dir.as_deref();
     let data_dir = DataDir::open_with_wal(disk.clone(), &options.data_dir, wal_dir).await;
     let data_dir = data_dir.map_err(storage)?;
-    let first_run = (me << 32) + 1;
-    let mut writer = Runs::new(disk.clone(), data_dir.run_dir(), first_run);
+    let first_file = (me << 32) + 1;
+    let mut writer = DataFiles::new(disk.clone(), data_dir.checkpoint_dir(), first_file);
     let mut id =
         RestoredId::new(options.bump_revision.map_or(decoded.compact_revision, |_| i64::MAX));
     let mut newest: BTreeMap<Bytes, i64> = BTreeMap::new();
@@ -303,7 +303,7 @@ pub async fn restore_as(
             lessor.attach(&key, lease);
         }
     }
-    let (runs, last) = writer.finish().await.map_err(storage)?;
+    let (files, last) = writer.finish().await.map_err(storage)?;
     let mut revision = last.max(decoded.compact_revision).max(1);
     let mut compact_revision = decoded.compact_revision;
     if let Some(bump) = options.bump_revision {
@@ -326,15 +326,15 @@ pub async fn restore_as(
         },
         revision,
         compact_revision,
-        next_run: first_run + runs.len() as u64,
+        next_file: first_file + files.len() as u64,
         sections: sections(&lessor, &members, &decoded),
-        runs: runs.clone(),
+        files: files.clone(),
     };
-    manifest.store(&*disk, &data_dir.run_dir()).await.map_err(storage)?;
+    manifest.store(&*disk, &data_dir.checkpoint_dir()).await.map_err(storage)?;
     create_log(&data_dir, WalMetadata { cluster_id, member_id: me }, index)
         .await
         .map_err(storage)?;
-    let records = runs.iter().map(|run| run.records).sum();
+    let records = files.iter().map(|file| file.records).sum();
     Ok(RestoredMember { cluster_id, member_id: me, revision, compact_revision, records })
 }
 
@@ -408,24 +408,24 @@ fn follow_lease(newest: &mut BTreeMap<Bytes, i64>, record: &Record) {
 }
 
 /// Writes records into runs, one run after the other.
-struct Runs {
+struct DataFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     next: u64,
-    open: Option<RunWriter>,
+    open: Option<DataFileWriter>,
     bytes: u64,
     last: i64,
-    done: Vec<RunMeta>,
+    done: Vec<DataFileMeta>,
 }
 
-impl Runs {
-    fn new(disk: Arc<dyn Disk>, dir: PathBuf, next: u64) -> Runs {
-        Runs { disk, dir, next, open: None, bytes: 0, last: 0, done: Vec::new() }
+impl DataFiles {
+    fn new(disk: Arc<dyn Disk>, dir: PathBuf, next: u64) -> DataFiles {
+        DataFiles { disk, dir, next, open: None, bytes: 0, last: 0, done: Vec::new() }
     }
 
     async fn push(&mut self, record: Record, id: &mut RestoredId) -> Result<(), StorageError> {
         let main = record.revision.main;
-        if self.bytes >= RUN_BYTES && main != self.last {
+        if self.bytes >= FILE_BYTES && main != self.last {
             self.close().await?;
         }
         self.last = main;
@@ -435,7 +435,7 @@ impl Runs {
         }
         let value = match &record.value {
             Value::Resident(value) => value.clone(),
-            Value::Cold(place) => panic!("a record of a backup is cold at {place:?}"),
+            Value::Cold(position) => panic!("a record of a backup is cold at {position:?}"),
         };
         id.push(&record, &value);
         self.bytes += (record.key.len() + value.len()) as u64;
@@ -444,7 +444,7 @@ impl Runs {
             none => {
                 // The members of the new cluster do not know each other's versions yet.
                 let format = Format::Plain;
-                none.insert(RunWriter::new(self.disk.clone(), &self.dir, self.next, format)?)
+                none.insert(DataFileWriter::new(self.disk.clone(), &self.dir, self.next, format)?)
             }
         };
         writer.push(&to_stored(record, value)).await?;
@@ -460,7 +460,7 @@ impl Runs {
         Ok(())
     }
 
-    async fn finish(mut self) -> Result<(Vec<RunMeta>, i64), StorageError> {
+    async fn finish(mut self) -> Result<(Vec<DataFileMeta>, i64), StorageError> {
         self.close().await?;
         Ok((self.done, self.last))
     }
@@ -481,7 +481,7 @@ pub fn to_stored(record: Record, value: Bytes) -> stored::Record {
 }
 
 /// The members in the form of `--initial-cluster`.
-pub fn initial_cluster(members: &[Founder]) -> String {
+pub fn initial_cluster(members: &[InitialMember]) -> String {
     let mut all = Vec::new();
     for member in members {
         all.extend(member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));

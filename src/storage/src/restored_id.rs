@@ -101,7 +101,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use detcd_proto::leasepb::Lease;
-    use detcd_state::auth::kept::KeptItem;
+    use detcd_state::auth::stored::StoredItem;
     use detcd_state::mvcc::record::Value;
     use detcd_state::mvcc::revision::Revision;
     use std::collections::BTreeSet;
@@ -156,8 +156,8 @@ mod tests {
         let ids = [
             with(|_| {}),
             with(|all| all.leases.push(Lease { id: 1, ttl: 5, remaining_ttl: 0 })),
-            with(|all| all.auth.users.push(KeptItem::default())),
-            with(|all| all.auth.roles.push(KeptItem::default())),
+            with(|all| all.auth.users.push(StoredItem::default())),
+            with(|all| all.auth.roles.push(StoredItem::default())),
             with(|all| _ = all.alarms.activate(1, AlarmType::Nospace)),
             changed(2, (4, "a", "other")),
             changed(3, (5, "b", "kept")),

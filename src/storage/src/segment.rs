@@ -91,13 +91,13 @@ impl SegmentHeader {
     /// Reads the header at the start of `bytes`, which came from `path`.
     fn decode(bytes: &[u8], path: &Path) -> Result<SegmentHeader, StorageError> {
         let Some(bytes) = bytes.first_chunk::<{ HEADER_BYTES as usize }>() else {
-            return Err(StorageError::damaged(path, 0, "the file is shorter than its header"));
+            return Err(StorageError::corrupt(path, 0, "the file is shorter than its header"));
         };
         let u32_at = |at: usize| {
             u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes of the header"))
         };
         if bytes[..8] != MAGIC {
-            return Err(StorageError::damaged(path, 0, "it does not begin with the magic"));
+            return Err(StorageError::corrupt(path, 0, "it does not begin with the magic"));
         }
         let found = u32_at(8);
         // The version is checked before the checksum, because a later version may keep its checksum
@@ -107,7 +107,7 @@ impl SegmentHeader {
             return Err(StorageError::Newer { path, found, supported: VERSION });
         }
         if found != VERSION || crc32c::crc32c(&bytes[..CRC_AT]) != u32_at(CRC_AT) {
-            return Err(StorageError::damaged(
+            return Err(StorageError::corrupt(
                 path,
                 0,
                 "the checksum of the header does not match",
@@ -212,7 +212,7 @@ fn verified(
     let header = SegmentHeader::decode(&bytes, &path)?;
     if header.name != name {
         let what = format!("its header is that of {}", header.name.file_name());
-        return Err(StorageError::damaged(&path, 0, what));
+        return Err(StorageError::corrupt(&path, 0, what));
     }
     Ok(Segment { path, file, header, bytes })
 }

@@ -1,10 +1,10 @@
 //! Checks all files of a member that is not running, and changes nothing.
 
+use crate::data_file::{self, DataFile, DataFileMeta};
+use crate::data_file_receiver::verify_file;
 use crate::error::StorageError;
 use crate::manifest::{self, Manifest};
 use crate::replay::replay;
-use crate::run::{self, Run, RunMeta};
-use crate::run_receiver::verify_run;
 use crate::wal_location;
 use detcd_env::disk::Disk;
 use std::collections::BTreeSet;
@@ -12,16 +12,16 @@ use std::path::Path;
 
 /// A file, or the log, and its damage.
 #[derive(Debug)]
-pub struct Looked {
+pub struct FileReport {
     pub what: String,
-    pub damage: Option<StorageError>,
+    pub corruption: Option<StorageError>,
 }
 
 /// Reads every block of every run that a manifest names, and the log after the newest manifest.
 ///
 /// # Errors
 /// When the directory can't be read, or a member is running in it.
-pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<Looked>, StorageError> {
+pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>, StorageError> {
     let lock = data_dir.join("lock");
     let failed = |error| StorageError::io(&lock, "locking", error);
     let wal = wal_location::find(disk, &data_dir.join("member"))?;
@@ -32,57 +32,57 @@ pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<Looked>, Sto
         std::io::ErrorKind::WouldBlock => StorageError::Locked { path: data_dir.to_path_buf() },
         _ => failed(error),
     })?;
-    let run_dir = data_dir.join("member/runs");
+    let checkpoint_dir = data_dir.join("member/runs");
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();
     let mut after = None;
-    for sequence in Manifest::sequences(disk, &run_dir)? {
-        let loaded = Manifest::load(disk, &run_dir, sequence).await;
+    for sequence in Manifest::sequences(disk, &checkpoint_dir)? {
+        let loaded = Manifest::load(disk, &checkpoint_dir, sequence).await;
         let name = manifest::file_name(sequence);
         let manifest = match loaded {
             Ok(manifest) => manifest,
             Err(error) => {
-                found.push(Looked { what: name, damage: Some(error) });
+                found.push(FileReport { what: name, corruption: Some(error) });
                 continue;
             }
         };
         let (index, revision) = (manifest.applied_index, manifest.revision);
         let what = format!("{name}: entry {index}, revision {revision}");
-        found.push(Looked { what, damage: None });
+        found.push(FileReport { what, corruption: None });
         after.get_or_insert(index);
-        for meta in manifest.runs.iter().filter(|meta| seen.insert(meta.id)) {
-            let damage = look_into(disk, &run_dir, meta).await.err();
-            let what = format!("{}: {} records", run::file_name(meta.id), meta.records);
-            found.push(Looked { what, damage });
+        for meta in manifest.files.iter().filter(|meta| seen.insert(meta.id)) {
+            let corruption = look_into(disk, &checkpoint_dir, meta).await.err();
+            let what = format!("{}: {} records", data_file::file_name(meta.id), meta.records);
+            found.push(FileReport { what, corruption });
         }
     }
     found.push(match replay(disk, &wal, after.unwrap_or(0)) {
         Ok(log) => {
             let what = format!("log: {} segments, to {}", log.segments.len(), log.last_index);
-            Looked { what, damage: None }
+            FileReport { what, corruption: None }
         }
-        Err(error) => Looked { what: "log".to_string(), damage: Some(error) },
+        Err(error) => FileReport { what: "log".to_string(), corruption: Some(error) },
     });
     Ok(found)
 }
 
-async fn look_into(disk: &dyn Disk, dir: &Path, meta: &RunMeta) -> Result<(), StorageError> {
-    let run = Run::open(disk, dir, meta.id).await?;
-    let found = RunMeta { live_bytes: meta.live_bytes, ..*run.meta() };
+async fn look_into(disk: &dyn Disk, dir: &Path, meta: &DataFileMeta) -> Result<(), StorageError> {
+    let file = DataFile::open(disk, dir, meta.id).await?;
+    let found = DataFileMeta { live_bytes: meta.live_bytes, ..*file.meta() };
     if found != *meta {
         let what = "its manifest names another run of this id";
-        return Err(StorageError::damaged(&dir.join(run::file_name(meta.id)), 0, what));
+        return Err(StorageError::corrupt(&dir.join(data_file::file_name(meta.id)), 0, what));
     }
-    verify_run(&run).await
+    verify_file(&file).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::data_dir::DataDir;
+    use crate::data_file::Format;
+    use crate::data_file_writer::write_file;
     use crate::record::Record;
-    use crate::run::Format;
-    use crate::run_writer::write_run;
     use crate::segment::WalMetadata;
     use crate::wal::{Wal, WalBatch, WalOptions};
     use bytes::Bytes;
@@ -110,11 +110,11 @@ mod tests {
             lease: 0,
             value: Bytes::from(vec![7; 100]),
         };
-        let (dir, run) = (data_dir.run_dir(), (9, Format::Plain));
-        let run = write_run(disk, &dir, run, [record].into_iter(), |_, _| {}).await;
-        let runs = vec![run.expect("in memory").expect("there is a record")];
-        let manifest = Manifest { sequence: 3, revision: 2, runs, ..Manifest::default() };
-        manifest.store(&**disk, &data_dir.run_dir()).await.expect("in memory");
+        let (dir, file) = (data_dir.checkpoint_dir(), (9, Format::Plain));
+        let file = write_file(disk, &dir, file, [record].into_iter(), |_, _| {}).await;
+        let files = vec![file.expect("in memory").expect("there is a record")];
+        let manifest = Manifest { sequence: 3, revision: 2, files, ..Manifest::default() };
+        manifest.store(&**disk, &data_dir.checkpoint_dir()).await.expect("in memory");
     }
 
     #[test]
@@ -125,14 +125,14 @@ mod tests {
         let look = || block_on(verify(&*disk, Path::new("/m"))).expect("nobody has the lock");
         let names: Vec<String> = look().into_iter().map(|found| found.what).collect();
         assert_eq!(names.len(), 3, "a manifest, a run and the log: {names:?}");
-        assert!(look().iter().all(|found| found.damage.is_none()), "{:?}", look());
+        assert!(look().iter().all(|found| found.corruption.is_none()), "{:?}", look());
         for (file, number) in [("0000000000000003.manifest", 0), ("0000000000000009.run", 1)] {
             let path = Path::new("/m/member/runs").join(file);
             let bytes = mem.contents(&path).expect("it is there");
-            let mut damaged = bytes.clone();
-            damaged[90] ^= 1;
-            mem.set_contents(&path, damaged);
-            assert!(look()[number].damage.is_some(), "{file}: {:?}", look());
+            let mut corrupt = bytes.clone();
+            corrupt[90] ^= 1;
+            mem.set_contents(&path, corrupt);
+            assert!(look()[number].corruption.is_some(), "{file}: {:?}", look());
             mem.set_contents(&path, bytes);
         }
         let _lock = disk.lock(Path::new("/m/lock")).expect("nobody has it");

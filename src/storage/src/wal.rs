@@ -12,7 +12,7 @@
 
 use crate::directory;
 use crate::error::StorageError;
-use crate::frame::{self, BatchWriter, Expected, Place};
+use crate::frame::{self, BatchPosition, BatchWriter, Expected};
 use crate::replay::{self, Base, Replayed};
 use crate::segment::{self, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
 use bytes::BytesMut;
@@ -126,7 +126,7 @@ impl Content {
         &self,
         batches: &[WalBatch],
         buffer: &mut BytesMut,
-        place: Place,
+        position: BatchPosition,
         expected: Expected,
     ) -> u32 {
         if self.size == 0 {
@@ -145,7 +145,7 @@ impl Content {
                 writer.hard_state(state);
             }
         }
-        let chain = writer.finish(place, expected.sequence);
+        let chain = writer.finish(position, expected.sequence);
         assert_eq!(buffer.len(), frame::batch_bytes(self.size), "the size was worked out wrongly");
         chain
     }
@@ -232,7 +232,7 @@ impl Wal {
             batch: 0,
             chain: 0,
         };
-        let place = Place {
+        let position = BatchPosition {
             cluster_id: metadata.cluster_id,
             member_id: metadata.member_id,
             segment: 0,
@@ -240,7 +240,8 @@ impl Wal {
         };
         let mut buffer = BytesMut::new();
         let content = Content::of(batches, FIRST_INDEX - 1, HardState::default());
-        let chain = content.encode(batches, &mut buffer, place, Expected { sequence: 0, chain: 0 });
+        let chain =
+            content.encode(batches, &mut buffer, position, Expected { sequence: 0, chain: 0 });
         let used = HEADER_BYTES + buffer.len() as u64;
         let length = options.next_bytes(0).max(used);
         let (path, file) = segment::create(&*disk, dir, &header, &buffer, length).await?;
@@ -344,10 +345,10 @@ impl Wal {
         if content.size == 0 {
             return Ok(());
         }
-        self.make_room(frame::batch_bytes(content.size)).await?;
-        let place = self.place();
+        self.make_space(frame::batch_bytes(content.size)).await?;
+        let position = self.position();
         let expected = Expected { sequence: self.batch, chain: self.chain };
-        let chain = content.encode(batches, &mut self.buffer, place, expected);
+        let chain = content.encode(batches, &mut self.buffer, position, expected);
         self.write(chain).await?;
         (self.last_index, self.hard_state) = (content.last_index, content.hard_state);
         Ok(())
@@ -424,9 +425,9 @@ impl Wal {
         self.last_index
     }
 
-    fn place(&self) -> Place {
+    fn position(&self) -> BatchPosition {
         let (name, _) = self.segments.back().expect("a log has at least one segment");
-        Place {
+        BatchPosition {
             cluster_id: self.metadata.cluster_id,
             member_id: self.metadata.member_id,
             segment: name.sequence,
@@ -435,7 +436,7 @@ impl Wal {
     }
 
     /// Begins a new segment if a batch of `size` bytes does not fit into this one.
-    async fn make_room(&mut self, size: usize) -> Result<(), StorageError> {
+    async fn make_space(&mut self, size: usize) -> Result<(), StorageError> {
         if self.in_doubt {
             return Err(StorageError::Poisoned { path: self.path.clone() });
         }

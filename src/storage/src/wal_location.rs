@@ -27,7 +27,7 @@ struct Location {
 }
 
 /// The directory of a member's log, and the lock on it.
-pub struct WalPlace {
+pub struct WalDir {
     pub dir: PathBuf,
     pub lock: Option<Box<dyn Send + Sync>>,
 }
@@ -46,14 +46,14 @@ pub async fn locate(
     disk: &dyn Disk,
     member_dir: &Path,
     asked: Option<&Path>,
-) -> Result<WalPlace, StorageError> {
+) -> Result<WalDir, StorageError> {
     let inside = member_dir.join("wal");
     let recorded = read(disk, member_dir)?;
     let asked = asked.map(|dir| if is_same(dir, &inside) { inside.as_path() } else { dir });
     let dir = asked.or(recorded.as_deref()).unwrap_or(&inside).to_path_buf();
-    for place in recorded.iter().chain([&inside]).filter(|place| **place != dir) {
-        if Wal::exists(disk, place)? {
-            return Err(StorageError::WalElsewhere { asked: dir, found: place.clone() });
+    for location in recorded.iter().chain([&inside]).filter(|location| **location != dir) {
+        if Wal::exists(disk, location)? {
+            return Err(StorageError::WalElsewhere { asked: dir, found: location.clone() });
         }
     }
     if dir == inside {
@@ -61,7 +61,7 @@ pub async fn locate(
         if recorded.is_some() {
             forget(disk, member_dir).await?;
         }
-        return Ok(WalPlace { dir, lock: None });
+        return Ok(WalDir { dir, lock: None });
     }
     let lock_path = dir.join(LOCK_NAME);
     let failed = |error| StorageError::io(&lock_path, "locking", error);
@@ -80,7 +80,7 @@ pub async fn locate(
     if recorded.as_deref() != Some(&dir) {
         write(disk, member_dir, &dir).await?;
     }
-    Ok(WalPlace { dir, lock: Some(lock) })
+    Ok(WalDir { dir, lock: Some(lock) })
 }
 
 /// Whether two paths mean the same directory, even if one of them is relative.
@@ -99,7 +99,7 @@ fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<PathBuf>, StorageEr
     let mut bytes = vec![0; usize::try_from(file.len().map_err(failed)?).unwrap_or(usize::MAX)];
     file.read_at(0, &mut bytes).map_err(failed)?;
     let location: Location = serde_json::from_slice(&bytes)
-        .map_err(|error| StorageError::damaged(&path, 0, error.to_string()))?;
+        .map_err(|error| StorageError::corrupt(&path, 0, error.to_string()))?;
     if location.version > VERSION {
         let (found, supported) = (location.version, VERSION);
         return Err(StorageError::Newer { path, found, supported });
@@ -149,8 +149,8 @@ mod tests {
     }
 
     fn located(disk: &Arc<dyn Disk>, asked: Option<&str>) -> Result<PathBuf, String> {
-        let place = block_on(locate(&**disk, Path::new(MEMBER), asked.map(Path::new)));
-        place.map(|place| place.dir).map_err(|error| error.to_string())
+        let location = block_on(locate(&**disk, Path::new(MEMBER), asked.map(Path::new)));
+        location.map(|location| location.dir).map_err(|error| error.to_string())
     }
 
     fn make_log(disk: &Arc<dyn Disk>, dir: &str) {

@@ -2,8 +2,8 @@
 //! stops at the first damage.
 
 use crate::error::StorageError;
-use crate::frame::{self, Damage, Expected, Found, Place, Record};
-use crate::replay::{find_segments, judge_end};
+use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
+use crate::replay::{classify_end, find_segments};
 use crate::segment::{self, HEADER_BYTES, Segment, SegmentHeader};
 use detcd_env::disk::Disk;
 use std::ops::ControlFlow;
@@ -48,32 +48,32 @@ pub fn walk(
             && (sequence, chain) != (begin.sequence, begin.chain)
         {
             let what = format!("it does not go on behind batch {sequence} of the one before it");
-            return Err(StorageError::damaged(&segment.path, 0, what));
+            return Err(StorageError::corrupt(&segment.path, 0, what));
         }
         if each(Step::Segment(header)).is_break() {
             return Ok(None);
         }
-        let mut here = Here { place: place(header), expected: begin };
-        let damage = match here.read(&segment, &mut each) {
-            ControlFlow::Continue(damage) => damage,
+        let mut here = Here { position: first_position(header), expected: begin };
+        let corruption = match here.read(&segment, &mut each) {
+            ControlFlow::Continue(corruption) => corruption,
             ControlFlow::Break(()) => return Ok(None),
         };
         if position + 1 == names.len() {
-            let torn = judge_end(&segment, here.place, here.expected.sequence, damage)?;
+            let torn = classify_end(&segment, here.position, here.expected.sequence, corruption)?;
             let path = segment.path.clone();
-            return Ok(Some(End { path, offset: here.place.offset, torn }));
+            return Ok(Some(End { path, offset: here.position.offset, torn }));
         }
-        if let Some(damage) = damage {
-            let what = format!("{}, and a later segment exists", damage.what);
-            return Err(StorageError::damaged(&segment.path, damage.offset as u64, what));
+        if let Some(corruption) = corruption {
+            let what = format!("{}, and a later segment exists", corruption.what);
+            return Err(StorageError::corrupt(&segment.path, corruption.offset as u64, what));
         }
         expected = Some(here.expected);
     }
     Err(StorageError::NotInitialised { path: dir.to_path_buf() })
 }
 
-fn place(header: &SegmentHeader) -> Place {
-    Place {
+fn first_position(header: &SegmentHeader) -> BatchPosition {
+    BatchPosition {
         cluster_id: header.metadata.cluster_id,
         member_id: header.metadata.member_id,
         segment: header.name.sequence,
@@ -83,7 +83,7 @@ fn place(header: &SegmentHeader) -> Place {
 
 /// The position where the next batch of a segment is expected.
 struct Here {
-    place: Place,
+    position: BatchPosition,
     expected: Expected,
 }
 
@@ -93,19 +93,19 @@ impl Here {
         &mut self,
         segment: &Segment,
         each: &mut impl FnMut(Step) -> ControlFlow<()>,
-    ) -> ControlFlow<(), Option<Damage>> {
+    ) -> ControlFlow<(), Option<Corruption>> {
         loop {
-            let (offset, batch) = (self.place.offset, self.expected.sequence);
-            match frame::read_batch(&segment.bytes, self.place, self.expected) {
+            let (offset, batch) = (self.position.offset, self.expected.sequence);
+            match frame::read_batch(&segment.bytes, self.position, self.expected) {
                 Found::Batch { records, end, chain } => {
                     for record in records {
                         each(Step::Record { segment: &segment.header, offset, batch, record })?;
                     }
-                    self.place.offset = end as u64;
+                    self.position.offset = end as u64;
                     self.expected = Expected { sequence: batch + 1, chain };
                 }
                 Found::Nothing => return ControlFlow::Continue(None),
-                Found::Damage(damage) => return ControlFlow::Continue(Some(damage)),
+                Found::Corruption(corruption) => return ControlFlow::Continue(Some(corruption)),
             }
         }
     }
@@ -180,8 +180,8 @@ mod tests {
         mem.set_contents(&first, rotten);
         let (seen, ended) = walked(&*disk);
         assert_eq!(seen, written[..1]);
-        let damage = ended.expect_err("it does not verify");
-        assert!(damage.contains(&*first.to_string_lossy()), "{damage}");
-        assert!(damage.contains("at byte"), "{damage}");
+        let corruption = ended.expect_err("it does not verify");
+        assert!(corruption.contains(&*first.to_string_lossy()), "{corruption}");
+        assert!(corruption.contains("at byte"), "{corruption}");
     }
 }

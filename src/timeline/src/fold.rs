@@ -1,10 +1,11 @@
 //! Makes a timeline from events: for each member, what it was and for how long.
 
-use crate::record::{Answer, Happening, Loss, Nanos, Record, Watch, What};
+use crate::record::{CallOutcome, Loss, Nanos, Record, TimedEvent, Watch, What};
 use crate::{
-    Band, CallBar, Flag, Kind, Lane, Mark, Micros, Reign, Span, State, Timeline, WatchBar, length,
+    Band, CallBar, Flag, Kind, Lane, Leadership, Mark, Micros, Span, State, Timeline, WatchBar,
+    length,
 };
-use detcd_env::recorder::{Event, RoleName, Standing};
+use detcd_env::recorder::{Event, Integrity, RoleName};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,8 +22,8 @@ pub fn fold(record: &Record) -> Timeline {
         closed: Vec::new(),
         marks: Vec::new(),
     };
-    for happening in &record.happenings {
-        fold.take(happening);
+    for event in &record.events {
+        fold.take(event);
     }
     let Fold { lanes, bands, mut closed, mut marks, .. } = fold;
     closed.extend(bands.into_values().map(|band| Band { to: end, ..band }));
@@ -31,8 +32,8 @@ pub fn fold(record: &Record) -> Timeline {
     if !record.broken.as_ref().is_some_and(|broken| broken.is_about_logs) {
         members.iter_mut().for_each(|lane| lane.durable.clear());
     }
-    let reigns = reigns(&members, end);
-    marks.extend(elections(&reigns));
+    let leaderships = leaderships(&members, end);
+    marks.extend(elections(&leaderships));
     marks.sort_by_key(|mark| mark.at);
     let violation = record.broken.as_ref().map(|broken| Flag {
         at: broken.at.map_or(end, micros).min(end),
@@ -47,7 +48,7 @@ pub fn fold(record: &Record) -> Timeline {
         end,
         wall_us: record.wall_us,
         members,
-        reigns,
+        leaderships,
         faults: closed,
         clients,
         calls,
@@ -177,9 +178,9 @@ impl OpenLane {
 }
 
 impl Fold<'_> {
-    fn take(&mut self, happening: &Happening) {
-        let at = micros(happening.at);
-        match (&happening.what, happening.member) {
+    fn take(&mut self, event: &TimedEvent) {
+        let at = micros(event.at);
+        match (&event.what, event.member) {
             (What::Fault { number, class, words, members }, _) => {
                 let (class, words) = ((*class).to_string(), words.clone());
                 self.mark(at, None, Kind::Fault, words.clone());
@@ -296,17 +297,17 @@ impl Fold<'_> {
             | Event::Alarm { .. }
             | Event::MembersChanged { .. }
             | Event::AutoCompaction { .. }
-            | Event::Standing { .. }
+            | Event::Integrity { .. }
             | Event::FellBack
-            | Event::Damaged { .. }
+            | Event::Corrupt { .. }
             | Event::ScrubFound
             | Event::ValuesRepaired { .. }
-            | Event::RunRepaired { .. }
+            | Event::FileRepaired { .. }
             | Event::DiskFull { .. } => self.remark(event),
             Event::Proposed { .. }
             | Event::RoundTrip { .. }
             | Event::Transfer(_)
-            | Event::NeedsLevel { .. }
+            | Event::NeedsFeatureVersion { .. }
             | Event::LeaseGranted { .. }
             | Event::LeaseEnded { .. }
             | Event::OwnAlarm { .. }
@@ -327,8 +328,8 @@ impl Fold<'_> {
             Event::Checkpointed { index, revision, .. } => {
                 Some((Kind::Snapshot, format!("checkpoint at entry {index}{}", revised(*revision))))
             }
-            Event::Rewritten { runs, .. } => {
-                Some((Kind::Snapshot, format!("{runs} runs written as one")))
+            Event::Rewritten { files, .. } => {
+                Some((Kind::Snapshot, format!("{files} runs written as one")))
             }
             Event::PeerLost { peer } => {
                 Some((Kind::Links, format!("loses touch with {}", self.name(*peer))))
@@ -351,21 +352,21 @@ impl Fold<'_> {
                 let words = format!("{count} members after entry {index}, {voters} of them vote");
                 Some((Kind::Other, words))
             }
-            Event::Standing { standing, .. } => Some((Kind::Other, standing_words(*standing))),
+            Event::Integrity { integrity, .. } => Some((Kind::Other, integrity_text(*integrity))),
             Event::DiskFull { full } => Some((Kind::Disk, full_words(*full))),
             Event::FellBack => Some((Kind::Disk, "starts from an older checkpoint".to_string())),
-            Event::Damaged { run } => Some((Kind::Disk, format!("run {run:x} is damaged"))),
+            Event::Corrupt { file } => Some((Kind::Disk, format!("run {file:x} is damaged"))),
             Event::ScrubFound => Some((Kind::Disk, "the scrub finds damage".to_string())),
             Event::ValuesRepaired { values, .. } => {
                 Some((Kind::Disk, format!("{values} values come from others")))
             }
-            Event::RunRepaired { run } => Some((Kind::Disk, format!("run {run:x} is repaired"))),
+            Event::FileRepaired { file } => Some((Kind::Disk, format!("run {file:x} is repaired"))),
             Event::Recovered { .. }
             | Event::RoleChanged { .. }
             | Event::HardState { .. }
             | Event::Persisted { .. }
             | Event::Committed { .. }
-            | Event::NeedsLevel { .. }
+            | Event::NeedsFeatureVersion { .. }
             | Event::Applied { .. }
             | Event::ChangeProposed { .. }
             | Event::LeaseGranted { .. }
@@ -386,11 +387,11 @@ fn revised(revision: i64) -> String {
     if revision == 0 { String::new() } else { format!(", revision {revision}") }
 }
 
-fn standing_words(standing: Standing) -> String {
-    let words = match standing {
-        Standing::Trusted => "its state is trusted",
-        Standing::Unverified => "its state has yet to be compared",
-        Standing::Quarantined => "its state is damaged: quarantined",
+fn integrity_text(integrity: Integrity) -> String {
+    let words = match integrity {
+        Integrity::Trusted => "its state is trusted",
+        Integrity::Unverified => "its state has yet to be compared",
+        Integrity::Quarantined => "its state is damaged: quarantined",
     };
     words.to_string()
 }
@@ -421,7 +422,7 @@ fn campaign(role: RoleName, term: u64) -> Option<(Kind, String)> {
 
 /// The leaders with their times. If two members believe that they lead, the one with the higher
 /// term counts.
-fn reigns(members: &[Lane], end: Micros) -> Vec<Reign> {
+fn leaderships(members: &[Lane], end: Micros) -> Vec<Leadership> {
     let led: Vec<(usize, &Span)> = members
         .iter()
         .enumerate()
@@ -432,7 +433,7 @@ fn reigns(members: &[Lane], end: Micros) -> Vec<Reign> {
         led.iter().flat_map(|(_, span)| [span.from, span.to]).chain([0, end]).collect();
     borders.sort_unstable();
     borders.dedup();
-    let mut reigns: Vec<Reign> = Vec::new();
+    let mut leaderships: Vec<Leadership> = Vec::new();
     for pair in borders.windows(2) {
         let (from, to) = (pair[0], pair[1]);
         let leading = led.iter().filter(|(_, span)| span.from <= from && span.to >= to);
@@ -440,33 +441,38 @@ fn reigns(members: &[Lane], end: Micros) -> Vec<Reign> {
             Some((member, span)) => (Some(*member), span.term),
             None => (None, 0),
         };
-        match reigns.last_mut() {
+        match leaderships.last_mut() {
             Some(last) if last.member == member && last.term == term => last.to = to,
-            Some(_) | None => reigns.push(Reign { from, to, member, term }),
+            Some(_) | None => leaderships.push(Leadership { from, to, member, term }),
         }
     }
-    reigns
+    leaderships
 }
 
 /// The marks at the beginning of each reign.
-fn elections(reigns: &[Reign]) -> Vec<Mark> {
+fn elections(leaderships: &[Leadership]) -> Vec<Mark> {
     let mut marks = Vec::new();
-    for (i, reign) in reigns.iter().enumerate() {
+    for (i, leadership) in leaderships.iter().enumerate() {
         let gap = i
             .checked_sub(1)
-            .map(|before| &reigns[before])
+            .map(|before| &leaderships[before])
             .filter(|r| r.member.is_none() && r.from > 0);
-        let words = match reign.member {
+        let words = match leadership.member {
             None if i == 0 => continue,
             None => "nobody leads".to_string(),
             Some(_) => {
                 let after = gap.map_or(String::new(), |gap| {
                     format!(", after {} without a leader", length(gap.to - gap.from))
                 });
-                format!("leads term {}{after}", reign.term)
+                format!("leads term {}{after}", leadership.term)
             }
         };
-        marks.push(Mark { at: reign.from, member: reign.member, kind: Kind::Election, words });
+        marks.push(Mark {
+            at: leadership.from,
+            member: leadership.member,
+            kind: Kind::Election,
+            words,
+        });
     }
     marks
 }
@@ -480,11 +486,11 @@ fn calls(record: &Record) -> (Vec<String>, Vec<CallBar>) {
         member: call.member,
         from: micros(call.called),
         to: micros(call.returned),
-        answer: match call.answer {
-            Answer::Done => "done",
-            Answer::Refused => "refused",
-            Answer::Failed => "failed",
-            Answer::Unknown => "unknown",
+        outcome: match call.outcome {
+            CallOutcome::Done => "done",
+            CallOutcome::Refused => "refused",
+            CallOutcome::Failed => "failed",
+            CallOutcome::Unknown => "unknown",
         },
         words: call.words.clone(),
     };
@@ -514,13 +520,12 @@ mod tests {
 
     const SECOND: Nanos = 1_000_000_000;
 
-    fn record(happenings: Vec<(Nanos, usize, What)>) -> Record {
-        let happening =
-            |(at, member, what)| Happening { at: at * SECOND, member: Some(member), what };
+    fn record(events: Vec<(Nanos, usize, What)>) -> Record {
+        let event = |(at, member, what)| TimedEvent { at: at * SECOND, member: Some(member), what };
         Record {
             names: vec!["m0".into(), "m1".into()],
             ids: BTreeMap::from([(7, 0), (8, 1)]),
-            happenings: happenings.into_iter().map(happening).collect(),
+            events: events.into_iter().map(event).collect(),
             slow_sync: SECOND / 10,
             end: 20 * SECOND,
             ..Record::default()
@@ -558,7 +563,8 @@ mod tests {
             (3, 1, role(RoleName::Leader, 3, 8)),
             (4, 0, role(RoleName::Follower, 3, 8)),
         ]));
-        let who: Vec<_> = timeline.reigns.iter().map(|r| (r.from / 1_000_000, r.member)).collect();
+        let who: Vec<_> =
+            timeline.leaderships.iter().map(|r| (r.from / 1_000_000, r.member)).collect();
         assert_eq!(who, [(0, None), (1, Some(0)), (3, Some(1))]);
     }
 

@@ -35,7 +35,8 @@ pub struct Timeline {
     pub wall_us: Option<u64>,
     pub members: Vec<Lane>,
     /// The leaders, without gaps. A reign without a leader is a time in which no member led.
-    pub reigns: Vec<Reign>,
+    #[serde(rename = "reigns")]
+    pub leaderships: Vec<Leadership>,
     pub faults: Vec<Band>,
     pub clients: Vec<String>,
     pub calls: Vec<CallBar>,
@@ -86,7 +87,7 @@ pub struct Lane {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Reign {
+pub struct Leadership {
     pub from: Micros,
     pub to: Micros,
     pub member: Option<usize>,
@@ -110,7 +111,8 @@ pub struct CallBar {
     pub member: usize,
     pub from: Micros,
     pub to: Micros,
-    pub answer: &'static str,
+    #[serde(rename = "answer")]
+    pub outcome: &'static str,
     pub words: String,
 }
 
@@ -160,10 +162,12 @@ pub struct Flag {
 impl Timeline {
     /// The times without a leader that began after the first election and lasted for `least`.
     pub fn leaderless(&self, least: Micros) -> Vec<(Micros, Micros)> {
-        let led = self.reigns.iter().skip_while(|reign| reign.member.is_none());
-        led.filter(|reign| reign.member.is_none() && reign.to - reign.from >= least)
-            .map(|reign| (reign.from, reign.to))
-            .collect()
+        let led = self.leaderships.iter().skip_while(|leadership| leadership.member.is_none());
+        led.filter(|leadership| {
+            leadership.member.is_none() && leadership.to - leadership.from >= least
+        })
+        .map(|leadership| (leadership.from, leadership.to))
+        .collect()
     }
 
     /// The longest time without a leader.

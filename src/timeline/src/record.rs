@@ -9,7 +9,7 @@ pub type Nanos = u64;
 
 /// One thing that happened, to one member or to all.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Happening {
+pub struct TimedEvent {
     pub at: Nanos,
     pub member: Option<usize>,
     pub what: What,
@@ -66,7 +66,7 @@ pub struct Lost {
 
 /// How a call ended, as far as its client can know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum CallOutcome {
     Done,
     Refused,
     Failed,
@@ -80,7 +80,7 @@ pub struct Call {
     pub member: usize,
     pub called: Nanos,
     pub returned: Nanos,
-    pub answer: Answer,
+    pub outcome: CallOutcome,
     pub words: String,
 }
 
@@ -118,7 +118,7 @@ pub struct Record {
     pub names: Vec<String>,
     /// The members by their ids.
     pub ids: BTreeMap<u64, usize>,
-    pub happenings: Vec<Happening>,
+    pub events: Vec<TimedEvent>,
     pub calls: Vec<Call>,
     pub watches: Vec<Watch>,
     pub broken: Option<Broken>,

@@ -49,7 +49,7 @@ fn events(out: &mut String, timeline: &Timeline) {
         let at = moment(timeline, at);
         line(out, format_args!("{at:>11}  {who:width$} {words}"));
     };
-    let mut told: BTreeMap<(Option<usize>, String), usize> = BTreeMap::new();
+    let mut text: BTreeMap<(Option<usize>, String), usize> = BTreeMap::new();
     let broken = |flag: &Flag| format!("{} IS BROKEN", flag.guarantee);
     let mut flag = timeline.violation.as_ref();
     let mut silent = 0;
@@ -59,7 +59,7 @@ fn events(out: &mut String, timeline: &Timeline) {
         }
         // Sentences count as equal if only their numbers differ.
         let sentence: String = mark.words.chars().filter(|c| !c.is_ascii_digit()).collect();
-        let times = told.entry((mark.member, sentence)).or_default();
+        let times = text.entry((mark.member, sentence)).or_default();
         *times += 1;
         let is_news = matches!(mark.kind, Kind::Fault | Kind::Crash | Kind::Election);
         if *times > REPEATS_MAX && !is_news {
@@ -79,7 +79,7 @@ fn events(out: &mut String, timeline: &Timeline) {
 
 /// Adds the times without a leader, and how many calls were answered meanwhile.
 fn leaders(out: &mut String, timeline: &Timeline) {
-    if timeline.reigns.iter().all(|reign| reign.member.is_none()) {
+    if timeline.leaderships.iter().all(|leadership| leadership.member.is_none()) {
         return line(out, format_args!("no leader was elected"));
     }
     let gaps = timeline.leaderless(HANDOVER_MAX);
@@ -92,16 +92,16 @@ fn leaders(out: &mut String, timeline: &Timeline) {
     for (from, to) in gaps {
         let met = timeline.calls.iter().filter(|call| call.from >= from && call.from < to);
         let (calls, done) = met.fold((0, 0), |(calls, done), call| {
-            (calls + 1, done + u64::from(call.answer == "done"))
+            (calls + 1, done + u64::from(call.outcome == "done"))
         });
-        let answers = match calls {
+        let responses = match calls {
             0 => String::new(),
             1 if done == 1 => "; the call made then was answered".to_string(),
             1 => "; the call made then was not answered".to_string(),
             _ => format!("; {done} of the {calls} calls made then were answered"),
         };
         let (from, lasted) = (moment(timeline, from), length(to - from));
-        line(out, format_args!("  from {from} for {lasted}{answers}"));
+        line(out, format_args!("  from {from} for {lasted}{responses}"));
     }
 }
 
@@ -109,7 +109,7 @@ fn clients(out: &mut String, timeline: &Timeline) {
     for (client, name) in timeline.clients.iter().enumerate() {
         let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
         for call in timeline.calls.iter().filter(|call| call.client == client) {
-            *sums.entry(call.answer).or_default() += 1;
+            *sums.entry(call.outcome).or_default() += 1;
         }
         let sums: Vec<String> = sums.iter().map(|(name, sum)| format!("{sum} {name}")).collect();
         line(out, format_args!("{name}: {}", sums.join(", ")));
@@ -134,7 +134,7 @@ fn verdict(out: &mut String, timeline: &Timeline, flag: &Flag) {
 mod tests {
     use super::*;
     use crate::fold::fold;
-    use crate::record::{Answer, Broken, Call, Happening, Nanos, Record, What};
+    use crate::record::{Broken, Call, CallOutcome, Nanos, Record, TimedEvent, What};
     use detcd_env::recorder::{Event, RoleName};
     use std::collections::BTreeMap;
     use std::time::Duration;
@@ -150,7 +150,7 @@ mod tests {
         let took = Duration::from_millis(1);
         let durable =
             |last_index| What::Reported(Event::Persisted { last_index, entries: 1, took });
-        let happenings = [
+        let events = [
             (1, 0, role(RoleName::Leader)),
             (2, 0, durable(9)),
             (3, 1, durable(8)),
@@ -158,12 +158,11 @@ mod tests {
             (7, 0, role(RoleName::Leader)),
             (8, 1, durable(10)),
         ];
-        let happening =
-            |(at, member, what)| Happening { at: at * SECOND, member: Some(member), what };
+        let event = |(at, member, what)| TimedEvent { at: at * SECOND, member: Some(member), what };
         Record {
             names: vec!["m0".into(), "m1".into()],
             ids: BTreeMap::from([(7, 0), (8, 1)]),
-            happenings: happenings.into_iter().map(happening).collect(),
+            events: events.into_iter().map(event).collect(),
             slow_sync: SECOND,
             end: 9 * SECOND,
             ..Record::default()
@@ -184,17 +183,18 @@ mod tests {
 
     #[test]
     fn calls_are_counted_only_where_there_were_any() {
-        let call = |answer| Call {
+        let call = |outcome| Call {
             client: "client 0".into(),
             member: 0,
             called: 6 * SECOND,
             returned: 8 * SECOND,
-            answer,
+            outcome,
             words: String::new(),
         };
-        let calls = vec![call(Answer::Done), call(Answer::Failed), call(Answer::Unknown)];
-        let told = story(&fold(&Record { calls, ..record() }));
-        assert!(told.contains("for 2.00 s; 1 of the 3 calls made then were answered\n"), "{told}");
+        let calls =
+            vec![call(CallOutcome::Done), call(CallOutcome::Failed), call(CallOutcome::Unknown)];
+        let text = story(&fold(&Record { calls, ..record() }));
+        assert!(text.contains("for 2.00 s; 1 of the 3 calls made then were answered\n"), "{text}");
         let silent = story(&fold(&Record { names: vec!["m0".into()], ..Record::default() }));
         assert!(silent.contains("no leader was elected\n"), "{silent}");
     }
@@ -207,11 +207,11 @@ mod tests {
             text: "entry 9 is lost".into(),
             is_about_logs,
         };
-        let told = story(&fold(&Record { broken: Some(broken(true)), ..record() }));
+        let counts = story(&fold(&Record { broken: Some(broken(true)), ..record() }));
         let verdict = "BROKEN at 4.000 s: CommittedIsDurable: entry 9 is lost\n\
                        logs reported as durable by then: m0 to entry 9, m1 to entry 8\n";
-        assert!(told.ends_with(verdict), "{told}");
-        let told = story(&fold(&Record { broken: Some(broken(false)), ..record() }));
-        assert!(told.ends_with("entry 9 is lost\n"), "{told}");
+        assert!(counts.ends_with(verdict), "{counts}");
+        let counts = story(&fold(&Record { broken: Some(broken(false)), ..record() }));
+        assert!(counts.ends_with("entry 9 is lost\n"), "{counts}");
     }
 }

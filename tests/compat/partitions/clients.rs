@@ -25,15 +25,19 @@ const PACE: Duration = Duration::from_millis(25);
 const PACE_FAILED: Duration = Duration::from_millis(250);
 
 /// The history of the clients of one cluster. All times are relative to its start.
-pub struct Diary {
+pub struct Observations {
     begin: Instant,
     stop: AtomicBool,
     history: Mutex<History>,
 }
 
-impl Diary {
-    pub fn new() -> Diary {
-        Diary { begin: Instant::now(), stop: AtomicBool::new(false), history: Mutex::default() }
+impl Observations {
+    pub fn new() -> Observations {
+        Observations {
+            begin: Instant::now(),
+            stop: AtomicBool::new(false),
+            history: Mutex::default(),
+        }
     }
 
     pub fn now(&self) -> Duration {
@@ -74,16 +78,23 @@ impl Diary {
 }
 
 /// Runs the clients of all members until `stop` is called.
-pub fn run(urls: &[String], seed: u64, diary: &Diary) {
+pub fn run(urls: &[String], seed: u64, observations: &Observations) {
     let clients = (0..PER_MEMBER * urls.len()).map(|number| {
         let member = number % urls.len();
         let reads_only = number / urls.len() == PER_MEMBER - 1;
-        client(number as u64, member, &urls[member], reads_only, seed, diary)
+        client(number as u64, member, &urls[member], reads_only, seed, observations)
     });
     runtime().block_on(futures::future::join_all(clients));
 }
 
-async fn client(number: u64, member: usize, url: &str, reads_only: bool, seed: u64, diary: &Diary) {
+async fn client(
+    number: u64,
+    member: usize,
+    url: &str,
+    reads_only: bool,
+    seed: u64,
+    observations: &Observations,
+) {
     let mut weights = Weights { put: 4, get: 4, range: 1, delete: 1, transaction: 4, compact: 0 };
     if reads_only {
         (weights.put, weights.delete, weights.transaction) = (0, 0, 0);
@@ -91,12 +102,12 @@ async fn client(number: u64, member: usize, url: &str, reads_only: bool, seed: u
     let workload = Workload { keys: 5, weights, ..Workload::draw(seed, Mode::Lite) };
     let mut generator = Generator::new(seed, number, &workload);
     let mut kv = connect(url);
-    while !diary.stop.load(Ordering::Relaxed) {
+    while !observations.stop.load(Ordering::Relaxed) {
         let request = generator.request();
-        let called = diary.now().as_nanos() as u64;
-        let answer = tokio::time::timeout(CALL_MAX, wire::send(&mut kv, &request)).await;
-        let returned = diary.now().as_nanos() as u64;
-        let outcome = match answer {
+        let called = observations.now().as_nanos() as u64;
+        let response = tokio::time::timeout(CALL_MAX, wire::send(&mut kv, &request)).await;
+        let returned = observations.now().as_nanos() as u64;
+        let outcome = match response {
             Ok(Ok(reply)) => {
                 generator.learn(&request, &reply);
                 Outcome::Done(reply)
@@ -105,7 +116,14 @@ async fn client(number: u64, member: usize, url: &str, reads_only: bool, seed: u
             Err(_) => Outcome::Unknown("given up".to_string()),
         };
         let failed = matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(_));
-        diary.write_down(Operation { client: number, member, request, called, returned, outcome });
+        observations.write_down(Operation {
+            client: number,
+            member,
+            request,
+            called,
+            returned,
+            outcome,
+        });
         if failed {
             // The old connection may send its packets again only seconds after the network has
             // healed.

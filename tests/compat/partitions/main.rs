@@ -26,7 +26,7 @@ const INSIDE: &str = "--inside";
 /// The command line.
 pub struct Options {
     /// The server under test: detcd, or another one to check the test itself.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// The directory for the histories.
     pub histories: Option<PathBuf>,
     pub seed: u64,
@@ -38,7 +38,7 @@ pub struct Options {
 
 fn options(words: &[String]) -> Result<Options, String> {
     let mut options = Options {
-        program: PathBuf::from(env!("CARGO_BIN_EXE_detcd")),
+        binary: PathBuf::from(env!("CARGO_BIN_EXE_detcd")),
         histories: None,
         seed: 1,
         rounds: 2,
@@ -50,7 +50,7 @@ fn options(words: &[String]) -> Result<Options, String> {
         let number = |text: &String| text.parse().map_err(|error| format!("{text}: {error}"));
         match word.as_str() {
             INSIDE => {}
-            "--program" => options.program = PathBuf::from(value()?),
+            "--program" => options.binary = PathBuf::from(value()?),
             "--histories" => options.histories = Some(PathBuf::from(value()?)),
             "--seed" => options.seed = number(value()?)?,
             "--rounds" => options.rounds = number(value()?)? as usize,

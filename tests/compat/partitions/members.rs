@@ -13,7 +13,7 @@ const FLAGS: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
 /// Limit until all members serve, and for reaching the same state.
 const READY_MAX: Duration = Duration::from_secs(30);
 /// Limit for the answer of a member that can be reached.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(20);
 
 pub struct Members {
@@ -24,9 +24,9 @@ pub struct Members {
 
 impl Members {
     /// Starts members with empty stores.
-    pub async fn start(program: &Path, count: usize) -> Result<Members, String> {
+    pub async fn start(binary: &Path, count: usize) -> Result<Members, String> {
         let failed = |error: std::io::Error| error.to_string();
-        let mut cluster = Cluster::prepare(program, count, &FLAGS).map_err(failed)?;
+        let mut cluster = Cluster::prepare(binary, count, &FLAGS).map_err(failed)?;
         for (index, member) in cluster.members.iter_mut().enumerate() {
             member.client_url = format!("http://{}:2379", network::address(index));
             member.peer_url = format!("http://{}:2380", network::address(index));
@@ -45,11 +45,11 @@ impl Members {
     /// Waits until one of these members knows a leader. Returns the leader's number.
     pub async fn find_leader(&self, asked: &[usize]) -> Result<usize, String> {
         let begin = Instant::now();
-        while begin.elapsed() < ANSWER_MAX {
+        while begin.elapsed() < RESPONSE_TIMEOUT {
             for member in asked {
                 let leader = status(&self.urls[*member]).await.map_or(0, |status| status.leader);
-                if let Some(place) = self.ids.iter().position(|id| *id == leader) {
-                    return Ok(place);
+                if let Some(position) = self.ids.iter().position(|id| *id == leader) {
+                    return Ok(position);
                 }
             }
             tokio::time::sleep(LOOK).await;
@@ -64,8 +64,8 @@ impl Members {
             let mut hashes = Vec::new();
             for url in &self.urls {
                 let mut client = maintenance(url);
-                let answer = bounded(client.hash_kv(pb::HashKvRequest::default())).await;
-                let hash = answer.map_err(|status| format!("{url}: {status}"))?;
+                let response = bounded(client.hash_kv(pb::HashKvRequest::default())).await;
+                let hash = response.map_err(|status| format!("{url}: {status}"))?;
                 hashes.push((hash.hash, hash.hash_revision));
             }
             if hashes.iter().all(|hash| *hash == hashes[0]) {
@@ -99,7 +99,7 @@ fn maintenance(url: &str) -> MaintenanceClient<Channel> {
 async fn bounded<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {
-    let answer = tokio::time::timeout(ANSWER_MAX, call).await;
-    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
-    answer.map(tonic::Response::into_inner)
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
+    let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
+    response.map(tonic::Response::into_inner)
 }

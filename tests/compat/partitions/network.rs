@@ -36,14 +36,14 @@ pub fn enter(words: &[String]) -> String {
             why.unwrap_or_else(|error| error.to_string())
         );
     }
-    let program = std::env::current_exe().expect("a program knows its own path");
-    let program = program.to_str().expect("the path is text");
-    let mut command = unshare(program);
+    let binary = std::env::current_exe().expect("a program knows its own path");
+    let binary = binary.to_str().expect("the path is text");
+    let mut command = unshare(binary);
     if std::env::var_os(SCRATCH).is_none() {
         // The data directories then also disappear with the namespaces.
         command.env(SCRATCH, "/run");
     }
-    format!("{program}: {}", command.args(words).exec())
+    format!("{binary}: {}", command.args(words).exec())
 }
 
 /// Creates the namespaces and links inside of the namespaces from `enter`.
@@ -69,8 +69,8 @@ pub fn build() -> Result<(), String> {
 }
 
 /// The address of a member or of the clients.
-pub fn address(place: usize) -> Ipv4Addr {
-    Ipv4Addr::new(10, 0, 0, place as u8 + 1)
+pub fn address(position: usize) -> Ipv4Addr {
+    Ipv4Addr::new(10, 0, 0, position as u8 + 1)
 }
 
 /// The command that starts a program in a member's namespace. The program ends together with the
@@ -99,20 +99,20 @@ pub fn cut(cuts: &[Cut]) -> Result<(), String> {
 /// instructions, and then each one as `code jump-if-true jump-if-false operand`.
 fn filter(lost: &[u32]) -> String {
     // The sender's address comes after 14 bytes of the Ethernet header and 12 of the IP header.
-    let mut program = vec!["32 0 0 26".to_string()];
+    let mut binary = vec!["32 0 0 26".to_string()];
     for (i, address) in lost.iter().enumerate() {
-        program.push(format!("21 {} 0 {address}", lost.len() - i));
+        binary.push(format!("21 {} 0 {address}", lost.len() - i));
     }
     // The results TC_ACT_OK, and TC_ACT_SHOT, to which the comparisons jump.
-    program.extend(["6 0 0 0".to_string(), "6 0 0 2".to_string()]);
-    format!("{},{}", program.len(), program.join(","))
+    binary.extend(["6 0 0 0".to_string(), "6 0 0 2".to_string()]);
+    format!("{},{}", binary.len(), binary.join(","))
 }
 
 fn run(line: &str, more: &[&str]) -> Result<(), String> {
     let mut words = line.split(' ');
-    let program = words.next().expect("a line has a word");
-    let output = Command::new(program).args(words).args(more).output();
-    let output = output.map_err(|error| format!("{program}: {error}"))?;
+    let binary = words.next().expect("a line has a word");
+    let output = Command::new(binary).args(words).args(more).output();
+    let output = output.map_err(|error| format!("{binary}: {error}"))?;
     if output.status.success() {
         return Ok(());
     }

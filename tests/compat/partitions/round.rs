@@ -1,6 +1,6 @@
 //! Runs one partition on a new cluster. The store begins empty, because the judge expects that.
 
-use crate::clients::{self, Diary};
+use crate::clients::{self, Observations};
 use crate::members::Members;
 use crate::partition::Partition;
 use crate::{Options, network, runtime, watchers};
@@ -22,24 +22,24 @@ const LOOK: Duration = Duration::from_millis(20);
 /// Runs a partition as often as requested. Returns its faults.
 pub fn run(partition: Partition, options: &Options) -> Result<Vec<String>, String> {
     network::cut(&[])?;
-    let mut members = runtime().block_on(Members::start(&options.program, partition.members()))?;
-    let diary = Diary::new();
+    let mut members = runtime().block_on(Members::start(&options.binary, partition.members()))?;
+    let observations = Observations::new();
     let mut faults = std::thread::scope(|scope| {
-        scope.spawn(|| clients::run(&members.urls, options.seed, &diary));
+        scope.spawn(|| clients::run(&members.urls, options.seed, &observations));
         let rounds = (0..options.rounds as u64).map(|round| options.seed + round);
-        let rounds = rounds.map(|seed| cut_and_heal(partition, seed, &members, &diary));
+        let rounds = rounds.map(|seed| cut_and_heal(partition, seed, &members, &observations));
         let faults: Vec<String> = rounds.filter_map(Result::err).collect();
-        diary.stop();
+        observations.stop();
         faults
     });
     faults.extend(runtime().block_on(members.same_hash()).err());
     faults.extend(members.check_running().err());
-    let mut history = diary.history();
-    match watchers::all_changes(&members.urls, &diary) {
+    let mut history = observations.history();
+    match watchers::all_changes(&members.urls, &observations) {
         Ok(streams) => history.streams = streams,
         Err(fault) => faults.push(fault),
     }
-    let settled = judge(&history).map_err(|fault| faults.push(fault)).ok();
+    let settled = check(&history).map_err(|fault| faults.push(fault)).ok();
     if let Some(dir) = &options.histories {
         std::fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         let history = settled.as_ref().unwrap_or(&history);
@@ -53,26 +53,26 @@ fn cut_and_heal(
     partition: Partition,
     seed: u64,
     members: &Members,
-    diary: &Diary,
+    observations: &Observations,
 ) -> Result<(), String> {
     let all: Vec<usize> = (0..members.urls.len()).collect();
-    wait_writable(&all, diary).map_err(|error| format!("before the partition: {error}"))?;
+    wait_writable(&all, observations).map_err(|error| format!("before the partition: {error}"))?;
     let leader = runtime().block_on(members.find_leader(&all))?;
     let connected = partition.connected(leader);
-    let from = diary.now();
+    let from = observations.now();
     hold(partition, leader, seed)?;
     let next = runtime().block_on(members.find_leader(&connected));
-    let to = diary.now();
+    let to = observations.now();
     network::cut(&[])?;
-    let back = wait_writable(&all, diary);
-    let gaps = connected.iter().map(|member| diary.longest_gap(&[*member], from, to));
+    let back = wait_writable(&all, observations);
+    let gaps = connected.iter().map(|member| observations.longest_gap(&[*member], from, to));
     let longest = gaps.max().expect("a quorum has members");
     println!(
         "{}: member {leader} led, at the end {}; no write at all for {:.1?}, at one of the \
          connected members {connected:?} for {longest:.1?}; after the healing {}",
         partition.name(),
         next.map_or_else(|error| error, |next| format!("member {next}")),
-        diary.longest_gap(&all, from, to),
+        observations.longest_gap(&all, from, to),
         back.as_ref().map_or_else(String::clone, |took| format!("all took writes in {took:.1?}")),
     );
     if longest > WRITABLE_MAX {
@@ -89,10 +89,10 @@ fn hold(partition: Partition, leader: usize, seed: u64) -> Result<(), String> {
         std::thread::sleep(CUT);
         return Ok(());
     }
-    let (mut chance, mut left) = (Stream::new(seed, "flapping"), CUT);
+    let (mut rng, mut left) = (Stream::new(seed, "flapping"), CUT);
     while left > Duration::ZERO {
         for cuts in [&[], &cuts[..]] {
-            let pause = Duration::from_millis(chance.between(50, 700));
+            let pause = Duration::from_millis(rng.between(50, 700));
             std::thread::sleep(pause);
             network::cut(cuts)?;
             left = left.saturating_sub(pause);
@@ -102,11 +102,12 @@ fn hold(partition: Partition, leader: usize, seed: u64) -> Result<(), String> {
 }
 
 /// Waits until each of these members has acknowledged a write that was sent after this call.
-fn wait_writable(members: &[usize], diary: &Diary) -> Result<Duration, String> {
-    let from = diary.now();
+fn wait_writable(members: &[usize], observations: &Observations) -> Result<Duration, String> {
+    let from = observations.now();
     loop {
-        let now = diary.now();
-        let silent = |member: &&usize| diary.longest_gap(&[**member], from, now) == now - from;
+        let now = observations.now();
+        let silent =
+            |member: &&usize| observations.longest_gap(&[**member], from, now) == now - from;
         match members.iter().find(silent) {
             None => return Ok(now - from),
             Some(member) if now > from + WRITABLE_MAX => {
@@ -119,7 +120,7 @@ fn wait_writable(members: &[usize], diary: &Diary) -> Result<Duration, String> {
 
 /// Checks the history and what the watchers were told. Returns the history without writes of
 /// unknown outcome, for an external judge: a search over dozens of such writes would never end.
-fn judge(history: &History) -> Result<History, String> {
+fn check(history: &History) -> Result<History, String> {
     let unknown =
         |o: &&Operation| matches!(o.outcome, Outcome::Unknown(_)) && o.request.may_write();
     let unknown = history.operations.iter().filter(unknown).count();

@@ -1,6 +1,6 @@
 //! Watchers that ask each member for all changes since the store was empty.
 
-use crate::clients::Diary;
+use crate::clients::Observations;
 use crate::runtime;
 use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
@@ -17,16 +17,16 @@ use tonic::transport::Endpoint;
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The changes that each member reports, up to its present revision.
-pub fn all_changes(urls: &[String], diary: &Diary) -> Result<Vec<Stream>, String> {
+pub fn all_changes(urls: &[String], observations: &Observations) -> Result<Vec<Stream>, String> {
     let streams = urls.iter().enumerate().map(|(member, url)| {
-        let changes = runtime().block_on(changes(member, url, diary));
+        let changes = runtime().block_on(changes(member, url, observations));
         changes.map_err(|status| format!("the changes of member {member}: {status}"))
     });
     streams.collect()
 }
 
-async fn changes(member: usize, url: &str, diary: &Diary) -> Result<Stream, Status> {
-    let now = || diary.now().as_nanos() as u64;
+async fn changes(member: usize, url: &str, observations: &Observations) -> Result<Stream, Status> {
+    let now = || observations.now().as_nanos() as u64;
     let endpoint = Endpoint::from_shared(url.to_string()).expect("an address of a member");
     let span = Span::all();
     let create = pb::WatchCreateRequest {

@@ -27,10 +27,10 @@ impl Certificates {
     /// Like `new`, with a certificate that ends so long after now.
     pub fn valid_for(time: Option<Duration>) -> Result<Certificates, Box<dyn Error>> {
         let certificates = Certificates(scratch_dir("certificates")?);
-        let mut authority = CertificateParams::default();
-        authority.distinguished_name.push(DnType::CommonName, "authority");
-        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
+        let mut ca = CertificateParams::default();
+        ca.distinguished_name.push(DnType::CommonName, "authority");
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
         let mut params = CertificateParams::new(["localhost".into(), "127.0.0.1".into()])?;
         params.distinguished_name.push(DnType::CommonName, "root");
         if let Some(time) = time {
@@ -38,14 +38,14 @@ impl Certificates {
             params.not_after = rcgen::date_time_ymd(1970, 1, 1) + now + time;
         }
         let key = KeyPair::generate()?;
-        fs::write(certificates.authority(), authority.pem())?;
-        fs::write(certificates.certificate(), params.signed_by(&key, &authority)?.pem())?;
+        fs::write(certificates.ca(), ca.pem())?;
+        fs::write(certificates.certificate(), params.signed_by(&key, &ca)?.pem())?;
         fs::write(certificates.key(), key.serialize_pem())?;
         Ok(certificates)
     }
 
     /// The file of the authority.
-    pub fn authority(&self) -> String {
+    pub fn ca(&self) -> String {
         self.file("ca.crt")
     }
 
@@ -65,19 +65,19 @@ impl Certificates {
 
     /// Starts members that use these on all ports. Members always show each other theirs, and
     /// clients if `of_clients`.
-    pub fn start(&self, program: &Path, count: usize, of_clients: bool) -> io::Result<Cluster> {
+    pub fn start(&self, binary: &Path, count: usize, of_clients: bool) -> io::Result<Cluster> {
         let mut flags = vec!["--peer-client-cert-auth=true".to_string()];
         for port in ["", "peer-"] {
             flags.push(format!("--{port}cert-file={}", self.certificate()));
             flags.push(format!("--{port}key-file={}", self.key()));
             // With this file, a port asks each client for a certificate.
             if of_clients || port == "peer-" {
-                flags.push(format!("--{port}trusted-ca-file={}", self.authority()));
+                flags.push(format!("--{port}trusted-ca-file={}", self.ca()));
             }
         }
         flags.push(format!("--client-cert-auth={of_clients}"));
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        let mut cluster = Cluster::prepare(program, count, &flags)?;
+        let mut cluster = Cluster::prepare(binary, count, &flags)?;
         for member in &mut cluster.members {
             member.client_url = member.client_url.replace("http:", "https:");
             member.peer_url = member.peer_url.replace("http:", "https:");

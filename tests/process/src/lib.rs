@@ -49,7 +49,7 @@ pub struct Member {
 /// Invariant: when this value is dropped, its processes end and its directory is removed.
 pub struct Cluster {
     pub members: Vec<Member>,
-    program: PathBuf,
+    binary: PathBuf,
     dir: PathBuf,
     extra: Vec<String>,
 }
@@ -91,8 +91,8 @@ pub fn scratch_dir(label: &str) -> io::Result<PathBuf> {
 
 impl Cluster {
     /// Starts `count` members with fresh data and waits until all of them serve.
-    pub fn start(program: &Path, count: usize, extra: &[&str]) -> io::Result<Cluster> {
-        let mut cluster = Cluster::prepare(program, count, extra)?;
+    pub fn start(binary: &Path, count: usize, extra: &[&str]) -> io::Result<Cluster> {
+        let mut cluster = Cluster::prepare(binary, count, extra)?;
         for index in 0..count {
             cluster.spawn(index)?;
         }
@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     /// Chooses names, ports and directories, but starts nothing.
-    pub fn prepare(program: &Path, count: usize, extra: &[&str]) -> io::Result<Cluster> {
+    pub fn prepare(binary: &Path, count: usize, extra: &[&str]) -> io::Result<Cluster> {
         let dir = scratch_dir("cluster")?;
         let ports = free_ports(2 * count)?;
         let members = (0..count)
@@ -118,14 +118,14 @@ impl Cluster {
             })
             .collect();
         let extra = extra.iter().map(|flag| (*flag).to_string()).collect();
-        Ok(Cluster { members, program: program.to_path_buf(), dir, extra })
+        Ok(Cluster { members, binary: binary.to_path_buf(), dir, extra })
     }
 
     /// Starts a cluster with the names and addresses of another one, which must have ended.
     ///
     /// Ids are computed from names and addresses, so both clusters have the same ids.
-    pub fn start_like(program: &Path, other: &[(String, String)]) -> io::Result<Cluster> {
-        let mut cluster = Cluster::prepare(program, other.len(), &[])?;
+    pub fn start_like(binary: &Path, other: &[(String, String)]) -> io::Result<Cluster> {
+        let mut cluster = Cluster::prepare(binary, other.len(), &[])?;
         for (member, (client_url, peer_url)) in cluster.members.iter_mut().zip(other) {
             member.client_url.clone_from(client_url);
             member.peer_url.clone_from(peer_url);
@@ -195,8 +195,9 @@ impl Cluster {
     /// The flags of one member, the same for detcd and etcd.
     pub fn flags(&self, index: usize) -> Vec<String> {
         let member = &self.members[index];
-        let founders = self.members.iter().filter(|m| m.joins.is_none());
-        let peers: Vec<String> = founders.map(|m| format!("{}={}", m.name, m.peer_url)).collect();
+        let initial_members = self.members.iter().filter(|m| m.joins.is_none());
+        let peers: Vec<String> =
+            initial_members.map(|m| format!("{}={}", m.name, m.peer_url)).collect();
         let (state, peers) = match &member.joins {
             Some(joins) => ("existing", joins.clone()),
             None => ("new", peers.join(",")),
@@ -217,8 +218,8 @@ impl Cluster {
     }
 
     /// Starts another program from now on. Members that run go on with theirs.
-    pub fn set_program(&mut self, program: &Path) {
-        self.program = program.to_path_buf();
+    pub fn set_binary(&mut self, binary: &Path) {
+        self.binary = binary.to_path_buf();
     }
 
     /// Starts one member with the data in its directory, and with a new log file.
@@ -231,7 +232,7 @@ impl Cluster {
         assert!(self.members[index].child.is_none(), "member {index} runs already");
         let log = File::create(self.log_path(index))?;
         let launcher = self.members[index].launcher.iter().map(OsStr::new);
-        let mut words = launcher.chain([self.program.as_os_str()]);
+        let mut words = launcher.chain([self.binary.as_os_str()]);
         let child = Command::new(words.next().expect("the program at least"))
             .args(words)
             .args(self.flags(index))

@@ -22,7 +22,7 @@ use detcd_proto::v3electionpb::election_server::Election as _;
 use detcd_proto::v3lockpb::lock_server::Lock as _;
 use detcd_server::api::cluster::ClusterService;
 use detcd_server::api::election::ElectionService;
-use detcd_server::api::front::Front;
+use detcd_server::api::interceptor::Interceptor;
 use detcd_server::api::kv::KvService;
 use detcd_server::api::lease::LeaseService;
 use detcd_server::api::lock::LockService;
@@ -85,7 +85,7 @@ macro_rules! call {
     ($service:ident.$method:ident, $cluster:ident, $member:ident, $odd:ident) => {{
         let Some(request) = typed(&$odd.messages[0]) else { return Ok(()) };
         let work = |handle| async move {
-            let service = $service::new(Front::new(handle));
+            let service = $service::new(Interceptor::new(handle));
             service.$method(Request::new(request)).await.map(drop)
         };
         let answer = match $cluster.within($member, work) {

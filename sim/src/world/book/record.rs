@@ -6,11 +6,11 @@ use crate::checker::Violation;
 use crate::history;
 use crate::history::streams::Stream;
 use crate::plan::Plan;
-use detcd_timeline::record::{Answer, Broken, Call, Record, Watch};
+use detcd_timeline::record::{Broken, Call, CallOutcome, Record, Watch};
 
 /// The data of a timeline, if one is wanted.
 pub fn record(plan: &Plan, book: &mut Book, violation: Option<&Violation>) -> Option<Record> {
-    let happenings = book.happenings.take()?;
+    let events = book.events.take()?;
     let caller = |client| match client < plan.workload.clients {
         true => format!("client {client}"),
         false => "probes".to_string(),
@@ -20,17 +20,17 @@ pub fn record(plan: &Plan, book: &mut Book, violation: Option<&Violation>) -> Op
         member: o.member,
         called: o.called,
         returned: o.returned,
-        answer: match o.outcome {
-            history::Outcome::Done(_) => Answer::Done,
-            history::Outcome::Refused(_) => Answer::Refused,
-            history::Outcome::Failed(_) => Answer::Failed,
-            history::Outcome::Unknown(_) => Answer::Unknown,
+        outcome: match o.outcome {
+            history::Outcome::Done(_) => CallOutcome::Done,
+            history::Outcome::Refused(_) => CallOutcome::Refused,
+            history::Outcome::Failed(_) => CallOutcome::Failed,
+            history::Outcome::Unknown(_) => CallOutcome::Unknown,
         },
         words: format!("{} {}", Short(&o.request), ShortOutcome(&o.outcome)),
     };
     let o = &plan.options;
     let fact = |name: &str, text: String| (name.to_string(), text);
-    let last = happenings.last().map_or(0, |happening| happening.at);
+    let last = events.last().map_or(0, |happening| happening.at);
     let calls: Vec<Call> = book.history.operations.iter().map(call).collect();
     let end = calls.iter().map(|call| call.returned).max().unwrap_or(0).max(last);
     Some(Record {
@@ -43,7 +43,7 @@ pub fn record(plan: &Plan, book: &mut Book, violation: Option<&Violation>) -> Op
         ],
         names: (0..book.members.len()).map(|member| format!("m{member}")).collect(),
         ids: book.ids().clone(),
-        happenings,
+        events,
         calls,
         watches: book.history.streams.iter().map(watch).collect(),
         broken: violation.map(|violation| Broken {

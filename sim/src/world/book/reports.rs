@@ -12,7 +12,7 @@ use crate::history::leases::{LeaseEnd, LeaseGrant};
 use crate::history::{Operation, Outcome};
 use crate::model::Request;
 use crate::moment::Nanos;
-use detcd_env::recorder::{Event, Recorder, RoleName, Standing, Transfer};
+use detcd_env::recorder::{Event, Integrity, Recorder, RoleName, Transfer};
 use detcd_storage::replay::replay;
 use detcd_timeline::record::What;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl SharedBook {
                 let (index, term, checksum) = (*index, *term, *checksum);
                 self.fact_at(at, member, Fact::Committed { index, term, checksum });
             }
-            Event::NeedsLevel { index, level } => {
+            Event::NeedsFeatureVersion { index, feature_version: level } => {
                 let needs = (*index, *level);
                 let checked = upgrade::check(at, needs, self.lock().levels());
                 checked.unwrap_or_else(|violation| self.violated(violation));
@@ -125,16 +125,18 @@ impl SharedBook {
             Event::LeaseGranted { .. } | Event::LeaseEnded { .. } => {
                 self.record_lease(at, member, event);
             }
-            Event::Standing { standing, index } => self.standing(member, *standing, *index),
+            Event::Integrity { integrity: standing, index } => {
+                self.standing(member, *standing, *index)
+            }
             Event::Checkpointed { .. }
             | Event::Rewritten { .. }
             | Event::Transfer(_)
             | Event::Installed { .. } => self.runs_changed(member, event),
             Event::FellBack
-            | Event::Damaged { .. }
+            | Event::Corrupt { .. }
             | Event::ScrubFound
             | Event::ValuesRepaired { .. }
-            | Event::RunRepaired { .. } => self.damage(member, event),
+            | Event::FileRepaired { .. } => self.damage(member, event),
             Event::SyncStalled { outstanding } => {
                 self.line(format_args!("m{member} sync outstanding for {outstanding:?}"));
                 self.reach("slow sync reported");
@@ -234,24 +236,24 @@ impl SharedBook {
         });
     }
 
-    fn standing(&self, member: usize, standing: Standing, index: u64) {
+    fn standing(&self, member: usize, standing: Integrity, index: u64) {
         let at = self.now();
         self.line(format_args!("m{member} holds its state to be {standing:?} after {index}"));
         let mut book = self.lock();
         // With kubeadm's settings, a sound state is compared at every start too.
         let was_quarantined = book.members[member].was_quarantined;
         match standing {
-            Standing::Trusted => {
+            Integrity::Trusted => {
                 book.damage[member].distrusted = None;
                 if was_quarantined {
                     book.marks.reach("corruption healed");
                 }
             }
-            Standing::Unverified | Standing::Quarantined => {
+            Integrity::Unverified | Integrity::Quarantined => {
                 book.damage[member].distrusted.get_or_insert(at);
             }
         }
-        if standing == Standing::Quarantined {
+        if standing == Integrity::Quarantined {
             book.members[member].was_quarantined = true;
             book.marks.reach("corruption found");
             if book.members[member].leads {
@@ -320,9 +322,9 @@ impl SharedBook {
     /// Handles the events about checkpoints.
     fn runs_changed(&self, member: usize, event: &Event) {
         match event {
-            Event::Checkpointed { index, revision, state_hash, runs, took } => {
+            Event::Checkpointed { index, revision, state_hash, files, took } => {
                 self.line(format_args!(
-                    "m{member} checkpoint at {index}, revision {revision}, {runs} runs, in {} us",
+                    "m{member} checkpoint at {index}, revision {revision}, {files} runs, in {} us",
                     took.as_micros()
                 ));
                 self.lock().members[member].checkpoint = (*index, *revision);
@@ -330,12 +332,12 @@ impl SharedBook {
                 let (index, revision, state_hash) = (*index, *revision, *state_hash);
                 self.fact(member, Fact::Checkpointed { index, revision, state_hash });
             }
-            Event::Rewritten { runs, bytes, kept } => {
+            Event::Rewritten { files, bytes, kept } => {
                 self.line(format_args!(
-                    "m{member} rewrote {runs} runs: {kept} of {bytes} bytes kept"
+                    "m{member} rewrote {files} runs: {kept} of {bytes} bytes kept"
                 ));
                 self.lock().members[member].rewrites += 1;
-                self.reach(if *runs > 1 { "runs merged" } else { "run rewritten" });
+                self.reach(if *files > 1 { "runs merged" } else { "run rewritten" });
             }
             Event::Installed { index, term, revision, state_hash } => {
                 self.line(format_args!(
@@ -370,13 +372,14 @@ impl SharedBook {
 
     /// Handles the events about damaged checkpoints.
     fn damage(&self, member: usize, event: &Event) {
-        self.line(format_args!("m{member} {event:?}"));
+        let text = format!("{event:?}").replace("Corrupt", "Damaged").replace("File", "Run");
+        self.line(format_args!("m{member} {}", text.replace("file:", "run:")));
         self.reach(match event {
             Event::FellBack => "fell back",
-            Event::Damaged { .. } => "run damaged",
+            Event::Corrupt { .. } => "run damaged",
             Event::ScrubFound => "scrub found damage",
             Event::ValuesRepaired { .. } => "value repaired",
-            Event::RunRepaired { .. } => "run repaired",
+            Event::FileRepaired { .. } => "run repaired",
             other => unreachable!("{other:?} is not about damage"),
         });
     }

@@ -23,7 +23,7 @@ use crate::world::harness::waiting::{agreed_leader, limit, wait_until};
 use crate::world::probes::bounds;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use detcd_proto::etcdserverpb::maintenance_server::Maintenance;
-use detcd_server::api::front::Front;
+use detcd_server::api::interceptor::Interceptor;
 use detcd_server::api::maintenance::MaintenanceService;
 use detcd_timeline::record::What;
 use std::time::Duration;
@@ -147,7 +147,7 @@ fn free_all(cluster: &Cluster) {
 /// Sets a mark if a member has read values from its disk.
 fn note_reads(cluster: &Cluster) {
     let servers = (0..cluster.members()).filter_map(|member| cluster.server(member));
-    if servers.into_iter().any(|server| server.shared().runs.reads() > 0) {
+    if servers.into_iter().any(|server| server.shared().files.reads() > 0) {
         cluster.book().reach("cold value read");
     }
 }
@@ -362,7 +362,7 @@ fn leads_outside(cluster: &Cluster, core: &[usize]) -> Option<usize> {
 /// A member's answer to HashKV.
 async fn hash_kv(cluster: &Cluster, member: usize) -> Option<(u32, i64, i64)> {
     let call = cluster.within(member, |handle| async move {
-        let service = MaintenanceService::new(Front::new(handle));
+        let service = MaintenanceService::new(Interceptor::new(handle));
         service.hash_kv(tonic::Request::new(HashKvRequest::default())).await
     });
     let answer = call?.await?.ok()?.into_inner();

@@ -59,7 +59,7 @@ pub async fn demand(cluster: &Cluster, core: &[usize]) -> Option<Silence> {
 /// Whether a write is answered. Older leaders would also take a proposal that was sent in an
 /// earlier term, so with them it is never sent again.
 async fn write(cluster: Cluster, client: u64, member: usize) -> bool {
-    let level = |server: &Handle| server.shared().state().members.level();
+    let level = |server: &Handle| server.shared().state().members.feature_version();
     if cluster.server(member).is_none_or(|server| level(&server) < PROPOSALS_OF_ONE_TERM) {
         return true;
     }

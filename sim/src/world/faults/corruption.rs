@@ -8,8 +8,8 @@ use bytes::Bytes;
 use detcd_server::service::handle::Handle;
 use detcd_state::mvcc::record::Value;
 use detcd_state::mvcc::revision::Revision;
+use detcd_storage::data_file::Stored;
 use detcd_storage::record::RecordRevision;
-use detcd_storage::run::Stored;
 use std::time::Duration;
 
 /// A checkpoint is nearly due when this many entries are missing.
@@ -43,7 +43,7 @@ pub async fn corrupt(cluster: &Cluster, fault: &Fault) {
     }
     if shows {
         let damage = damage(&server);
-        server.shared().state_mut().store.set_damage(damage);
+        server.shared().state_mut().store.set_corruption(damage);
     }
     let is_calm =
         |fault: &Fault| matches!(fault, Fault::Corrupt { .. } | Fault::TransferLeader { .. });
@@ -103,10 +103,10 @@ async fn watch_runs(cluster: Cluster, member: usize, revision: Revision, damaged
 }
 
 async fn is_in_a_run(server: &Handle, revision: Revision, value: &Bytes) -> bool {
-    let runs = &server.shared().runs;
+    let files = &server.shared().files;
     let at = RecordRevision { main: revision.main, sub: revision.sub };
-    for run in runs.metas().iter().filter_map(|meta| runs.get(meta.id)) {
-        let mut scan = run.scan_from(at);
+    for file in files.metas().iter().filter_map(|meta| files.get(meta.id)) {
+        let mut scan = file.scan_from(at);
         while let Ok(Some(Stored { record, .. })) = scan.next().await
             && record.revision() <= at
         {
@@ -125,7 +125,7 @@ fn damage(server: &Handle) -> u64 {
     let (mut next, mut damage) = (Some(Revision::default()), 0_u64);
     while let Some(from) = next {
         let step = state.store.recheck(from, usize::MAX);
-        (next, damage) = (step.next, damage.wrapping_add(step.damage));
+        (next, damage) = (step.next, damage.wrapping_add(step.corruption));
     }
     damage
 }
@@ -138,7 +138,7 @@ fn look(cluster: &Cluster, members: &[usize]) {
         let is_damaged = cluster.book().lock().damage[*member].since.is_some();
         let Some(server) = cluster.server(*member).filter(|_| is_damaged) else { continue };
         let agrees = cluster.book().lock().raft.agrees(*member);
-        if agrees && damage(&server) == 0 && !server.shared().state().store.is_damaged() {
+        if agrees && damage(&server) == 0 && !server.shared().state().store.is_corrupt() {
             cluster.book().fact(*member, Fact::Sound);
         }
     }
@@ -159,7 +159,7 @@ pub fn report(cluster: &Cluster, members: &[usize]) {
     let at = cluster.book().now();
     for member in members {
         let server = cluster.server(*member);
-        let written = server.and_then(|server| server.shared().state().store.damaged_on_disk());
+        let written = server.and_then(|server| server.shared().state().store.corrupt_on_disk());
         if let Some(Revision { main, .. }) = written {
             return cluster.book().violated(containment::written_down(at, *member, main));
         }

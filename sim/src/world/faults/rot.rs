@@ -12,7 +12,7 @@ use crate::timer;
 use crate::world::harness::cluster::Cluster;
 use detcd_env::disk::{Disk, SECTOR_BYTES};
 use detcd_state::mvcc::record::Location;
-use detcd_storage::run;
+use detcd_storage::data_file;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
@@ -144,7 +144,7 @@ impl Cluster {
         value: Location,
         stream: &mut Stream,
     ) -> Option<(PathBuf, u64)> {
-        let path = run_dir().join(run::file_name(value.run));
+        let path = run_dir().join(data_file::file_name(value.run));
         let offset = value.offset + stream.below(u64::from(value.len).max(1));
         self.rot_at(member, path, offset, stream)
     }

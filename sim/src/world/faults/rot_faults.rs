@@ -87,7 +87,7 @@ async fn value_rots(cluster: &Cluster, action: &Action, member: usize, within_ms
     let Some(struck) = cold.get(stream.below(cold.len().max(1) as u64) as usize) else { return };
     let struck = struck.location;
     rots(cluster, member, cluster.rot_value(member, struck, &mut stream));
-    cold.retain(|value| value.location.run == struck.run);
+    cold.retain(|value| value.location.file == struck.run);
     cold.sort_by_key(|value| value.location.offset.abs_diff(struck.offset));
     overwriters::send(cluster, cold.into_iter().map(|value| value.key).collect());
 }

@@ -728,7 +728,7 @@ impl Seat {
                 apply_step_keys: options.apply_step_keys,
                 max_pending_requests: options.pending_max,
                 backup_chunk_records: options.backups.chunk_records,
-                backup_piece_bytes: options.backups.piece_bytes,
+                backup_chunk_bytes: options.backups.piece_bytes,
                 ..Limits::default()
             },
             ..version::settings(options, self.member, boot)

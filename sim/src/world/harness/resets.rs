@@ -111,8 +111,8 @@ impl Resettable {
     /// If a member does not send its state because of damage, checks that its repair knows the
     /// damage.
     fn refuses(&self, status: &Status) {
-        let damage = &self.shared.runs.damage;
-        let is_known = damage.runs() > 0 || damage.wants_checkpoint();
+        let damage = &self.shared.files.corruption;
+        let is_known = damage.files() > 0 || damage.wants_checkpoint();
         if status.code() == Code::DataLoss
             && let Err(violation) = containment::told(self.book.now(), self.member, is_known)
         {

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The level of the operations that this process knows.
 pub fn level(options: &Options, member: usize, boot: u64) -> u32 {
     let is_old = boot == 1 && member < options.old_members;
-    if is_old { 1 } else { operations::LEVEL }
+    if is_old { 1 } else { operations::FEATURE_VERSION }
 }
 
 /// The settings of this process that no plan changes.
@@ -17,5 +17,10 @@ pub fn settings(options: &Options, member: usize, boot: u64) -> ServerConfig {
     let level = level(options, member, boot);
     let rollback_time = Duration::from_secs(3);
     // Passwords are hashed on the only thread here.
-    ServerConfig { level, rollback_time, bcrypt_cost: 4, ..ServerConfig::default() }
+    ServerConfig {
+        feature_version: level,
+        rollback_time,
+        bcrypt_cost: 4,
+        ..ServerConfig::default()
+    }
 }

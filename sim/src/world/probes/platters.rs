@@ -13,9 +13,9 @@ use detcd_raft::message::{Entry, EntryKind};
 use detcd_state::apply::request::{Op, decode};
 use detcd_storage::checkpoint::{Recovery, recover};
 use detcd_storage::data_dir::DataDir;
+use detcd_storage::data_file_receiver::verify_file;
 use detcd_storage::error::StorageError;
 use detcd_storage::replay::replay_rest;
-use detcd_storage::run_receiver::verify_run;
 use detcd_storage::wal::WalOptions;
 use futures::executor::block_on;
 use std::collections::BTreeMap;
@@ -90,8 +90,8 @@ fn found(cluster: &Cluster, member: usize) -> Option<Recovery> {
     let found = async {
         let data_dir = DataDir::open(image, Path::new(DATA_DIR)).await?;
         let found = recover(&data_dir, WalOptions::default()).await?;
-        for run in found.checkpoint.iter().flat_map(|checkpoint| &checkpoint.runs) {
-            verify_run(run).await?;
+        for run in found.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files) {
+            verify_file(run).await?;
         }
         Ok::<Recovery, StorageError>(found)
     };

@@ -38,10 +38,10 @@ fn check(cluster: &Cluster, member: usize) -> Result<(), Violation> {
     let shared = server.shared();
     let state = shared.state();
     let left = state.store.records(Revision::default()).filter_map(|record| match &record.value {
-        Value::Cold(location) => Some(Left { revision: record.revision.main, run: location.run }),
+        Value::Cold(location) => Some(Left { revision: record.revision.main, run: location.file }),
         Value::Resident(_) => None,
     });
-    values::check(cluster.book().now(), member, left, |run| shared.runs.get(run).is_some())
+    values::check(cluster.book().now(), member, left, |run| shared.files.get(run).is_some())
 }
 
 /// A key of the workload whose newest value is only in a run.
@@ -62,7 +62,7 @@ pub async fn cold_within(cluster: &Cluster, member: usize, within: Duration) -> 
         if new.peek().is_some() {
             let new: Vec<u64> = new.copied().collect();
             let mut cold = cold(cluster, member);
-            cold.retain(|value| new.contains(&value.location.run));
+            cold.retain(|value| new.contains(&value.location.file));
             if !cold.is_empty() {
                 return cold;
             }
@@ -74,7 +74,7 @@ pub async fn cold_within(cluster: &Cluster, member: usize, within: Duration) -> 
 
 fn runs(cluster: &Cluster, member: usize) -> Vec<u64> {
     let server = cluster.server(member);
-    let metas = server.map(|server| server.shared().runs.metas()).unwrap_or_default();
+    let metas = server.map(|server| server.shared().files.metas()).unwrap_or_default();
     metas.iter().map(|run| run.id).collect()
 }
 

@@ -3,9 +3,9 @@
 //! Only the members' own words count. That this program can't reach a member says nothing about
 //! what the other members can reach, and nothing at all about its data.
 
+use crate::connect_failure::ConnectFailure;
 use crate::finding::Report;
 use crate::finding::Severity::{Broken, Unknown, Warning};
-use crate::obstacle::Obstacle;
 use crate::probe::{Seen, Unreached};
 use std::collections::BTreeMap;
 
@@ -16,28 +16,28 @@ const START_THEM: &str = "Start the members that have stopped, on their own data
                           they run, check the network between their peer URLs, and their logs.";
 
 /// Reports on the leader, on members that serve no clients, and on those that can't be reached.
-pub fn judge(seen: &[Seen], report: &mut Report) {
+pub fn diagnose(seen: &[Seen], report: &mut Report) {
     let has_named_the_silent = leader(seen, report);
     seen.iter().for_each(|one| state(one, report));
     let is_blind = seen.iter().all(|one| one.answers.is_err());
-    let mut by_obstacle: BTreeMap<Obstacle, Vec<&Seen>> = BTreeMap::new();
+    let mut by_failure: BTreeMap<ConnectFailure, Vec<&Seen>> = BTreeMap::new();
     for (one, unreached) in unreached(seen) {
         if !is_silent_member(&one) {
-            by_obstacle.entry(unreached.obstacle).or_default().push(one);
+            by_failure.entry(unreached.failure).or_default().push(one);
         }
     }
-    for (obstacle, group) in by_obstacle {
-        let ((cure, page), reasons) = (obstacle.advice(), reasons(group.into_iter()));
-        if obstacle == Obstacle::NotServing {
+    for (failure, group) in by_failure {
+        let ((remedy, page), reasons) = (failure.advice(), reasons(group.into_iter()));
+        if failure == ConnectFailure::NotServing {
             // Each of these has a finding of its own.
             if is_blind && report.0.iter().all(|finding| finding.severity != Broken) {
                 let what = "I can't see the cluster: no endpoint serves clients.".to_string();
-                report.add(Unknown, page, what, cure);
+                report.add(Unknown, page, what, remedy);
             }
         } else if seen.iter().all(|one| one.answers.is_err() && !one.is_excused()) {
-            report.add(Unknown, page, format!("I can't see the cluster: {reasons}."), cure);
+            report.add(Unknown, page, format!("I can't see the cluster: {reasons}."), remedy);
         } else {
-            report.add(Warning, page, format!("I can't examine {reasons}."), cure);
+            report.add(Warning, page, format!("I can't examine {reasons}."), remedy);
         }
     }
     if !has_named_the_silent {
@@ -51,7 +51,7 @@ fn unreached(seen: &[Seen]) -> impl Iterator<Item = (&Seen, &Unreached)> {
 
 /// A listed member without any sign of life.
 fn is_silent_member(one: &&Seen) -> bool {
-    let may_be_down = one.answers.as_ref().is_err_and(|failed| failed.obstacle.may_be_down());
+    let may_be_down = one.answers.as_ref().is_err_and(|failed| failed.failure.may_be_down());
     one.member.is_some() && may_be_down && !one.responds()
 }
 
@@ -80,8 +80,8 @@ fn leader(seen: &[Seen], report: &mut Report) -> bool {
     let witnesses = names(&without);
     if !with.is_empty() {
         let what = format!("No leader at {witnesses}, although there is one at {}.", names(&with));
-        let cure = "If this lasts, check the network between the peer URLs, and the logs.";
-        report.add(Broken, NO_LEADER, what, cure);
+        let remedy = "If this lasts, check the network between the peer URLs, and the logs.";
+        report.add(Broken, NO_LEADER, what, remedy);
         return false;
     }
     let pages = || without.iter().filter_map(|one| one.page.as_ref());
@@ -91,10 +91,11 @@ fn leader(seen: &[Seen], report: &mut Report) -> bool {
     let is_no_learner = |one: &&&Seen| one.member.as_ref().is_none_or(|m| !m.is_learner);
     let silent = || seen.iter().filter(is_listed_voter).filter(is_silent_member);
     let down = silent().count();
-    let (what, cure) = if voters > 0 && without.iter().filter(is_no_learner).count() > voters / 2 {
-        let cure = "If this lasts, the members do not reach each other, or refuse each other. \
+    let (what, remedy) = if voters > 0 && without.iter().filter(is_no_learner).count() > voters / 2
+    {
+        let remedy = "If this lasts, the members do not reach each other, or refuse each other. \
                     Check their logs, the network between their peer URLs, and their certificates.";
-        ("No leader, although a majority of the members answers.".to_string(), cure)
+        ("No leader, although a majority of the members answers.".to_string(), remedy)
     } else if down > 0 && voters - down <= voters / 2 && connected.is_none_or(|n| n <= voters / 2) {
         let what = format!(
             "No quorum: {down} of {voters} voting members do not answer: {}. There is no leader at \
@@ -110,17 +111,17 @@ fn leader(seen: &[Seen], report: &mut Report) -> bool {
         );
         (what, START_THEM)
     } else {
-        let cure = "An election takes a few seconds. If this lasts, the log there says why.";
-        (format!("No leader at {witnesses}."), cure)
+        let remedy = "An election takes a few seconds. If this lasts, the log there says why.";
+        (format!("No leader at {witnesses}."), remedy)
     };
-    report.add(Broken, NO_LEADER, what, cure);
+    report.add(Broken, NO_LEADER, what, remedy);
     false
 }
 
 /// Reports why a member serves no clients.
 fn state(one: &Seen, report: &mut Report) {
     let Some(page) = one.page.as_ref().filter(|page| page.refusal().is_some()) else { return };
-    let (severity, help, cure) = match page.state.as_str() {
+    let (severity, help, remedy) = match page.state.as_str() {
         "quarantined" => (
             Broken,
             CORRUPTION,
@@ -143,7 +144,7 @@ fn state(one: &Seen, report: &mut Report) {
         severity,
         help,
         format!("{} serves no clients: it {}.", one.name(), page.reason),
-        cure,
+        remedy,
     );
 }
 
@@ -157,11 +158,11 @@ fn silent_members(seen: &[Seen], report: &mut Report) {
     let answering = voters - silent().filter(is_listed_voter).count();
     let with_leader = || seen.iter().filter(|one| one.has_leader() == Some(true));
     let connected = with_leader().filter_map(|one| Some(one.page.as_ref()?.connected_voters)).max();
-    let mut cure = "See whether it runs, and what its log says. If it has stopped, start it again \
+    let mut remedy = "See whether it runs, and what its log says. If it has stopped, start it again \
                     on its own data directory.";
     let outlook = match (connected, answering.checked_sub(voters / 2 + 1)) {
         (Some(connected), _) if connected > answering => {
-            cure = "Check the way from here to its client URL, or name it with --endpoints.";
+            remedy = "Check the way from here to its client URL, or name it with --endpoints.";
             format!(" But {connected} of {voters} voting members are in contact with each other.")
         }
         _ if with_leader().next().is_none() => String::new(),
@@ -169,5 +170,10 @@ fn silent_members(seen: &[Seen], report: &mut Report) {
         (None, Some(spare)) => format!(" If these are down, {spare} more may fail."),
         (_, None) => " But there is a leader, so they may only be out of reach from here.".into(),
     };
-    report.add(Warning, NO_LEADER, format!("No answer from {}.{outlook}", reasons(silent())), cure);
+    report.add(
+        Warning,
+        NO_LEADER,
+        format!("No answer from {}.{outlook}", reasons(silent())),
+        remedy,
+    );
 }

@@ -220,22 +220,22 @@ async fn perf(load: usize, args: &Load, options: &Options) -> Result<bool> {
     let mean = times.iter().sum::<f64>() / count;
     let variance = times.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / count;
     let deviation = variance.sqrt();
-    let mut judge = |holds: bool, good: String, bad: String| {
+    let mut expect = |holds: bool, good: String, bad: String| {
         println!("{}", if holds { good } else { bad });
         passed &= holds;
     };
     let writes = reached as u64 + 1;
-    judge(
+    expect(
         reached / rate as f64 > 0.9,
         format!("PASS: Throughput is {writes} writes/s"),
         format!("FAIL: Throughput too low: {writes} writes/s"),
     );
-    judge(
+    expect(
         slowest <= 0.5,
         format!("PASS: Slowest request took {slowest:.6}s"),
         format!("Slowest request took too long: {slowest:.6}s"),
     );
-    judge(
+    expect(
         deviation <= 0.1,
         format!("PASS: Stddev is {deviation:.6}s"),
         format!("Stddev too high: {deviation:.6}s"),

@@ -33,14 +33,14 @@ const MEASUREMENTS_MIN: f64 = 200.0;
 
 /// All that is wrong, the worst first. `needs_login` tells whether authentication is on, and `now`
 /// is the Unix time.
-pub fn judge(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Vec<Finding> {
+pub fn diagnose(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Vec<Finding> {
     let mut report = Report::default();
     errors(seen, &mut report);
-    availability::judge(seen, &mut report);
+    availability::diagnose(seen, &mut report);
     space(seen, &mut report);
     for one in seen {
         if let Some(metrics) = &one.metrics {
-            damaged_files(one, metrics, &mut report);
+            corrupt_files(one, metrics, &mut report);
             violations(one, metrics, &mut report);
             speed(one.name(), metrics, now, &mut report);
             resources(one.name(), metrics, now, &mut report);
@@ -68,21 +68,21 @@ fn errors(seen: &[Seen], report: &mut Report) {
         answering(seen).flat_map(|(_, a)| &a.status.errors).map(String::as_str).collect();
     if errors.iter().any(|error| error.contains("alarm:NOSPACE")) {
         let what = "The quota is exceeded, so writes are refused.".to_string();
-        let cure =
+        let remedy =
             "Compact, then end the alarm: detcdctl compaction REVISION; detcdctl alarm disarm";
-        report.add(Broken, SPACE, what, cure);
+        report.add(Broken, SPACE, what, remedy);
     }
     if errors.iter().any(|error| error.contains("alarm:CORRUPT")) {
         let what = "The alarm CORRUPT is raised, so reads and writes are refused.".to_string();
-        let cure = "Compare the members: detcdctl endpoint hashkv --cluster";
-        report.add(Broken, CORRUPTION, what, cure);
+        let remedy = "Compare the members: detcdctl endpoint hashkv --cluster";
+        report.add(Broken, CORRUPTION, what, remedy);
     } else if answering(seen).next().is_none()
         && seen.iter().filter_map(|one| one.metrics.as_ref()).any(|it| it.has_alarm("CORRUPT"))
     {
         let what = "The alarm CORRUPT is raised: no majority of the members has the same data.";
-        let cure = "Keep all data directories. Members that are verifying can be compared after a \
+        let remedy = "Keep all data directories. Members that are verifying can be compared after a \
                     start without InitialCorruptCheck.";
-        report.add(Broken, CORRUPTION, what.to_string(), cure);
+        report.add(Broken, CORRUPTION, what.to_string(), remedy);
     }
     for one in seen {
         let name = one.name();
@@ -93,23 +93,23 @@ fn errors(seen: &[Seen], report: &mut Report) {
                 "{name} serves no data: it waits for the others to compare its data, or for a \
                  repair."
             );
-            let cure = "Both need the other members, so start those that are down. Keep its data \
+            let remedy = "Both need the other members, so start those that are down. Keep its data \
                         directory, which may hold the only copy.";
-            report.add(Broken, CORRUPTION, what, cure);
+            report.add(Broken, CORRUPTION, what, remedy);
         }
         let is_full = one.metrics.as_ref().and_then(|m| m.value("detcd_disk_full")) == Some(1.0);
         if is_full || errors.any(|error| error.contains("disk of this member is full")) {
-            let cure = "Make room on the file system of its data directory.";
-            report.add(Broken, SPACE, format!("{name}: its disk is full."), cure);
+            let remedy = "Make room on the file system of its data directory.";
+            report.add(Broken, SPACE, format!("{name}: its disk is full."), remedy);
         }
     }
 }
 
-fn damaged_files(one: &Seen, metrics: &Metrics, report: &mut Report) {
+fn corrupt_files(one: &Seen, metrics: &Metrics, report: &mut Report) {
     if metrics.value("detcd_damaged_runs").unwrap_or(0.0) == 0.0 {
         return;
     }
-    let (how, cure) = match one.answers.as_ref().is_ok_and(|answers| answers.members.len() == 1) {
+    let (how, remedy) = match one.answers.as_ref().is_ok_and(|answers| answers.members.len() == 1) {
         true => (
             "there is no other member to repair them",
             "Reads of the missing values fail. Restore them from a backup.",
@@ -119,7 +119,12 @@ fn damaged_files(one: &Seen, metrics: &Metrics, report: &mut Report) {
             "It fetches the missing values from the other members. Start those that are down.",
         ),
     };
-    report.add(Broken, CORRUPTION, format!("{}: files are damaged, and {how}.", one.name()), cure);
+    report.add(
+        Broken,
+        CORRUPTION,
+        format!("{}: files are damaged, and {how}.", one.name()),
+        remedy,
+    );
 }
 
 fn violations(one: &Seen, metrics: &Metrics, report: &mut Report) {
@@ -128,8 +133,8 @@ fn violations(one: &Seen, metrics: &Metrics, report: &mut Report) {
             "{} has found proof, since its start, that a member has lost entries of its log.",
             one.name()
         );
-        let cure = "Its log names that member and the cure. Read it before you start any member.";
-        report.add(Warning, CORRUPTION, what, cure);
+        let remedy = "Its log names that member and the cure. Read it before you start any member.";
+        report.add(Warning, CORRUPTION, what, remedy);
     }
 }
 
@@ -146,9 +151,9 @@ fn two_leaders(seen: &[Seen], report: &mut Report) {
         if let Some((other, _)) = rival {
             let (one, other, term) = (one.name(), other.name(), status.raft_term);
             let what = format!("{one} and {other} name different leaders of term {term}.");
-            let cure = "The cluster has two histories. Stop its clients, and keep all data \
+            let remedy = "The cluster has two histories. Stop its clients, and keep all data \
                         directories.";
-            return report.add(Broken, CORRUPTION, what, cure);
+            return report.add(Broken, CORRUPTION, what, remedy);
         }
     }
 }
@@ -165,9 +170,9 @@ fn space(seen: &[Seen], report: &mut Report) {
     if share > QUOTA_SHARE_MAX && share < 1.0 {
         let used = size(u64::try_from(answers.status.db_size).unwrap_or(0));
         let what = format!("{}: {:.0}% of the quota is used ({used}).", one.name(), share * 100.0);
-        let cure =
+        let remedy =
             "Keep less history (--auto-compaction-retention), or raise --quota-backend-bytes.";
-        report.add(Warning, SPACE, what, cure);
+        report.add(Warning, SPACE, what, remedy);
     }
 }
 
@@ -181,23 +186,24 @@ fn speed(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
         let ms = sync * 1000.0;
         let what =
             format!("{name}: its disk is slow. The slowest 1% of its syncs take {ms:.0} ms.");
-        let cure = "Every write waits for it. Use a local SSD, and nothing else on it.";
-        report.add(Warning, NO_LEADER, what, cure);
+        let remedy = "Every write waits for it. Use a local SSD, and nothing else on it.";
+        report.add(Warning, NO_LEADER, what, remedy);
     }
     let trip = slowest("etcd_network_peer_round_trip_time_seconds");
     if trip > ROUND_TRIP_SECONDS_MAX {
         let ms = trip * 1000.0;
         let what = format!("{name}: the network is slow. 1% of its round trips take {ms:.0} ms.");
-        let cure = "Raise --heartbeat-interval and --election-timeout, or move the members closer.";
-        report.add(Warning, NO_LEADER, what, cure);
+        let remedy =
+            "Raise --heartbeat-interval and --election-timeout, or move the members closer.";
+        report.add(Warning, NO_LEADER, what, remedy);
     }
     let began = metrics.value("process_start_time_seconds").unwrap_or(now);
     let changes = metrics.value("etcd_server_leader_changes_seen_total").unwrap_or(0.0);
     let hours = ((now - began) / 3600.0).max(1.0);
     if changes / hours > CHANGES_AN_HOUR_MAX {
         let what = format!("{name}: it has seen {changes} changes of leader in {hours:.0} hours.");
-        let cure = "Look at the disks, the network and the processors at these times.";
-        report.add(Warning, NO_LEADER, what, cure);
+        let remedy = "Look at the disks, the network and the processors at these times.";
+        report.add(Warning, NO_LEADER, what, remedy);
     }
 }
 
@@ -206,16 +212,16 @@ fn resources(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
     let (open, max) = (value("process_open_fds"), value("process_max_fds"));
     if open > max * FILES_SHARE_MAX {
         let what = format!("{name}: {open} files and connections are open, of {max}.");
-        let cure = "Find the client that opens so many, or raise the limit (LimitNOFILE).";
-        report.add(Warning, INSTALL, what, cure);
+        let remedy = "Find the client that opens so many, or raise the limit (LimitNOFILE).";
+        report.add(Warning, INSTALL, what, remedy);
     }
     let end = metrics.lowest("detcd_certificate_end_timestamp_seconds");
     let days = end.map_or(f64::INFINITY, |end| (end - now) / 86_400.0);
-    let cure = "Replace the file. The member reads it again by itself.";
+    let remedy = "Replace the file. The member reads it again by itself.";
     if days < 0.0 {
-        report.add(Broken, TLS, format!("{name}: a certificate has ended."), cure);
+        report.add(Broken, TLS, format!("{name}: a certificate has ended."), remedy);
     } else if days < CERTIFICATE_DAYS_MIN {
-        report.add(Warning, TLS, format!("{name}: a certificate ends in {days:.0} days."), cure);
+        report.add(Warning, TLS, format!("{name}: a certificate ends in {days:.0} days."), remedy);
     }
 }
 
@@ -227,24 +233,24 @@ fn differences(seen: &[Seen], report: &mut Report) {
         let named = |one: &Seen| Some(format!("{} to {:x}", one.name(), one.cluster_id()?));
         let named = seen.iter().filter_map(named).collect::<Vec<_>>().join(", ");
         let what = format!("These endpoints belong to different clusters: {named}.");
-        let cure = "Name the members of one cluster with --endpoints. If these should be one, \
+        let remedy = "Name the members of one cluster with --endpoints. If these should be one, \
                     their logs say why they refuse each other.";
-        return report.add(Broken, DIAGNOSE, what, cure);
+        return report.add(Broken, DIAGNOSE, what, remedy);
     }
     let versions: BTreeSet<&str> = all().map(|(_, a)| a.status.version.as_str()).collect();
     if versions.len() > 1 {
         let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
-        let cure = "Finish the upgrade: a mixed cluster can only do what the oldest version can.";
+        let remedy = "Finish the upgrade: a mixed cluster can only do what the oldest version can.";
         let what = format!("The members have different versions: {versions}.");
-        report.add(Warning, UPGRADES, what, cure);
+        report.add(Warning, UPGRADES, what, remedy);
     }
     let newest = all().map(|(_, a)| a.status.raft_index).max().unwrap_or(0);
     for (one, answers) in all() {
         let lag = newest.saturating_sub(answers.status.raft_applied_index);
         if lag > LAG_ENTRIES_MAX {
             let what = format!("{} is {lag} entries behind the others.", one.name());
-            let cure = "A member that was down catches up by itself. Else look at its disk.";
-            report.add(Warning, NO_LEADER, what, cure);
+            let remedy = "A member that was down catches up by itself. Else look at its disk.";
+            report.add(Warning, NO_LEADER, what, remedy);
         }
     }
     let mut clocks: Vec<_> = seen.iter().filter_map(|one| Some((one.clock_ahead?, one))).collect();
@@ -255,8 +261,8 @@ fn differences(seen: &[Seen], report: &mut Report) {
         let (ahead, behind, seconds) = (ahead.name(), behind.name(), fast - slow);
         let what =
             format!("The clock of {ahead} is about {seconds:.0} s ahead of that of {behind}.");
-        let cure = "Let all machines keep time (NTP). Certificates and tokens depend on it.";
-        report.add(Warning, DIAGNOSE, what, cure);
+        let remedy = "Let all machines keep time (NTP). Certificates and tokens depend on it.";
+        report.add(Warning, DIAGNOSE, what, remedy);
     }
 }
 
@@ -270,8 +276,8 @@ fn size_of_cluster(seen: &[Seen], report: &mut Report) {
         }
         even if even > 0 && even % 2 == 0 => {
             let what = format!("The cluster has {even} voting members.");
-            let cure = "Add or remove one: with one less, just as many may fail.";
-            report.add(Advice, MEMBERS, what, cure);
+            let remedy = "Add or remove one: with one less, just as many may fail.";
+            report.add(Advice, MEMBERS, what, remedy);
         }
         _ => {}
     }
@@ -282,9 +288,9 @@ fn exposure(seen: &[Seen], needs_login: Option<bool>, report: &mut Report) {
     if needs_login == Some(false) {
         let what =
             "Everybody who reaches a client port may read and change everything.".to_string();
-        let cure = "Ask clients for certificates (--client-cert-auth), or turn users on \
+        let remedy = "Ask clients for certificates (--client-cert-auth), or turn users on \
                     (detcdctl auth enable).";
-        report.add(Advice, USERS, what, cure);
+        report.add(Advice, USERS, what, remedy);
     }
     let open = answering(seen).filter(|(_, answers)| !answers.is_secure);
     let open: Vec<&str> = open.map(|(one, _)| one.name()).collect();
@@ -297,8 +303,8 @@ fn exposure(seen: &[Seen], needs_login: Option<bool>, report: &mut Report) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::connect_failure::ConnectFailure;
     use crate::finding::Severity::{self, Unknown};
-    use crate::obstacle::Obstacle;
     use detcd_client::StatusPage;
     use detcd_proto::etcdserverpb::{Member, ResponseHeader, StatusResponse};
 
@@ -316,8 +322,8 @@ mod tests {
         }
     }
 
-    fn block(seen: &mut Seen, obstacle: Obstacle) {
-        *seen = Seen { member: seen.member.take(), ..Seen::unreached("", obstacle, "why") };
+    fn block(seen: &mut Seen, failure: ConnectFailure) {
+        *seen = Seen { member: seen.member.take(), ..Seen::unreached("", failure, "why") };
     }
 
     fn page(state: &str, leader: &str, connected_voters: usize) -> Option<StatusPage> {
@@ -340,12 +346,12 @@ mod tests {
             1 => status(seen).leader = 0,
             2 => status(seen).errors = vec!["this member serves no data".into()],
             3 => seen.metrics = Some(Metrics::parse("detcd_damaged_runs 1")),
-            4 => block(seen, Obstacle::Refused),
-            5 => block(seen, Obstacle::Silence),
-            6 => block(seen, Obstacle::ClientCertificate),
-            7 => block(seen, Obstacle::Login),
+            4 => block(seen, ConnectFailure::Refused),
+            5 => block(seen, ConnectFailure::Silence),
+            6 => block(seen, ConnectFailure::ClientCertificate),
+            7 => block(seen, ConnectFailure::Login),
             _ => {
-                block(seen, Obstacle::NotServing);
+                block(seen, ConnectFailure::NotServing);
                 seen.page = page(states[condition - 8], "0", 1);
             }
         }
@@ -363,7 +369,7 @@ mod tests {
             if mix >= 12_usize.pow(3) || seen.iter().all(|one| one.answers.is_err()) {
                 seen.iter_mut().for_each(|one| one.member = None);
             }
-            let findings = judge(&seen, Some(true), 0.0);
+            let findings = diagnose(&seen, Some(true), 0.0);
             let text = format!("{conditions:?}: {findings:?}").to_lowercase();
             assert!(!text.contains("restore") && !text.contains("replace"), "{text}");
             let accuses = text.contains("no quorum") || text.contains("no leader");
@@ -384,16 +390,19 @@ mod tests {
         let violations = Metrics::parse("detcd_raft_violations_total 2");
         let mut seen = [member(1, ""), member(2, ""), member(3, "")];
         seen[0].metrics = Some(violations);
-        assert!(judge(&seen, Some(true), 0.0)[0].what.contains("has lost entries"));
+        assert!(diagnose(&seen, Some(true), 0.0)[0].what.contains("has lost entries"));
         for one in &mut seen {
-            block(one, Obstacle::NotServing);
+            block(one, ConnectFailure::NotServing);
             one.page = page("verifying", "1", 3);
             let alarm = "etcd_debugging_server_alarms{alarm_type=\"CORRUPT\",server_id=\"0\"} 1";
             one.metrics = Some(Metrics::parse(alarm));
         }
-        let findings = judge(&seen, Some(true), 0.0);
+        let findings = diagnose(&seen, Some(true), 0.0);
         assert!(findings[0].what.contains("alarm CORRUPT"), "{findings:?}");
-        assert!(findings.iter().all(|finding| !finding.cure.contains("are down")), "{findings:?}");
+        assert!(
+            findings.iter().all(|finding| !finding.remedy.contains("are down")),
+            "{findings:?}"
+        );
     }
 
     #[test]
@@ -401,7 +410,7 @@ mod tests {
         let hidden = |connected: Option<usize>, count: usize| {
             let (severity, what) = worst(|seen| {
                 seen[0].page = connected.and_then(|connected| page("serving", "1", connected));
-                seen[3 - count..].iter_mut().for_each(|one| block(one, Obstacle::Refused));
+                seen[3 - count..].iter_mut().for_each(|one| block(one, ConnectFailure::Refused));
             });
             assert_eq!(severity, Warning, "{what}");
             what
@@ -420,7 +429,7 @@ mod tests {
     fn worst(change: impl Fn(&mut [Seen])) -> (Severity, String) {
         let mut seen = [member(1, ""), member(2, ""), member(3, "")];
         change(&mut seen);
-        let findings = judge(&seen, Some(true), 1000.0);
+        let findings = diagnose(&seen, Some(true), 1000.0);
         findings.first().map_or((Advice, String::new()), |f| (f.severity, f.what.clone()))
     }
 
@@ -432,7 +441,7 @@ mod tests {
     fn each_trouble_is_named() {
         assert_eq!(worst(|_| {}), (Advice, String::new()));
         let (severity, what) = worst(|seen| {
-            seen[..2].iter_mut().for_each(|one| block(one, Obstacle::Refused));
+            seen[..2].iter_mut().for_each(|one| block(one, ConnectFailure::Refused));
             status(&mut seen[2]).leader = 0;
         });
         assert_eq!((severity, &what[..9]), (Broken, "No quorum"));

@@ -2,7 +2,7 @@
 //! documentation about it.
 
 use crate::args::exactly;
-use crate::diagnosis::judge;
+use crate::diagnosis::diagnose;
 use crate::failure::{BAD_CONNECTION, ERROR, Failure, Result};
 use crate::finding::{Finding, Severity};
 use crate::options::Options;
@@ -43,7 +43,7 @@ pub async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     // This connection shows a certificate, so others may need one too.
     let needs_login = needs_login.filter(|needs| *needs || options.client.cert.is_empty());
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |now| now.as_secs_f64());
-    let mut findings = judge(&seen, needs_login, now);
+    let mut findings = diagnose(&seen, needs_login, now);
     let is_guarded = needs_login == Some(true) || !options.client.cert.is_empty();
     findings.extend(open_to_clients(&seen, options, is_guarded).await);
     findings.sort_by_key(|finding| finding.severity);
@@ -52,7 +52,7 @@ pub async fn doctor(args: Doctor, options: &Options) -> Result<()> {
             json::object(&[
                 ("severity", json::string(&format!("{:?}", finding.severity).to_lowercase())),
                 ("what", json::string(&finding.what)),
-                ("cure", json::string(finding.cure)),
+                ("cure", json::string(finding.remedy)),
                 ("page", json::string(finding.page)),
             ])
         });
@@ -88,7 +88,7 @@ fn print(seen: &[Seen], findings: &[Finding]) {
             Severity::Advice => paint("1;36", "ADVICE "),
         };
         println!("\n{title}  {}", finding.what);
-        println!("         {}", finding.cure);
+        println!("         {}", finding.remedy);
         println!("         {}", paint("2", finding.page));
     }
 }

@@ -17,7 +17,7 @@ pub enum Severity {
 pub struct Finding {
     pub severity: Severity,
     pub what: String,
-    pub cure: &'static str,
+    pub remedy: &'static str,
     /// The page of the documentation about it.
     pub page: &'static str,
 }
@@ -31,8 +31,8 @@ impl Report {
         severity: Severity,
         page: &'static str,
         what: String,
-        cure: &'static str,
+        remedy: &'static str,
     ) {
-        self.0.push(Finding { severity, what, cure, page });
+        self.0.push(Finding { severity, what, remedy, page });
     }
 }

@@ -16,7 +16,7 @@ use std::io::Read;
 use std::time::Duration;
 
 /// The time in which one can still stop a deletion of two words, as in etcdctl.
-const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
+const CONFIRM_DELAY: Duration = Duration::from_secs(2);
 
 /// Prints a key, or the keys from KEY up to END.
 #[derive(Args)]
@@ -341,7 +341,7 @@ pub async fn del(args: Del, options: &Options) -> Result<()> {
              command within next 2 seconds to cancel. You can provide `--range` flag to avoid the \
              delay."
         );
-        tokio::time::sleep(SECOND_THOUGHTS).await;
+        tokio::time::sleep(CONFIRM_DELAY).await;
     }
     let answer = options.call(request).await?;
     let simple = || Texts::of(options.output, Texts::deletion, &answer);

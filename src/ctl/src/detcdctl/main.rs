@@ -7,14 +7,15 @@
 #[path = "../stdio.rs"]
 mod stdio;
 
-mod access;
 mod args;
+mod auth;
 mod availability;
 mod backup;
 #[path = "../backups/mod.rs"]
 mod backups;
 mod check;
 mod cluster;
+mod connect_failure;
 mod diagnosis;
 mod doctor;
 mod endpoint;
@@ -27,7 +28,6 @@ mod lease;
 mod lock;
 mod metrics;
 mod mirror;
-mod obstacle;
 mod options;
 mod output;
 mod peer_port;
@@ -140,11 +140,11 @@ enum Cli {
     #[command(subcommand)]
     Downgrade(cluster::Downgrade),
     #[command(subcommand)]
-    Auth(access::Auth),
+    Auth(auth::Auth),
     #[command(subcommand)]
-    User(access::User),
+    User(auth::User),
     #[command(subcommand)]
-    Role(access::Role),
+    Role(auth::Role),
     #[command(subcommand)]
     Check(check::Check),
     MakeMirror(mirror::MakeMirror),
@@ -208,9 +208,9 @@ async fn dispatch(cli: Cli, matches: &ArgMatches) -> Result<()> {
         Cli::Defrag(args) => endpoint::defrag(args, &options()?).await,
         Cli::MoveLeader(args) => cluster::move_leader(args, &options()?).await,
         Cli::Downgrade(args) => cluster::downgrade(args, &options()?).await,
-        Cli::Auth(args) => access::authentication(args, &options()?).await,
-        Cli::User(args) => access::user(args, &options()?).await,
-        Cli::Role(args) => access::role(args, &options()?).await,
+        Cli::Auth(args) => auth::authentication(args, &options()?).await,
+        Cli::User(args) => auth::user(args, &options()?).await,
+        Cli::Role(args) => auth::role(args, &options()?).await,
         Cli::Check(args) => check::check(args, &options()?).await,
         Cli::MakeMirror(args) => mirror::mirror(args, &options()?).await,
         Cli::Backup(args) => backup::backup(args, &options()?).await,

@@ -25,10 +25,10 @@ pub async fn open_to_clients(seen: &[Seen], options: &Options, is_guarded: bool)
         (url.as_str(), port.unwrap_or(Port::Unreachable))
     });
     let tried = join_all(tried).await;
-    let finding = |port, severity, what: &str, cure| {
+    let finding = |port, severity, what: &str, remedy| {
         let urls: Vec<&str> = tried.iter().filter(|one| one.1 == port).map(|one| one.0).collect();
         let what = format!("{what}: {}.", urls.join(", "));
-        (!urls.is_empty()).then_some(Finding { severity, what, cure, page: "docs/secure.md" })
+        (!urls.is_empty()).then_some(Finding { severity, what, remedy, page: "docs/secure.md" })
     };
     let how = if options.client.cert.is_empty() {
         "without a certificate"

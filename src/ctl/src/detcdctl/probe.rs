@@ -1,9 +1,9 @@
 //! Looks at all members of a cluster at once: their status, their metrics and their clocks. It
 //! needs no leader, and no more than one member that answers.
 
+use crate::connect_failure::ConnectFailure;
 use crate::failure::{Result, with_timeout};
 use crate::metrics::Metrics;
-use crate::obstacle::Obstacle;
 use crate::options::Options;
 use detcd_client::{Client, Connector, StatusPage};
 use detcd_proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
@@ -39,17 +39,17 @@ pub struct Answers {
 /// Why a member gave no answers.
 #[derive(Debug)]
 pub struct Unreached {
-    pub obstacle: Obstacle,
+    pub failure: ConnectFailure,
     pub text: String,
 }
 
 impl Seen {
     /// An address about which nothing is known.
-    pub fn unreached(address: &str, obstacle: Obstacle, text: &str) -> Seen {
+    pub fn unreached(address: &str, failure: ConnectFailure, text: &str) -> Seen {
         Seen {
             address: address.to_string(),
             member: None,
-            answers: Err(Unreached { obstacle, text: text.to_string() }),
+            answers: Err(Unreached { failure, text: text.to_string() }),
             page: None,
             metrics: None,
             clock_ahead: None,
@@ -151,24 +151,27 @@ async fn ask_member(member: &Member, options: &Options) -> Seen {
     let asked = member.client_ur_ls.iter().map(async |url| {
         let seen = match Connector::new(url, &options.client) {
             Ok(connector) => ask(&connector, options).await,
-            Err(error) => Seen::unreached(url, Obstacle::UnknownHost, &error.to_string()),
+            Err(error) => Seen::unreached(url, ConnectFailure::UnknownHost, &error.to_string()),
         };
         match seen.own_id().is_some_and(|id| id != member.id) {
-            true => Seen::unreached(url, Obstacle::OtherMember, "another member is at its URL"),
+            true => {
+                Seen::unreached(url, ConnectFailure::OtherMember, "another member is at its URL")
+            }
             false => seen,
         }
     });
     let asked = join_all(asked).await.into_iter();
     let best = asked.min_by_key(|one| (one.answers.is_err(), !one.responds()));
     let peer_urls = member.peer_ur_ls.join(",");
-    let unstarted = || Seen::unreached(&peer_urls, Obstacle::NotStarted, "it has not started yet");
+    let unstarted =
+        || Seen::unreached(&peer_urls, ConnectFailure::NotStarted, "it has not started yet");
     Seen { member: Some(member.clone()), ..best.unwrap_or_else(unstarted) }
 }
 
 async fn ask(connector: &Connector, options: &Options) -> Seen {
     let limit = options.client.command_timeout;
     let calls = async {
-        let failed = |text: String| Unreached { obstacle: Obstacle::of(&text), text };
+        let failed = |text: String| Unreached { failure: ConnectFailure::of(&text), text };
         with_timeout(limit, call(connector.address(), options)).await.map_err(|e| failed(e.text))
     };
     let status = async {
@@ -181,7 +184,7 @@ async fn ask(connector: &Connector, options: &Options) -> Seen {
             answers = &mut calls => (page.await, Some(answers)),
         };
         match (page.as_ref().and_then(StatusPage::refusal), answers) {
-            (Some(text), _) => (Err(Unreached { obstacle: Obstacle::NotServing, text }), page),
+            (Some(text), _) => (Err(Unreached { failure: ConnectFailure::NotServing, text }), page),
             (None, Some(answers)) => (answers, page),
             (None, None) => (calls.await, page),
         }

@@ -2,9 +2,9 @@
 
 use crate::args::exactly;
 use crate::backups::table::size;
+use crate::connect_failure::ConnectFailure;
 use crate::failure::{Failure, Result};
 use crate::metrics::{Histogram, Metrics};
-use crate::obstacle::Obstacle;
 use crate::options::Options;
 use crate::output::{Format, print};
 use crate::probe::{Seen, Unreached, look};
@@ -130,8 +130,10 @@ pub async fn top(args: Top, options: &Options) -> Result<()> {
 /// A member that refuses this user is not down.
 fn check_login(seen: &[Seen]) -> Result<()> {
     for one in seen {
-        if let Err(Unreached { obstacle: Obstacle::Login | Obstacle::Permission, text }) =
-            &one.answers
+        if let Err(Unreached {
+            failure: ConnectFailure::Login | ConnectFailure::Permission,
+            text,
+        }) = &one.answers
         {
             return Err(Failure::of(format!("{}: {text}; log in with --user", one.address)));
         }

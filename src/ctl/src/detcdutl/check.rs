@@ -2,7 +2,7 @@
 
 use clap::Args;
 use detcd_config::auth_token::AuthToken;
-use detcd_config::openings::openings;
+use detcd_config::security_warnings::security_warnings;
 use detcd_config::settings::{ConfigError, Start, load};
 use detcd_env::clock::{Clock, RealClock};
 use detcd_jwt::Jwt;
@@ -36,8 +36,8 @@ pub fn check(args: &Check) -> Result<(), String> {
     let now = RealClock::new().wall();
     check_files(&config, now)?;
     // Users are part of the data, which is not looked at here.
-    let open = openings(&config, None, shares_ca(&config.tls, now)?);
-    open.iter().for_each(|opening| println!("open     {opening}"));
+    let open = security_warnings(&config, None, shares_ca(&config.tls, now)?);
+    open.iter().for_each(|opened| println!("open     {opened}"));
     match open.len() {
         0 => {
             println!("ok       strangers find nothing open");

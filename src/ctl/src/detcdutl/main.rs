@@ -16,7 +16,7 @@ mod wal_dump;
 use backups::{Hashkv, Snapshot, WriteOut};
 use clap::{Parser, Subcommand};
 use detcd_env::real_disk::RealDisk;
-use detcd_storage::verify::{Looked, verify};
+use detcd_storage::verify::{FileReport, verify};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -98,19 +98,20 @@ fn backup(words: &[String]) -> Result<(), String> {
 }
 
 async fn verify_member(data_dir: &Path) -> Result<(), String> {
-    let looked = verify(&RealDisk::default(), data_dir).await.map_err(|error| error.to_string())?;
-    let mut damaged = 0;
-    for Looked { what, damage } in looked {
-        match damage {
+    let reports =
+        verify(&RealDisk::default(), data_dir).await.map_err(|error| error.to_string())?;
+    let mut corrupt = 0;
+    for FileReport { what, corruption } in reports {
+        match corruption {
             None => println!("ok       {what}"),
             Some(error) => {
-                damaged += 1;
+                corrupt += 1;
                 println!("DAMAGED  {what}: {error}");
             }
         }
     }
-    if damaged > 0 {
-        return Err(format!("{damaged} of them are damaged in {}", data_dir.display()));
+    if corrupt > 0 {
+        return Err(format!("{corrupt} of them are damaged in {}", data_dir.display()));
     }
     Ok(())
 }

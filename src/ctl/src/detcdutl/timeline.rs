@@ -5,9 +5,9 @@ use clap::Args;
 use detcd_env::real_disk::RealDisk;
 use detcd_timeline::fold::fold;
 use detcd_timeline::page::page;
+use detcd_timeline::recording::faults::{Cast, find_faults};
 use detcd_timeline::recording::merge::merge;
 use detcd_timeline::recording::read;
-use detcd_timeline::recording::trouble::{Cast, troubles};
 use detcd_timeline::story::story;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -33,7 +33,7 @@ pub struct Timeline {
 pub fn tell(args: &Timeline) -> Result<(), String> {
     let recordings = read(&RealDisk::default(), &args.recordings)?;
     let cast = Cast::of(&recordings);
-    let timeline = fold(&merge(&recordings, &cast, &troubles(&recordings, &cast)));
+    let timeline = fold(&merge(&recordings, &cast, &find_faults(&recordings, &cast)));
     let mut text = story(&timeline);
     if let Some(path) = &args.page {
         let shown = path.display();

@@ -48,7 +48,7 @@ pub struct Dump {
 /// # Errors
 /// The file and the offset of the first damage.
 pub fn dump(args: &Dump, format: &str) -> Result<(), String> {
-    let dir = place(args)?;
+    let dir = wal_dir(args)?;
     let (start, end) = (args.start_index, args.end_index);
     let mut printer = Printer {
         out: BufWriter::new(io::stdout().lock()),
@@ -87,7 +87,7 @@ pub fn dump(args: &Dump, format: &str) -> Result<(), String> {
 }
 
 /// The directory of the log.
-fn place(args: &Dump) -> Result<PathBuf, String> {
+fn wal_dir(args: &Dump) -> Result<PathBuf, String> {
     let dir = match &args.data_dir {
         Some(data_dir) => wal_location::find(&RealDisk::default(), &data_dir.join("member"))
             .map_err(|error| error.to_string())?,
@@ -155,27 +155,27 @@ impl<W: Write> Printer<W> {
         batch: u64,
         entry: &Entry,
     ) -> io::Result<()> {
-        let said = Said::of(entry);
+        let data = EntryData::of(entry);
         let kind = match entry.kind {
             EntryKind::Normal => "norm",
             EntryKind::ConfChange => "conf",
         };
         let (term, index, size) = (entry.term, entry.index, entry.data.len());
         if !self.is_json {
-            return writeln!(self.out, "{term:>6} {index:>10}  {kind:<5} {size:>9}  {said}");
+            return writeln!(self.out, "{term:>6} {index:>10}  {kind:<5} {size:>9}  {data}");
         }
         let mut line = json!({
             "type": kind, "term": term, "index": index, "size": size,
             "segment": segment.name.file_name(), "offset": offset, "batch": batch,
         });
-        match said {
-            Said::Nothing => {}
-            Said::Request { id, shown } => {
+        match data {
+            EntryData::Nothing => {}
+            EntryData::Request { id, shown } => {
                 line["id"] = format!("{id:x}").into();
                 line["request"] = shown.to_json();
             }
-            Said::Change(shown) => line["change"] = shown.to_json(),
-            Said::Unknown(error) => line["error"] = error.into(),
+            EntryData::Change(shown) => line["change"] = shown.to_json(),
+            EntryData::Unknown(error) => line["error"] = error.into(),
         }
         writeln!(self.out, "{line}")
     }
@@ -201,7 +201,7 @@ impl<W: Write> Printer<W> {
 }
 
 /// The decoded data of an entry.
-enum Said {
+enum EntryData {
     /// The empty entry with which a leader starts its term.
     Nothing,
     Request {
@@ -212,28 +212,28 @@ enum Said {
     Unknown(String),
 }
 
-impl Said {
-    fn of(entry: &Entry) -> Said {
-        let said = match entry.kind {
-            _ if entry.data.is_empty() => Ok(Said::Nothing),
+impl EntryData {
+    fn of(entry: &Entry) -> EntryData {
+        let data = match entry.kind {
+            _ if entry.data.is_empty() => Ok(EntryData::Nothing),
             EntryKind::Normal => try_decode(&entry.data).map(|decoded| {
                 let shown = decoded.op.as_ref().map_or(Shown::Fields(Vec::new()), request);
-                Said::Request { id: decoded.id, shown }
+                EntryData::Request { id: decoded.id, shown }
             }),
             EntryKind::ConfChange => raftpb::ConfChange::decode(entry.data.clone())
-                .map(|change| Said::Change(conf_change(&change))),
+                .map(|change| EntryData::Change(conf_change(&change))),
         };
-        said.unwrap_or_else(|error| Said::Unknown(error.to_string()))
+        data.unwrap_or_else(|error| EntryData::Unknown(error.to_string()))
     }
 }
 
-impl std::fmt::Display for Said {
+impl std::fmt::Display for EntryData {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Said::Nothing => f.write_str("(empty: a leader's first)"),
-            Said::Request { id, shown } => write!(f, "ID={id:x} {shown}"),
-            Said::Change(shown) => write!(f, "{shown}"),
-            Said::Unknown(error) => write!(f, "(does not decode: {error})"),
+            EntryData::Nothing => f.write_str("(empty: a leader's first)"),
+            EntryData::Request { id, shown } => write!(f, "ID={id:x} {shown}"),
+            EntryData::Change(shown) => write!(f, "{shown}"),
+            EntryData::Unknown(error) => write!(f, "(does not decode: {error})"),
         }
     }
 }

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Generous, because the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The output of `doctor`, and its exit code.
 fn diagnosis(endpoints: &str) -> (String, Option<i32>) {
@@ -29,7 +29,7 @@ fn finds(endpoints: &str, words: &str, mut work: impl FnMut()) -> String {
         if found.contains(words) {
             return found;
         }
-        assert!(begin.elapsed() < PATIENCE, "no {words:?} in\n{found}");
+        assert!(begin.elapsed() < TIMEOUT, "no {words:?} in\n{found}");
     }
 }
 
@@ -54,7 +54,7 @@ fn prepare(count: usize, flags: &[&str]) -> Cluster {
 fn start_all(cluster: &mut Cluster) {
     let count = cluster.members.len();
     (0..count).for_each(|index| cluster.spawn(index).expect("it starts"));
-    (0..count).for_each(|index| cluster.wait_ready(index, PATIENCE).expect("it serves"));
+    (0..count).for_each(|index| cluster.wait_ready(index, TIMEOUT).expect("it serves"));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_healthy_cluster_that_cannot_be_seen() {
     let program = Path::new(process::binary("detcd"));
     let secure = ours.start(program, 1, true).expect("a member starts");
     let url = secure.endpoints().remove(0);
-    let trust = |of: &Certificates| format!("--cacert={}", of.authority());
+    let trust = |of: &Certificates| format!("--cacert={}", of.ca());
     is_blind(&url, &trust(&others), "Name its CA with --cacert");
     is_blind(&url, &trust(&ours), "with --cert and --key");
     let foreign =
@@ -135,7 +135,7 @@ fn members_that_are_only_out_of_reach_from_here() {
         let hidden = format!("--advertise-client-urls=http://127.0.0.1:{}", index + 1);
         cluster.spawn_with(index, &[&hidden]).expect("it starts");
     }
-    (0..3).for_each(|index| cluster.wait_ready(index, PATIENCE).expect("it serves"));
+    (0..3).for_each(|index| cluster.wait_ready(index, TIMEOUT).expect("it serves"));
     let words = "But 3 of 3 voting members are in contact with each other";
     let found = finds(&cluster.endpoints()[0], words, || {});
     assert!(!found.contains("BROKEN") && !is_drastic(&found), "{found}");
@@ -157,7 +157,7 @@ fn the_first_member_after_a_power_cut_is_not_called_damaged() {
     let begin = Instant::now();
     let status = words("endpoint status --dial-timeout=200ms --command-timeout=1s");
     while !String::from_utf8_lossy(&run(&first, &status, "").stderr).contains(reason) {
-        assert!(begin.elapsed() < PATIENCE, "endpoint status gives no reason");
+        assert!(begin.elapsed() < TIMEOUT, "endpoint status gives no reason");
     }
     cluster.spawn(1).expect("it starts");
     finds(&all, "2 of 3 members answer", || {});
@@ -257,8 +257,8 @@ fn a_certificate_that_ends_soon() {
     let certificates = Certificates::valid_for(Some(time)).expect("certificates");
     let program = Path::new(process::binary("detcd"));
     let cluster = certificates.start(program, 1, false).expect("a member starts");
-    let authority = certificates.authority();
-    let doctor = ["doctor".to_string(), "--cacert".to_string(), authority];
+    let ca = certificates.ca();
+    let doctor = ["doctor".to_string(), "--cacert".to_string(), ca];
     let output = run(&cluster.endpoints()[0], &doctor, "");
     let found = String::from_utf8_lossy(&output.stdout);
     assert!(found.contains("WARNING  m0: a certificate ends in 5 days."), "{found}");

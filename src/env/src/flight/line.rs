@@ -3,7 +3,7 @@
 //! A line contains states, counts and durations, but no keys or values. Ids are hexadecimal
 //! strings, as everywhere else in detcd, because JSON numbers lose digits beyond 2^53.
 
-use crate::recorder::{RoleName, Standing};
+use crate::recorder::{Integrity, RoleName};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -94,17 +94,22 @@ pub enum What {
         term: u64,
     },
     /// The new standing of the state: trusted, unverified or quarantined.
-    Standing {
-        standing: String,
+    #[serde(rename = "standing")]
+    Integrity {
+        #[serde(rename = "standing")]
+        integrity: String,
         index: u64,
     },
     /// A run is damaged.
-    Damaged {
-        run: String,
+    #[serde(rename = "damaged")]
+    Corrupt {
+        #[serde(rename = "run")]
+        file: String,
     },
     /// An undamaged run has replaced the damaged one.
     Repaired {
-        run: String,
+        #[serde(rename = "run")]
+        file: String,
     },
     /// The recorder could not write for this long, and `lines` lines were lost.
     NotWritten {
@@ -172,18 +177,18 @@ pub fn role_text(role: RoleName) -> &'static str {
 }
 
 /// A standing as text.
-pub fn standing_text(standing: Standing) -> &'static str {
-    match standing {
-        Standing::Trusted => "trusted",
-        Standing::Unverified => "unverified",
-        Standing::Quarantined => "quarantined",
+pub fn integrity_text(integrity: Integrity) -> &'static str {
+    match integrity {
+        Integrity::Trusted => "trusted",
+        Integrity::Unverified => "unverified",
+        Integrity::Quarantined => "quarantined",
     }
 }
 
-/// The inverse of [`standing_text`].
-pub fn standing_of(text: &str) -> Option<Standing> {
-    let all = [Standing::Trusted, Standing::Unverified, Standing::Quarantined];
-    all.into_iter().find(|standing| standing_text(*standing) == text)
+/// The inverse of [`integrity_text`].
+pub fn integrity_of(text: &str) -> Option<Integrity> {
+    let all = [Integrity::Trusted, Integrity::Unverified, Integrity::Quarantined];
+    all.into_iter().find(|integrity| integrity_text(*integrity) == text)
 }
 
 /// The inverse of [`role_text`].

@@ -13,11 +13,11 @@
 pub mod line;
 pub mod ring;
 
-use crate::aside;
 use crate::clock::{Clock, Mono};
 use crate::disk::Disk;
 use crate::recorder::{Event, Recorder};
-use line::{FORMAT, Line, RoundTrips, Summary, What, Writer, id_text, role_text, standing_text};
+use crate::spawn_blocking;
+use line::{FORMAT, Line, RoundTrips, Summary, What, Writer, id_text, integrity_text, role_text};
 use ring::Ring;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -56,8 +56,8 @@ impl Recording {
         bytes: u64,
     ) -> Recording {
         let recorder = FlightRecorder::new(clock, writer);
-        let pen = recorder.clone();
-        let writing = tokio::spawn(async move { pen.write(disk, &dir, bytes).await });
+        let output = recorder.clone();
+        let writing = tokio::spawn(async move { output.write(disk, &dir, bytes).await });
         Recording { recorder, writing }
     }
 
@@ -147,7 +147,7 @@ impl FlightRecorder {
 
     /// Writes the recorded lines into a ring of about `bytes` in `dir`, until `finish` is called.
     pub async fn write(self: Arc<Self>, disk: Arc<dyn Disk>, dir: &Path, bytes: u64) {
-        let mut pen = Pen { ring: Some(Ring::new(disk, dir, bytes)), failed: None };
+        let mut output = Output { ring: Some(Ring::new(disk, dir, bytes)), failed: None };
         let mut due = self.clock.now() + PERIOD;
         let mut offset = self.wall_offset();
         loop {
@@ -162,7 +162,7 @@ impl FlightRecorder {
                 () = self.queued.notified() => {}
             }
             let last = self.state().finishing;
-            pen.write(&self).await;
+            output.write(&self).await;
             if last {
                 return;
             }
@@ -207,13 +207,13 @@ impl FlightRecorder {
 }
 
 /// Writes the lines, and remembers since when the disk has refused them.
-struct Pen {
+struct Output {
     /// `None` while the blocking pool uses it.
     ring: Option<Ring>,
     failed: Option<(Mono, String)>,
 }
 
-impl Pen {
+impl Output {
     /// Writes the queued lines. Afterwards it reports if the disk was too slow or refused them.
     async fn write(&mut self, recorder: &FlightRecorder) {
         let (lines, lost) = {
@@ -229,10 +229,10 @@ impl Pen {
             text.push_str(&recorder.line(what).to_text());
         }
         lines.iter().for_each(|line| text.push_str(&line.to_text()));
-        let opening = recorder.line(What::Segment(recorder.writer.clone())).to_text();
+        let header = recorder.line(What::Segment(recorder.writer.clone())).to_text();
         let Some(mut ring) = self.ring.take() else { return };
-        let (ring, written) = aside(move || {
-            let written = ring.append(text.as_bytes(), || opening.into_bytes());
+        let (ring, written) = spawn_blocking(move || {
+            let written = ring.append(text.as_bytes(), || header.into_bytes());
             (ring, written)
         })
         .await;
@@ -296,7 +296,7 @@ impl Recorder for FlightRecorder {
                 changed.then(|| What::Vote { term: *term, vote: id_text(*vote) })
             }
             Event::Rewritten { .. } => None,
-            told => said(told),
+            other => to_line(other),
         };
         if let Some(what) = what {
             self.queue(&mut state, what);
@@ -305,7 +305,7 @@ impl Recorder for FlightRecorder {
 }
 
 /// The line for an event that is written at once.
-fn said(event: &Event) -> Option<What> {
+fn to_line(event: &Event) -> Option<What> {
     Some(match event {
         Event::Recovered { member, term, last_index, commit, applied, .. } => What::Start {
             member: id_text(*member),
@@ -328,16 +328,16 @@ fn said(event: &Event) -> Option<What> {
             What::Checkpoint { index: *index, took_us: micros(*took) }
         }
         Event::Installed { index, term, .. } => What::Installed { index: *index, term: *term },
-        Event::Standing { standing, index } => {
-            What::Standing { standing: standing_text(*standing).to_string(), index: *index }
+        Event::Integrity { integrity, index } => {
+            What::Integrity { integrity: integrity_text(*integrity).to_string(), index: *index }
         }
-        Event::Damaged { run } => What::Damaged { run: id_text(*run) },
-        Event::RunRepaired { run } => What::Repaired { run: id_text(*run) },
+        Event::Corrupt { file } => What::Corrupt { file: id_text(*file) },
+        Event::FileRepaired { file } => What::Repaired { file: id_text(*file) },
         Event::Stopped { reason } => What::Stop { reason: reason.clone() },
         Event::Proposed { .. }
         | Event::RoundTrip { .. }
         | Event::Committed { .. }
-        | Event::NeedsLevel { .. }
+        | Event::NeedsFeatureVersion { .. }
         | Event::Applied { .. }
         | Event::Persisted { .. }
         | Event::SyncStalled { .. }

@@ -36,10 +36,10 @@ impl Ring {
     ///
     /// # Errors
     /// When the file system returns an error. The next call then starts a new segment.
-    pub fn append(&mut self, lines: &[u8], opening: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
+    pub fn append(&mut self, lines: &[u8], header: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
         let is_full = |(_, len): &(Arc<dyn File>, u64)| *len >= self.segment_bytes;
         if self.open.as_ref().is_none_or(is_full) {
-            self.begin_segment(&opening())?;
+            self.begin_segment(&header())?;
         }
         let Some((file, len)) = self.open.take() else {
             return Err(io::Error::other("a segment was just begun"));
@@ -49,7 +49,7 @@ impl Ring {
         Ok(())
     }
 
-    fn begin_segment(&mut self, opening: &[u8]) -> io::Result<()> {
+    fn begin_segment(&mut self, header: &[u8]) -> io::Result<()> {
         self.open = None;
         self.disk.create_dir_all(&self.dir)?;
         let numbers = self.numbers()?;
@@ -59,8 +59,8 @@ impl Ring {
             self.disk.remove(&self.path(old))?;
         }
         let file = self.disk.create(&self.path(self.number))?;
-        file.write_at(0, opening)?;
-        self.open = Some((file, opening.len() as u64));
+        file.write_at(0, header)?;
+        self.open = Some((file, header.len() as u64));
         Ok(())
     }
 

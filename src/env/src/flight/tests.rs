@@ -148,8 +148,8 @@ async fn what_a_full_disk_cost_is_said_once_there_is_room_again() {
             setup.tick().await;
             setup.disk.heal();
             setup.tick().await;
-            let told = setup.written(|what| matches!(what, What::NotWritten { .. })).await;
-            let What::NotWritten { lines, for_us, .. } = told else { unreachable!() };
+            let other = setup.written(|what| matches!(what, What::NotWritten { .. })).await;
+            let What::NotWritten { lines, for_us, .. } = other else { unreachable!() };
             assert!(lines >= 2 && for_us >= 1_000_000, "{lines} lines, {for_us} us");
         })
         .await;

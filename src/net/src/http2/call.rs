@@ -51,7 +51,7 @@ impl Call {
     }
 
     /// Sends a whole answer whose headers and trailers are already encoded.
-    pub async fn answer(&self, headers: &[u8], data: Vec<u8>, trailers: &[u8]) {
+    pub async fn respond_encoded(&self, headers: &[u8], data: Vec<u8>, trailers: &[u8]) {
         {
             let mut session = lock(&self.session);
             session.send_headers(self.id, headers, false);

@@ -87,13 +87,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         let mut memory = [MaybeUninit::uninit(); TURN_BYTES];
         let mut buffer = ReadBuf::uninit(&mut memory);
         let ended = loop {
-            let room = buffer.remaining();
-            if room == 0 {
+            let space = buffer.remaining();
+            if space == 0 {
                 cx.waker().wake_by_ref();
                 break Poll::Pending;
             }
             match Pin::new(&mut self.socket).poll_read(cx, &mut buffer) {
-                Poll::Ready(Ok(())) if buffer.remaining() < room => {}
+                Poll::Ready(Ok(())) if buffer.remaining() < space => {}
                 other => break other,
             }
         };

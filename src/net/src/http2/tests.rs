@@ -40,7 +40,7 @@ impl Calls for Echo {
                 return call.ended().await;
             }
             if head.method == "PUT" {
-                return call.answer(b"\x88", "answer".into(), b"").await;
+                return call.respond_encoded(b"\x88", "answer".into(), b"").await;
             }
             let mut response = Response::new(body);
             *response.headers_mut() = head.headers;
@@ -256,8 +256,8 @@ async fn a_request_may_come_byte_by_byte_with_padding_and_trailers() {
 async fn a_few_bytes_that_decode_to_long_headers_get_status_431() {
     let mut raw = Raw::new().await;
     let bomb = [POST, b"\x40\x01a\x7e", &[b'x'; 0x7e], &[0xbe; 16_000]].concat();
-    let answer = raw.send(&[frame(HEADERS, WHOLE, 1, &bomb)]).await;
-    assert_eq!(answer, [frame(HEADERS, WHOLE, 1, b"\x20\0\x07:status\x03431")]);
+    let response = raw.send(&[frame(HEADERS, WHOLE, 1, &bomb)]).await;
+    assert_eq!(response, [frame(HEADERS, WHOLE, 1, b"\x20\0\x07:status\x03431")]);
     let next = raw.send(&[frame(HEADERS, WHOLE, 3, &[POST, b"\xbe"].concat())]).await;
     assert!(next[0].ends_with(&[b'x'; 0x7e]), "the table has the field of the refused request");
 }
@@ -393,8 +393,8 @@ async fn a_graceful_shutdown_answers_the_requests_that_were_on_their_way() {
     let told = raw.send(&[open(1), frame(PING, ACK, 0, &told[1][9..]), open(3)]).await;
     assert_eq!(told[..2], [go_away(1), reset(3, Code::RefusedStream)]);
     assert!(!raw.is_closed());
-    let answer = raw.send(&[frame(DATA, END_STREAM, 1, b"x")]).await;
-    assert_eq!(data_frames(&answer), [(1, 1), (1, 0)]);
+    let response = raw.send(&[frame(DATA, END_STREAM, 1, b"x")]).await;
+    assert_eq!(data_frames(&response), [(1, 1), (1, 0)]);
     assert!(raw.is_closed());
 }
 

@@ -46,7 +46,7 @@ impl Trusted {
 
 /// Where trust comes from.
 #[derive(Debug)]
-enum Authorities {
+enum CaSource {
     /// Any server is accepted: `--peer-auto-tls` has no authorities.
     None,
     /// Those of the system, as in Go. They are read when the first certificate is judged, because
@@ -58,7 +58,7 @@ enum Authorities {
 /// What the certificate of the other side must meet.
 #[derive(Debug)]
 pub struct Checks {
-    authorities: Authorities,
+    cas: CaSource,
     revoked: Option<Reloaded<BTreeSet<Vec<u8>>>>,
     /// Common names, or URIs such as SPIFFE ids.
     allowed_names: Vec<String>,
@@ -72,14 +72,14 @@ impl Checks {
             true => ("--peer-trusted-ca-file", "--peer-crl-file"),
             false => ("--trusted-ca-file", "--client-crl-file"),
         };
-        let authorities = if !settings.trusted_ca_file.is_empty() {
+        let cas = if !settings.trusted_ca_file.is_empty() {
             let file = settings.trusted_ca_file.clone().into();
             let read = |files: &[Vec<u8>]| Trusted::new(certificate::read_all(&files[0])?);
-            Authorities::File(Arc::new(Reloaded::new(ca, vec![file], read)?))
+            CaSource::File(Arc::new(Reloaded::new(ca, vec![file], read)?))
         } else if settings.auto && is_of_members {
-            Authorities::None
+            CaSource::None
         } else {
-            Authorities::System(Mutex::default())
+            CaSource::System(Mutex::default())
         };
         let revoked = (!settings.crl_file.is_empty()).then(|| {
             let file = settings.crl_file.clone().into();
@@ -89,7 +89,7 @@ impl Checks {
             ServerName::try_from(name.clone()).map_err(|_| format!("{name:?} is no host name"))
         };
         Ok(Checks {
-            authorities,
+            cas,
             revoked: revoked.transpose()?,
             allowed_names: settings.allowed_names.clone(),
             allowed_hostnames: settings
@@ -102,17 +102,17 @@ impl Checks {
 
     /// The file of authorities, if there is one.
     pub fn file(&self) -> Option<&Arc<Reloaded<Trusted>>> {
-        match &self.authorities {
-            Authorities::File(file) => Some(file),
-            Authorities::None | Authorities::System(_) => None,
+        match &self.cas {
+            CaSource::File(file) => Some(file),
+            CaSource::None | CaSource::System(_) => None,
         }
     }
 
     fn trusted(&self) -> Result<Option<Arc<Trusted>>, Error> {
-        match &self.authorities {
-            Authorities::None => Ok(None),
-            Authorities::File(file) => Ok(Some(file.current())),
-            Authorities::System(read) => {
+        match &self.cas {
+            CaSource::None => Ok(None),
+            CaSource::File(file) => Ok(Some(file.current())),
+            CaSource::System(read) => {
                 let mut read = read.lock().expect("no holder panics and goes on");
                 if read.is_none() {
                     *read = Some(Arc::new(Trusted::of_system().map_err(refusal)?));

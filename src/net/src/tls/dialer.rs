@@ -186,7 +186,7 @@ impl Service<Uri> for Connector {
         let this = self.clone();
         Box::pin(async move {
             let stream = this.connect().await?;
-            Ok(TokioIo::new(Called { stream, by: this, has_answered: false }))
+            Ok(TokioIo::new(Called { stream, by: this, has_responded: false }))
         })
     }
 }
@@ -262,7 +262,7 @@ impl Connector {
 pub struct Called {
     stream: Stream,
     by: Connector,
-    has_answered: bool,
+    has_responded: bool,
 }
 
 impl AsyncRead for Called {
@@ -274,10 +274,10 @@ impl AsyncRead for Called {
         let this = &mut *self;
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut this.stream).poll_read(cx, buffer));
-        if !this.has_answered {
+        if !this.has_responded {
             match &read {
                 Ok(()) if buffer.filled().len() > before => {
-                    this.has_answered = true;
+                    this.has_responded = true;
                     this.by.failures().remove(&this.by.url.text);
                 }
                 Err(error) if is_of_tls(error) => this.by.note(reason(error)),

@@ -38,11 +38,11 @@ impl Server {
         let builder = ServerConfig::builder_with_provider(provider::chosen(all));
         let builder = builder.with_protocol_versions(&provider::versions(all));
         let builder = builder.map_err(|error| error.to_string())?;
-        let judge: Arc<dyn ClientCertVerifier> = match port.asks_for_certificates() {
+        let verifier: Arc<dyn ClientCertVerifier> = match port.asks_for_certificates() {
             true => checks.clone(),
             false => WebPkiClientVerifier::no_client_auth(),
         };
-        let mut config = builder.with_client_cert_verifier(judge).with_cert_resolver(identity);
+        let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(identity);
         // A client that offers neither gets the version that its first bytes show.
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});

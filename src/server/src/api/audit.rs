@@ -131,10 +131,10 @@ impl Record {
     pub async fn complete(&mut self, who: &Identity, handle: &Handle) {
         self.by(who);
         let shared = handle.shared();
-        let is_unknown = |name: &Arc<str>| shared.state().access.fingerprint_of(name).is_none();
+        let is_unknown = |name: &Arc<str>| shared.state().auth.fingerprint_of(name).is_none();
         self.is_unknown_user = self.user.as_ref().is_some_and(is_unknown);
         let Some((id, written)) = self.subject.lease else { return };
-        if !self.audit.rules.are_about_keys() || shared.state().access.is_user(who).is_err() {
+        if !self.audit.rules.are_about_keys() || shared.state().auth.is_user(who).is_err() {
             return;
         }
         // Keys may have been attached through another member. If this fails, so does the call.

@@ -1,6 +1,6 @@
 //! The Auth service: users, roles, permissions and tokens.
 
-use crate::api::front::Front;
+use crate::api::interceptor::Interceptor;
 use crate::metrics::Call;
 use crate::service::handle::{Caller, Handle};
 use base64::Engine;
@@ -9,7 +9,7 @@ use detcd_proto::etcdserverpb as api;
 use detcd_proto::etcdserverpb::auth_server::Auth;
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
-use detcd_state::auth::users::Access;
+use detcd_state::auth::users::AuthStore;
 use tonic::{Request, Response, Status};
 
 const SERVICE: &str = "etcdserverpb.Auth";
@@ -26,21 +26,21 @@ macro_rules! auth_service {
             $($name:ident: $call:literal, $request:ident => $response:ident, $check:ident;)*
         }
         reads {
-            $($read:ident: $read_call:literal, $asked:ident => $answer:ident, $work:ident;)*
+            $($read:ident: $read_call:literal, $asked:ident => $reply:ident, $work:ident;)*
         }
     ) => {
         pub struct AuthService {
-            front: Front,
+            interceptor: Interceptor,
             $($name: Call,)*
             $($read: Call,)*
         }
 
         impl AuthService {
-            pub fn new(front: Front) -> AuthService {
+            pub fn new(interceptor: Interceptor) -> AuthService {
                 AuthService {
-                    $($name: front.call(SERVICE, $call),)*
-                    $($read: front.call(SERVICE, $read_call),)*
-                    front,
+                    $($name: interceptor.call(SERVICE, $call),)*
+                    $($read: interceptor.call(SERVICE, $read_call),)*
+                    interceptor,
                 }
             }
         }
@@ -51,28 +51,28 @@ macro_rules! auth_service {
                 &self,
                 request: Request<api::$request>,
             ) -> Result<Response<api::$response>, Status> {
-                let handle = &self.front.handle;
+                let handle = &self.interceptor.handle;
                 let work = async move |caller: Caller, request| {
                     handle.check_voter()?;
                     // Before a password is hashed, which takes long.
                     handle.check_admin(&caller).await?;
                     let op = $check(handle, request).await?;
-                    let header = handle.change_access(&caller, op).await?;
+                    let header = handle.change_auth(&caller, op).await?;
                     Ok(api::$response { header: Some(header) })
                 };
-                self.front.unary(&self.$name, request, work).await
+                self.interceptor.unary(&self.$name, request, work).await
             })*
 
             $(async fn $read(
                 &self,
                 request: Request<api::$asked>,
-            ) -> Result<Response<api::$answer>, Status> {
-                let handle = &self.front.handle;
+            ) -> Result<Response<api::$reply>, Status> {
+                let handle = &self.interceptor.handle;
                 let work = async move |caller: Caller, request| {
                     handle.check_voter()?;
                     $work(handle, caller, request).await
                 };
-                self.front.unary(&self.$read, request, work).await
+                self.interceptor.unary(&self.$read, request, work).await
             })*
         }
     };
@@ -201,9 +201,9 @@ async fn status(
     caller: Caller,
     _: api::AuthStatusRequest,
 ) -> Result<api::AuthStatusResponse, Error> {
-    handle.check(&caller, |judge| judge.check(&Needs::Nothing)).await?;
-    let read = |access: &Access| Ok((access.is_enabled(), access.revision()));
-    let (enabled, auth_revision) = handle.read_access(read).await?;
+    handle.check(&caller, |authorizer| authorizer.check(&Needs::Nothing)).await?;
+    let read = |auth: &AuthStore| Ok((auth.is_enabled(), auth.revision()));
+    let (enabled, auth_revision) = handle.read_auth(read).await?;
     Ok(api::AuthStatusResponse { header: Some(handle.header()), enabled, auth_revision })
 }
 
@@ -221,7 +221,7 @@ async fn user(
     caller: Caller,
     request: api::AuthUserGetRequest,
 ) -> Result<api::AuthUserGetResponse, Error> {
-    let roles = handle.read_access(|access| access.roles_of(&caller.who, &request.name)).await?;
+    let roles = handle.read_auth(|auth| auth.roles_of(&caller.who, &request.name)).await?;
     Ok(api::AuthUserGetResponse { header: Some(handle.header()), roles })
 }
 
@@ -230,7 +230,7 @@ async fn users(
     caller: Caller,
     _: api::AuthUserListRequest,
 ) -> Result<api::AuthUserListResponse, Error> {
-    let users = handle.read_access(|access| access.is_admin(&caller.who).map(|()| access.users()));
+    let users = handle.read_auth(|auth| auth.is_admin(&caller.who).map(|()| auth.users()));
     Ok(api::AuthUserListResponse { users: users.await?, header: Some(handle.header()) })
 }
 
@@ -239,7 +239,7 @@ async fn role(
     caller: Caller,
     request: api::AuthRoleGetRequest,
 ) -> Result<api::AuthRoleGetResponse, Error> {
-    let read = handle.read_access(|access| access.permissions_of(&caller.who, &request.role));
+    let read = handle.read_auth(|auth| auth.permissions_of(&caller.who, &request.role));
     Ok(api::AuthRoleGetResponse { perm: read.await?, header: Some(handle.header()) })
 }
 
@@ -248,6 +248,6 @@ async fn roles(
     caller: Caller,
     _: api::AuthRoleListRequest,
 ) -> Result<api::AuthRoleListResponse, Error> {
-    let roles = handle.read_access(|access| access.is_admin(&caller.who).map(|()| access.roles()));
+    let roles = handle.read_auth(|auth| auth.is_admin(&caller.who).map(|()| auth.roles()));
     Ok(api::AuthRoleListResponse { roles: roles.await?, header: Some(handle.header()) })
 }

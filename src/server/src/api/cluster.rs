@@ -1,6 +1,6 @@
 //! The Cluster service: lists, adds, removes, updates and promotes members.
 
-use crate::api::front::Front;
+use crate::api::interceptor::Interceptor;
 use crate::metrics::Call;
 use crate::service::handle::Caller;
 use detcd_config::url::Url;
@@ -15,7 +15,7 @@ use detcd_proto::etcdserverpb::{
 use tonic::{Request, Response, Status};
 
 pub struct ClusterService {
-    front: Front,
+    interceptor: Interceptor,
     list: Call,
     add: Call,
     remove: Call,
@@ -24,15 +24,15 @@ pub struct ClusterService {
 }
 
 impl ClusterService {
-    pub fn new(front: Front) -> ClusterService {
-        let call = |name| front.call("etcdserverpb.Cluster", name);
+    pub fn new(interceptor: Interceptor) -> ClusterService {
+        let call = |name| interceptor.call("etcdserverpb.Cluster", name);
         ClusterService {
             list: call("MemberList"),
             add: call("MemberAdd"),
             remove: call("MemberRemove"),
             update: call("MemberUpdate"),
             promote: call("MemberPromote"),
-            front,
+            interceptor,
         }
     }
 }
@@ -62,13 +62,13 @@ impl Cluster for ClusterService {
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         let work = |caller: Caller, request: MemberListRequest| async move {
-            self.front.handle.check_voter()?;
+            self.interceptor.handle.check_voter()?;
             let (header, members) =
-                self.front.handle.members(&caller, request.linearizable).await?;
+                self.interceptor.handle.members(&caller, request.linearizable).await?;
             let members = members.iter().map(shown).collect();
             Ok(MemberListResponse { header: Some(header), members })
         };
-        self.front.unary(&self.list, request, work).await
+        self.interceptor.unary(&self.list, request, work).await
     }
 
     async fn member_add(
@@ -76,14 +76,14 @@ impl Cluster for ClusterService {
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
         let work = |caller: Caller, request: MemberAddRequest| async move {
-            let handle = &self.front.handle;
+            let handle = &self.interceptor.handle;
             let urls = check_urls(&request.peer_ur_ls)?;
             let (member, members) = handle.member_add(&caller, urls, request.is_learner).await?;
             let members = members.iter().map(shown).collect();
             let header = Some(handle.cluster_header());
             Ok(MemberAddResponse { header, member: Some(shown(&member)), members })
         };
-        self.front.unary(&self.add, request, work).await
+        self.interceptor.unary(&self.add, request, work).await
     }
 
     async fn member_remove(
@@ -91,12 +91,12 @@ impl Cluster for ClusterService {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let work = |caller: Caller, request: MemberRemoveRequest| async move {
-            let handle = &self.front.handle;
+            let handle = &self.interceptor.handle;
             let members = handle.member_remove(&caller, request.id).await?;
             let members = members.iter().map(shown).collect();
             Ok(MemberRemoveResponse { header: Some(handle.cluster_header()), members })
         };
-        self.front.unary(&self.remove, request, work).await
+        self.interceptor.unary(&self.remove, request, work).await
     }
 
     async fn member_update(
@@ -104,7 +104,7 @@ impl Cluster for ClusterService {
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let work = |caller: Caller, request: MemberUpdateRequest| async move {
-            let handle = &self.front.handle;
+            let handle = &self.interceptor.handle;
             handle.check_admin(&caller).await?;
             // etcd first checks whether the member exists.
             let is_known = || handle.shared().state().members.get(request.id).is_some();
@@ -114,7 +114,7 @@ impl Cluster for ClusterService {
             let members = members.iter().map(shown).collect();
             Ok(MemberUpdateResponse { header: Some(handle.cluster_header()), members })
         };
-        self.front.unary(&self.update, request, work).await
+        self.interceptor.unary(&self.update, request, work).await
     }
 
     async fn member_promote(
@@ -122,12 +122,12 @@ impl Cluster for ClusterService {
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         let work = |caller: Caller, request: MemberPromoteRequest| async move {
-            let handle = &self.front.handle;
+            let handle = &self.interceptor.handle;
             let members = handle.member_promote(&caller, request.id).await?;
             let members = members.iter().map(shown).collect();
             Ok(MemberPromoteResponse { header: Some(handle.cluster_header()), members })
         };
-        self.front.unary(&self.promote, request, work).await
+        self.interceptor.unary(&self.promote, request, work).await
     }
 }
 

@@ -1,10 +1,10 @@
 //! The Election service: the first key in the queue of a name is the leader.
 
 use super::lock::session_lease;
-use crate::api::front::Front;
+use crate::api::interceptor::Interceptor;
 use crate::metrics::Call;
 use crate::service::handle::{Caller, Handle};
-use crate::service::place::Place;
+use crate::service::queue_key::QueueKey;
 use crate::service::recipes::queue_prefix;
 use bytes::Bytes;
 use detcd_proto::error::Error;
@@ -18,7 +18,7 @@ use detcd_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use detcd_state::apply::permission::Judge;
+use detcd_state::apply::permission::Authorizer;
 use futures::stream::{BoxStream, StreamExt};
 use prost::Message;
 use tonic::{Request, Response, Status};
@@ -30,7 +30,7 @@ const NO_LEADER: &str = "election: no leader";
 const MISSING_LEADER_KEY: &str = "\"leader\" field must be provided";
 
 pub struct ElectionService {
-    front: Front,
+    interceptor: Interceptor,
     campaign: Call,
     proclaim: Call,
     leader: Call,
@@ -39,15 +39,15 @@ pub struct ElectionService {
 }
 
 impl ElectionService {
-    pub fn new(front: Front) -> ElectionService {
-        let call = |name| front.call("v3electionpb.Election", name);
+    pub fn new(interceptor: Interceptor) -> ElectionService {
+        let call = |name| interceptor.call("v3electionpb.Election", name);
         ElectionService {
             campaign: call("Campaign"),
             proclaim: call("Proclaim"),
             leader: call("Leader"),
             observe: call("Observe"),
             resign: call("Resign"),
-            front,
+            interceptor,
         }
     }
 }
@@ -64,15 +64,15 @@ async fn campaign(
     let lease = lease.map_err(to_status)?;
     let entered = handle.take_turn_with(caller, &prefix, lease, value, on_wait).await;
     let entered = entered.map_err(to_status)?.ok_or_else(|| Status::unknown(NOT_LEADER))?;
-    let (header, place) = (entered.header, entered.place);
-    let leader = LeaderKey { name, key: place.key, rev: place.revision, lease };
+    let (header, queue_key) = (entered.header, entered.queue_key);
+    let leader = LeaderKey { name, key: queue_key.key, rev: queue_key.revision, lease };
     Ok(CampaignResponse { header: Some(header), leader: Some(leader) })
 }
 
 /// The place in the queue that belongs to a leader key.
-fn place_of(leader: Option<LeaderKey>) -> Result<(Place, i64), Status> {
+fn queue_key_of(leader: Option<LeaderKey>) -> Result<(QueueKey, i64), Status> {
     let leader = leader.ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
-    Ok((Place { key: leader.key, revision: leader.rev }, leader.lease))
+    Ok((QueueKey { key: leader.key, revision: leader.rev }, leader.lease))
 }
 
 #[tonic::async_trait]
@@ -81,44 +81,44 @@ impl Election for ElectionService {
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        let handle = &self.front.handle;
-        let record_wait = self.front.wait_recorder(&self.campaign, &request);
+        let handle = &self.interceptor.handle;
+        let record_wait = self.interceptor.wait_recorder(&self.campaign, &request);
         let work = move |caller: Caller, request| async move {
             campaign(handle, &caller, request, || record_wait(&caller.who)).await
         };
-        self.front.unary_status(&self.campaign, request, work).await
+        self.interceptor.unary_status(&self.campaign, request, work).await
     }
 
     async fn proclaim(
         &self,
         request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = async move |caller: Caller, request: ProclaimRequest| {
-            let (place, lease) = place_of(request.leader)?;
-            let lease = session_lease(handle, &caller, lease, (&place.key, &[])).await;
+            let (queue_key, lease) = queue_key_of(request.leader)?;
+            let lease = session_lease(handle, &caller, lease, (&queue_key.key, &[])).await;
             let lease = lease.map_err(to_status)?;
-            let proclaimed = handle.proclaim(&caller, &place, request.value, lease).await;
+            let proclaimed = handle.proclaim(&caller, &queue_key, request.value, lease).await;
             match proclaimed.map_err(to_status)? {
                 (true, header) => Ok(ProclaimResponse { header: Some(header) }),
                 (false, _) => Err(Status::unknown(NOT_LEADER)),
             }
         };
-        self.front.unary_status(&self.proclaim, request, work).await
+        self.interceptor.unary_status(&self.proclaim, request, work).await
     }
 
     async fn leader(
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = async move |caller: Caller, request: LeaderRequest| {
             let prefix = queue_prefix(&request.name);
             let found = handle.first_in_queue(&caller, &prefix).await.map_err(to_status)?;
             let kv = found.kvs.into_iter().next().ok_or_else(|| Status::unknown(NO_LEADER))?;
             Ok(LeaderResponse { header: found.header, kv: Some(kv) })
         };
-        self.front.unary_status(&self.leader, request, work).await
+        self.interceptor.unary_status(&self.leader, request, work).await
     }
 
     type ObserveStream = BoxStream<'static, Result<LeaderResponse, Status>>;
@@ -129,12 +129,15 @@ impl Election for ElectionService {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let open = |caller: Caller, request: LeaderRequest| async move {
             let prefix = queue_prefix(&request.name);
-            let checked = self.front.handle.check(&caller, |judge| may_observe(judge, &prefix));
+            let checked = self
+                .interceptor
+                .handle
+                .check(&caller, |authorizer| may_observe(authorizer, &prefix));
             checked.await.map_err(to_status)?;
             Ok((caller.for_long(), prefix))
         };
-        let (caller, prefix) = self.front.open_stream(&self.observe, request, open).await?;
-        let handle = self.front.handle.clone();
+        let (caller, prefix) = self.interceptor.open_stream(&self.observe, request, open).await?;
+        let handle = self.interceptor.handle.clone();
         let ended = Ended(self.observe.clone());
         ended.0.begin();
         let observer = Observer { handle, caller, prefix, leader: None, ended };
@@ -155,13 +158,13 @@ impl Election for ElectionService {
         &self,
         request: Request<ResignRequest>,
     ) -> Result<Response<ResignResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = async move |caller: Caller, request: ResignRequest| {
-            let (place, _) = place_of(request.leader)?;
-            let header = handle.leave(&caller, &place).await.map_err(to_status)?;
+            let (queue_key, _) = queue_key_of(request.leader)?;
+            let header = handle.leave(&caller, &queue_key).await.map_err(to_status)?;
             Ok(ResignResponse { header: Some(header) })
         };
-        self.front.unary_status(&self.resign, request, work).await
+        self.interceptor.unary_status(&self.resign, request, work).await
     }
 }
 
@@ -180,12 +183,12 @@ struct Observer {
     caller: Caller,
     prefix: Bytes,
     /// The last reported leader, and the revision up to which its values were reported.
-    leader: Option<(Place, i64)>,
+    leader: Option<(QueueKey, i64)>,
     ended: Ended,
 }
 
-fn may_observe(judge: &Judge, prefix: &[u8]) -> Result<(), Error> {
-    judge.access.may_read(judge.who, prefix, &prefix_end(prefix))
+fn may_observe(authorizer: &Authorizer, prefix: &[u8]) -> Result<(), Error> {
+    authorizer.auth.may_read(authorizer.who, prefix, &prefix_end(prefix))
 }
 
 impl Observer {
@@ -194,15 +197,15 @@ impl Observer {
         let prefix = self.prefix.clone();
         tokio::select! {
             biased;
-            refusal = handle.refused(&who, |judge| may_observe(judge, &prefix)) => Err(refusal),
+            refusal = handle.refused(&who, |authorizer| may_observe(authorizer, &prefix)) => Err(refusal),
             next = self.next() => next,
         }
     }
 
     /// The next value of a leader.
     async fn next(&mut self) -> Result<LeaderResponse, Error> {
-        if let Some((place, seen)) = self.leader.take()
-            && let Some((header, kv)) = self.announcement(&place.key, seen + 1).await?
+        if let Some((queue_key, seen)) = self.leader.take()
+            && let Some((header, kv)) = self.announcement(&queue_key.key, seen + 1).await?
         {
             let seen = kv.mod_revision;
             return Ok(self.report(header, kv, seen));
@@ -253,8 +256,8 @@ impl Observer {
 
     /// Reports a leader. `seen` is the revision up to which its values are known.
     fn report(&mut self, header: ResponseHeader, kv: KeyValue, seen: i64) -> LeaderResponse {
-        let place = Place { key: kv.key.clone(), revision: kv.create_revision };
-        self.leader = Some((place, seen));
+        let queue_key = QueueKey { key: kv.key.clone(), revision: kv.create_revision };
+        self.leader = Some((queue_key, seen));
         LeaderResponse { header: Some(header), kv: Some(kv) }
     }
 }

@@ -1,6 +1,6 @@
 //! The gRPC health service: whether this server accepts requests.
 
-use crate::api::front::Front;
+use crate::api::interceptor::Interceptor;
 use crate::member::state::Calls;
 use crate::metrics::Call;
 use crate::service::handle::Handle;
@@ -11,15 +11,15 @@ use futures::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
 pub struct HealthService {
-    front: Front,
+    interceptor: Interceptor,
     check: Call,
     watch: Call,
 }
 
 impl HealthService {
-    pub fn new(front: Front) -> HealthService {
-        let call = |name| front.call("grpc.health.v1.Health", name);
-        HealthService { check: call("Check"), watch: call("Watch"), front }
+    pub fn new(interceptor: Interceptor) -> HealthService {
+        let call = |name| interceptor.call("grpc.health.v1.Health", name);
+        HealthService { check: call("Check"), watch: call("Watch"), interceptor }
     }
 }
 
@@ -28,7 +28,7 @@ fn is_known(request: &HealthCheckRequest) -> bool {
     request.service.is_empty()
 }
 
-fn answer(status: ServingStatus) -> HealthCheckResponse {
+fn to_response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status as i32 }
 }
 
@@ -45,14 +45,14 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = async move |_, request| {
             if !is_known(&request) {
                 return Err(Status::not_found("unknown service"));
             }
-            Ok(answer(status_of(handle)))
+            Ok(to_response(status_of(handle)))
         };
-        self.front.unary_status(&self.check, request, work).await
+        self.interceptor.unary_status(&self.check, request, work).await
     }
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
@@ -65,16 +65,16 @@ impl Health for HealthService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         self.watch.begin();
         self.watch.end(0);
-        let handle = self.front.handle.clone();
+        let handle = self.interceptor.handle.clone();
         if !is_known(request.get_ref()) {
-            let unknown = stream::iter([Ok(answer(ServingStatus::ServiceUnknown))]);
+            let unknown = stream::iter([Ok(to_response(ServingStatus::ServiceUnknown))]);
             let closing = async move { handle.shared().closing().await };
             return Ok(Response::new(unknown.chain(stream::pending().take_until(closing)).boxed()));
         }
-        let first = answer(status_of(&handle));
+        let first = to_response(status_of(&handle));
         let stopped = stream::once(async move {
             handle.shared().closing().await;
-            Ok(answer(ServingStatus::NotServing))
+            Ok(to_response(ServingStatus::NotServing))
         });
         Ok(Response::new(stream::iter([Ok(first)]).chain(stopped).boxed()))
     }

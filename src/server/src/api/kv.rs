@@ -1,7 +1,7 @@
 //! The KV service: reads, writes, transactions and compaction.
 
 use crate::api::audit::subject::Audited;
-use crate::api::front::Front;
+use crate::api::interceptor::Interceptor;
 use crate::metrics::Call;
 use crate::service::handle::{Caller, Handle};
 use detcd_proto::error::Error;
@@ -25,7 +25,7 @@ const FIRST_CHUNK_KEYS: usize = 10;
 const CHUNK_KEYS_MAX: usize = 10_000;
 
 pub struct KvService {
-    pub front: Front,
+    pub interceptor: Interceptor,
     range: Call,
     range_stream: Call,
     put: Call,
@@ -35,8 +35,8 @@ pub struct KvService {
 }
 
 impl KvService {
-    pub fn new(front: Front) -> KvService {
-        let call = |name| front.call("etcdserverpb.KV", name);
+    pub fn new(interceptor: Interceptor) -> KvService {
+        let call = |name| interceptor.call("etcdserverpb.KV", name);
         KvService {
             range: call("Range"),
             range_stream: call("RangeStream"),
@@ -44,17 +44,17 @@ impl KvService {
             delete_range: call("DeleteRange"),
             txn: call("Txn"),
             compact: call("Compact"),
-            front,
+            interceptor,
         }
     }
 
     async fn frequent<T: Frequent>(
         &self,
         request: Request<T>,
-    ) -> Result<Response<T::Answer>, Status> {
-        let handle = &self.front.handle;
+    ) -> Result<Response<T::Response>, Status> {
+        let handle = &self.interceptor.handle;
         let work = |caller, request: T| async move { request.serve(handle, &caller).await };
-        self.front.unary(T::counters(self), request, work).await
+        self.interceptor.unary(T::counters(self), request, work).await
     }
 
     async fn open_stream(
@@ -71,11 +71,11 @@ impl KvService {
                 },
             ));
         }
-        let handle = self.front.handle.clone();
+        let handle = self.interceptor.handle.clone();
         if request.count_only {
             // A stream with a single answer, which holds only the number of keys.
             let count = handle.range(&caller, request).await.map_err(to_status)?;
-            return Ok(stream::iter([answer(count)]).boxed());
+            return Ok(stream::iter([to_response(count)]).boxed());
         }
         let (cursor, header) = handle.open_range(&caller, &request).await.map_err(to_status)?;
         Ok(Chunks {
@@ -95,18 +95,18 @@ impl KvService {
 
 /// The request of a frequent call, which can be served without the gRPC library (`http/unary.rs`).
 pub trait Frequent: Message + Default + Audited {
-    type Answer: Message + 'static;
+    type Response: Message + 'static;
 
     fn counters(kv: &KvService) -> &Call;
     fn serve(
         self,
         handle: &Handle,
         caller: &Caller,
-    ) -> impl Future<Output = Result<Self::Answer, Error>> + Send;
+    ) -> impl Future<Output = Result<Self::Response, Error>> + Send;
 }
 
 impl Frequent for RangeRequest {
-    type Answer = RangeResponse;
+    type Response = RangeResponse;
 
     fn counters(kv: &KvService) -> &Call {
         &kv.range
@@ -119,7 +119,7 @@ impl Frequent for RangeRequest {
 }
 
 impl Frequent for PutRequest {
-    type Answer = PutResponse;
+    type Response = PutResponse;
 
     fn counters(kv: &KvService) -> &Call {
         &kv.put
@@ -135,7 +135,7 @@ impl Frequent for PutRequest {
 }
 
 impl Frequent for TxnRequest {
-    type Answer = TxnResponse;
+    type Response = TxnResponse;
 
     fn counters(kv: &KvService) -> &Call {
         &kv.txn
@@ -192,7 +192,7 @@ impl Chunks {
                     if let Some(kvs) = self.waiting.replace(chunk) {
                         let chunk = RangeResponse { kvs, ..Default::default() };
                         self.call.sent(chunk.encoded_len());
-                        return Some(answer(chunk));
+                        return Some(to_response(chunk));
                     }
                 }
                 Ok(None) => return Some(self.last()),
@@ -211,7 +211,7 @@ impl Chunks {
         };
         self.call.sent(last.encoded_len());
         self.call.end(0);
-        answer(last)
+        to_response(last)
     }
 
     fn fail(&mut self, error: Error) -> Result<RangeStreamResponse, Status> {
@@ -222,7 +222,7 @@ impl Chunks {
     }
 }
 
-fn answer(response: RangeResponse) -> Result<RangeStreamResponse, Status> {
+fn to_response(response: RangeResponse) -> Result<RangeStreamResponse, Status> {
     Ok(RangeStreamResponse { range_response: Some(response) })
 }
 
@@ -244,7 +244,7 @@ impl Kv for KvService {
         self.range_stream.begin();
         self.range_stream.received(request.get_ref().encoded_len());
         let open = |caller, request| self.open_stream(caller, request);
-        let opened = self.front.open_stream(&self.range_stream, request, open).await;
+        let opened = self.interceptor.open_stream(&self.range_stream, request, open).await;
         if let Err(status) = &opened {
             self.range_stream.end(status.code() as i32);
         }
@@ -259,9 +259,9 @@ impl Kv for KvService {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = async move |caller, request| handle.delete_range(&caller, request).await;
-        self.front.unary(&self.delete_range, request, work).await
+        self.interceptor.unary(&self.delete_range, request, work).await
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
@@ -272,10 +272,10 @@ impl Kv for KvService {
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = |caller: Caller, request: CompactionRequest| async move {
             handle.compact(&caller, request).await
         };
-        self.front.unary(&self.compact, request, work).await
+        self.interceptor.unary(&self.compact, request, work).await
     }
 }

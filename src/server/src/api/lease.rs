@@ -1,7 +1,7 @@
 //! The Lease service.
 
 use crate::api::audit::Origin;
-use crate::api::front::{Front, proof, split};
+use crate::api::interceptor::{Interceptor, proof, split};
 use crate::metrics::Call;
 use crate::service::handle::{Caller, Handle};
 use detcd_proto::etcdserverpb::lease_server::Lease;
@@ -19,10 +19,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// The most keep-alives of one stream that are processed at once. The answers are in the order of
 /// the requests.
-const KEEP_ALIVES_UNDER_WAY: usize = 256;
+const ALIVES_UNDER_WAY: usize = 256;
 
 pub struct LeaseService {
-    front: Front,
+    interceptor: Interceptor,
     grant: Call,
     revoke: Call,
     keep_alive: Call,
@@ -31,15 +31,15 @@ pub struct LeaseService {
 }
 
 impl LeaseService {
-    pub fn new(front: Front) -> LeaseService {
-        let call = |name| front.call("etcdserverpb.Lease", name);
+    pub fn new(interceptor: Interceptor) -> LeaseService {
+        let call = |name| interceptor.call("etcdserverpb.Lease", name);
         LeaseService {
             grant: call("LeaseGrant"),
             revoke: call("LeaseRevoke"),
             keep_alive: call("LeaseKeepAlive"),
             time_to_live: call("LeaseTimeToLive"),
             leases: call("LeaseLeases"),
-            front,
+            interceptor,
         }
     }
 }
@@ -50,18 +50,18 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = async move |caller, request| handle.lease_grant(&caller, request).await;
-        self.front.unary(&self.grant, request, work).await
+        self.interceptor.unary(&self.grant, request, work).await
     }
 
     async fn lease_revoke(
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = async move |caller, request| handle.lease_revoke(&caller, request).await;
-        self.front.unary(&self.revoke, request, work).await
+        self.interceptor.unary(&self.revoke, request, work).await
     }
 
     type LeaseKeepAliveStream = BoxStream<'static, Result<LeaseKeepAliveResponse, Status>>;
@@ -70,47 +70,48 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (front, call) = (self.front.clone(), self.keep_alive.clone());
+        let (interceptor, call) = (self.interceptor.clone(), self.keep_alive.clone());
         let (proof, origin) = (proof(&request), Origin::of(&request));
         let (head, requests) = split(request);
-        let caller = self.front.open_stream(&call, head, |caller, ()| async { Ok(caller) }).await?;
-        let stream = Arc::new(KeepAlives { front, call, caller, proof, origin });
-        let handle = self.front.handle.clone();
+        let caller =
+            self.interceptor.open_stream(&call, head, |caller, ()| async { Ok(caller) }).await?;
+        let stream = Arc::new(KeepAlives { interceptor, call, caller, proof, origin });
+        let handle = self.interceptor.handle.clone();
         let stopping = handle.clone();
         let ended = Ended(self.keep_alive.clone());
         ended.0.begin();
         let failures = &handle.metrics().server_stream_failures_total;
         let failures = failures.with_label_values(&["receive", "lease-keepalive"]);
-        let answers = until_closing(requests, stopping)
+        let responses = until_closing(requests, stopping)
             .map(move |request| keep_alive(stream.clone(), request))
-            .buffered(KEEP_ALIVES_UNDER_WAY)
-            .inspect(move |answer| match answer {
-                Ok(answer) => {
+            .buffered(ALIVES_UNDER_WAY)
+            .inspect(move |response| match response {
+                Ok(response) => {
                     // A request contains only the id, so its size can be computed from the answer.
-                    ended.0.received(LeaseKeepAliveRequest { id: answer.id }.encoded_len());
-                    ended.0.sent(answer.encoded_len());
+                    ended.0.received(LeaseKeepAliveRequest { id: response.id }.encoded_len());
+                    ended.0.sent(response.encoded_len());
                 }
                 Err(_) => failures.inc(),
             });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = async move |caller, request| handle.lease_time_to_live(&caller, request).await;
-        self.front.unary(&self.time_to_live, request, work).await
+        self.interceptor.unary(&self.time_to_live, request, work).await
     }
 
     async fn lease_leases(
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = async move |caller, _| handle.lease_leases(&caller).await;
-        self.front.unary(&self.leases, request, work).await
+        self.interceptor.unary(&self.leases, request, work).await
     }
 }
 
@@ -141,7 +142,7 @@ impl Drop for Ended {
 
 /// What the keep-alives of one stream share.
 struct KeepAlives {
-    front: Front,
+    interceptor: Interceptor,
     call: Call,
     caller: Caller,
     proof: Proof,
@@ -154,7 +155,7 @@ async fn keep_alive(
     stream: Arc<KeepAlives>,
     request: Result<LeaseKeepAliveRequest, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
-    let (request, handle) = (request?, &stream.front.handle);
+    let (request, handle) = (request?, &stream.interceptor.handle);
     let (id, header) = (request.id, Some(handle.header()));
     // The stream may be older than the newest permissions.
     let caller = Caller { who: handle.identify(&stream.proof), ..stream.caller };
@@ -162,7 +163,7 @@ async fn keep_alive(
     // Renewals are too frequent to be recorded, unless they fail.
     if let Err(refusal) = &renewed
         && let Some(mut record) =
-            stream.front.record(&stream.call, &request, || stream.origin.clone())
+            stream.interceptor.record(&stream.call, &request, || stream.origin.clone())
     {
         record.by(&caller.who);
         record.end(Some(refusal));

@@ -1,6 +1,6 @@
 //! The Lock service: the first key in the queue of a name holds the lock.
 
-use crate::api::front::Front;
+use crate::api::interceptor::Interceptor;
 use crate::metrics::Call;
 use crate::service::handle::{Caller, Handle};
 use crate::service::recipes::queue_prefix;
@@ -20,15 +20,15 @@ pub const SESSION_TTL_SECS: i64 = 60;
 const SESSION_EXPIRED: &str = "mutex: session is expired";
 
 pub struct LockService {
-    front: Front,
+    interceptor: Interceptor,
     lock: Call,
     unlock: Call,
 }
 
 impl LockService {
-    pub fn new(front: Front) -> LockService {
-        let call = |name| front.call("v3lockpb.Lock", name);
-        LockService { lock: call("Lock"), unlock: call("Unlock"), front }
+    pub fn new(interceptor: Interceptor) -> LockService {
+        let call = |name| interceptor.call("v3lockpb.Lock", name);
+        LockService { lock: call("Lock"), unlock: call("Unlock"), interceptor }
     }
 }
 
@@ -43,7 +43,9 @@ pub async fn session_lease(
     if lease != 0 {
         return Ok(lease);
     }
-    handle.check(caller, |judge| judge.access.may_read(judge.who, key, range_end)).await?;
+    handle
+        .check(caller, |authorizer| authorizer.auth.may_read(authorizer.who, key, range_end))
+        .await?;
     let request = LeaseGrantRequest { ttl: SESSION_TTL_SECS, id: 0 };
     Ok(handle.lease_grant(caller, request).await?.id)
 }
@@ -60,30 +62,30 @@ async fn lock(
     let entered = handle.take_turn_with(caller, &prefix, lease, Bytes::new(), on_wait).await;
     let entered = entered.map_err(to_status)?;
     let entered = entered.ok_or_else(|| Status::unknown(SESSION_EXPIRED))?;
-    Ok(LockResponse { header: Some(entered.header), key: entered.place.key })
+    Ok(LockResponse { header: Some(entered.header), key: entered.queue_key.key })
 }
 
 #[tonic::async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let handle = &self.front.handle;
-        let record_wait = self.front.wait_recorder(&self.lock, &request);
+        let handle = &self.interceptor.handle;
+        let record_wait = self.interceptor.wait_recorder(&self.lock, &request);
         let work = move |caller: Caller, request| async move {
             lock(handle, &caller, request, || record_wait(&caller.who)).await
         };
-        self.front.unary_status(&self.lock, request, work).await
+        self.interceptor.unary_status(&self.lock, request, work).await
     }
 
     async fn unlock(
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        let handle = &self.front.handle;
+        let handle = &self.interceptor.handle;
         let work = async move |caller: Caller, request: UnlockRequest| {
             let request = DeleteRangeRequest { key: request.key, ..Default::default() };
             let response = handle.delete_range(&caller, request).await.map_err(to_status)?;
             Ok(UnlockResponse { header: response.header })
         };
-        self.front.unary_status(&self.unlock, request, work).await
+        self.interceptor.unary_status(&self.unlock, request, work).await
     }
 }

@@ -1,6 +1,6 @@
 //! The Maintenance service: status, alarms, hashes, backups, leadership transfers and downgrades.
 
-use crate::api::front::Front;
+use crate::api::interceptor::Interceptor;
 use crate::metrics::Call;
 use crate::service::backup::{Piece, Pieces};
 use crate::service::handle::{Caller, Handle};
@@ -24,7 +24,7 @@ const BACKUP_VERSION: &str = "3.5.0";
 const HASH_STEP_RECORDS: usize = 2_000;
 
 pub struct MaintenanceService {
-    front: Front,
+    interceptor: Interceptor,
     alarm: Call,
     status: Call,
     defragment: Call,
@@ -36,8 +36,8 @@ pub struct MaintenanceService {
 }
 
 impl MaintenanceService {
-    pub fn new(front: Front) -> MaintenanceService {
-        let call = |name| front.call("etcdserverpb.Maintenance", name);
+    pub fn new(interceptor: Interceptor) -> MaintenanceService {
+        let call = |name| interceptor.call("etcdserverpb.Maintenance", name);
         MaintenanceService {
             alarm: call("Alarm"),
             status: call("Status"),
@@ -47,7 +47,7 @@ impl MaintenanceService {
             snapshot: call("Snapshot"),
             move_leader: call("MoveLeader"),
             downgrade: call("Downgrade"),
-            front,
+            interceptor,
         }
     }
 }
@@ -65,7 +65,7 @@ struct SnapshotSession {
 impl SnapshotSession {
     async fn next(mut self) -> Option<(Result<SnapshotResponse, Status>, SnapshotSession)> {
         let piece = self.pieces.recv().await.filter(|_| self.code == 0)?;
-        let is_permitted = self.handle.shared().state().access.is_admin(&self.caller.who);
+        let is_permitted = self.handle.shared().state().auth.is_admin(&self.caller.who);
         let response = match is_permitted.and(piece) {
             Ok(Piece { remaining, bytes }) => {
                 // Without a header, as in etcd.
@@ -152,19 +152,20 @@ impl Maintenance for MaintenanceService {
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
         let work = |caller: Caller, request: AlarmRequest| async move {
-            self.front.handle.check_voter()?;
-            self.front.handle.alarm(&caller, request).await
+            self.interceptor.handle.check_voter()?;
+            self.interceptor.handle.alarm(&caller, request).await
         };
-        self.front.unary(&self.alarm, request, work).await
+        self.interceptor.unary(&self.alarm, request, work).await
     }
 
     async fn status(
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        let work =
-            |caller: Caller, _: StatusRequest| async move { self.front.handle.status(&caller) };
-        self.front.unary(&self.status, request, work).await
+        let work = |caller: Caller, _: StatusRequest| async move {
+            self.interceptor.handle.status(&caller)
+        };
+        self.interceptor.unary(&self.status, request, work).await
     }
 
     /// Does nothing: files are written once and merged in the background, so there is no
@@ -174,19 +175,19 @@ impl Maintenance for MaintenanceService {
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
         let work = |caller: Caller, _: DefragmentRequest| async move {
-            self.front.handle.check_voter()?;
-            self.front.handle.check_admin(&caller).await?;
+            self.interceptor.handle.check_voter()?;
+            self.interceptor.handle.check_admin(&caller).await?;
             Ok(DefragmentResponse::default())
         };
-        self.front.unary(&self.defragment, request, work).await
+        self.interceptor.unary(&self.defragment, request, work).await
     }
 
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         let work = |caller: Caller, _: HashRequest| async move {
-            self.front.handle.check_voter()?;
-            self.front.handle.hash(&caller).await
+            self.interceptor.handle.check_voter()?;
+            self.interceptor.handle.hash(&caller).await
         };
-        self.front.unary(&self.hash, request, work).await
+        self.interceptor.unary(&self.hash, request, work).await
     }
 
     async fn hash_kv(
@@ -194,11 +195,11 @@ impl Maintenance for MaintenanceService {
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
         let work = |caller: Caller, request: HashKvRequest| async move {
-            self.front.handle.check_voter()?;
-            self.front.handle.check_admin(&caller).await?;
-            hash_kv(&self.front.handle, request.revision).await
+            self.interceptor.handle.check_voter()?;
+            self.interceptor.handle.check_admin(&caller).await?;
+            hash_kv(&self.interceptor.handle, request.revision).await
         };
-        self.front.unary(&self.hash_kv, request, work).await
+        self.interceptor.unary(&self.hash_kv, request, work).await
     }
 
     async fn snapshot(
@@ -206,12 +207,15 @@ impl Maintenance for MaintenanceService {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let open = |caller: Caller, _| async move {
-            Ok((self.front.handle.backup(&caller).await.map_err(to_status)?, caller.for_long()))
+            Ok((
+                self.interceptor.handle.backup(&caller).await.map_err(to_status)?,
+                caller.for_long(),
+            ))
         };
-        let (pieces, caller) = self.front.open_stream(&self.snapshot, request, open).await?;
+        let (pieces, caller) = self.interceptor.open_stream(&self.snapshot, request, open).await?;
         self.snapshot.begin();
         self.snapshot.received(0);
-        let handle = self.front.handle.clone();
+        let handle = self.interceptor.handle.clone();
         let session =
             SnapshotSession { handle, caller, pieces, call: self.snapshot.clone(), code: 0 };
         Ok(Response::new(futures::stream::unfold(session, SnapshotSession::next).boxed()))
@@ -222,9 +226,9 @@ impl Maintenance for MaintenanceService {
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let work = |caller: Caller, request: MoveLeaderRequest| async move {
-            move_leader(&self.front.handle, &caller, request.target_id).await
+            move_leader(&self.interceptor.handle, &caller, request.target_id).await
         };
-        self.front.unary(&self.move_leader, request, work).await
+        self.interceptor.unary(&self.move_leader, request, work).await
     }
 
     async fn downgrade(
@@ -232,9 +236,9 @@ impl Maintenance for MaintenanceService {
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
         let work = |caller: Caller, request: DowngradeRequest| async move {
-            self.front.handle.check_voter()?;
-            self.front.handle.downgrade(&caller, &request).await
+            self.interceptor.handle.check_voter()?;
+            self.interceptor.handle.downgrade(&caller, &request).await
         };
-        self.front.unary(&self.downgrade, request, work).await
+        self.interceptor.unary(&self.downgrade, request, work).await
     }
 }

@@ -9,8 +9,8 @@ pub mod audit;
 pub mod auth;
 pub mod cluster;
 pub mod election;
-pub mod front;
 pub mod health;
+pub mod interceptor;
 pub mod kv;
 pub mod lease;
 pub mod lock;
@@ -21,8 +21,8 @@ pub mod watch;
 use crate::api::auth::AuthService;
 use crate::api::cluster::ClusterService;
 use crate::api::election::ElectionService;
-use crate::api::front::Front;
 use crate::api::health::HealthService;
+use crate::api::interceptor::Interceptor;
 use crate::api::kv::KvService;
 use crate::api::lease::LeaseService;
 use crate::api::lock::LockService;
@@ -59,17 +59,17 @@ pub async fn serve_clients(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
     let bytes = max_message_bytes(&handle);
-    let front = Front::new(handle);
+    let interceptor = Interceptor::new(handle);
     // The types of these services differ between the two builds, so none is named here.
-    let kv = KvServer::new(KvService::new(front.clone()));
-    let cluster = ClusterServer::new(ClusterService::new(front.clone()));
-    let maintenance = MaintenanceServer::new(MaintenanceService::new(front.clone()));
-    let auth = AuthServer::new(AuthService::new(front.clone()));
-    let watch = WatchServer::new(WatchService::new(front.clone()));
-    let lease = LeaseServer::new(LeaseService::new(front.clone()));
-    let lock = LockServer::new(LockService::new(front.clone()));
-    let election = ElectionServer::new(ElectionService::new(front.clone()));
-    let health = HealthServer::new(HealthService::new(front));
+    let kv = KvServer::new(KvService::new(interceptor.clone()));
+    let cluster = ClusterServer::new(ClusterService::new(interceptor.clone()));
+    let maintenance = MaintenanceServer::new(MaintenanceService::new(interceptor.clone()));
+    let auth = AuthServer::new(AuthService::new(interceptor.clone()));
+    let watch = WatchServer::new(WatchService::new(interceptor.clone()));
+    let lease = LeaseServer::new(LeaseService::new(interceptor.clone()));
+    let lock = LockServer::new(LockService::new(interceptor.clone()));
+    let election = ElectionServer::new(ElectionService::new(interceptor.clone()));
+    let health = HealthServer::new(HealthService::new(interceptor));
     tonic::transport::Server::builder()
         .add_service(kv.max_decoding_message_size(bytes))
         .add_service(cluster.max_decoding_message_size(bytes))

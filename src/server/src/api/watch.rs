@@ -1,7 +1,7 @@
 //! The Watch service: a stream of requests in, and a stream of responses out.
 
 use crate::api::audit::Origin;
-use crate::api::front::{Front, proof, split};
+use crate::api::interceptor::{Interceptor, proof, split};
 use crate::metrics::Call;
 use crate::service::handle::Caller;
 use crate::service::watch_stream::WatchSession;
@@ -18,14 +18,14 @@ use std::task::{Context, Poll, ready};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 pub struct WatchService {
-    front: Front,
+    interceptor: Interceptor,
     watch: Call,
 }
 
 impl WatchService {
-    pub fn new(front: Front) -> WatchService {
-        let watch = front.call("etcdserverpb.Watch", "Watch");
-        WatchService { front, watch }
+    pub fn new(interceptor: Interceptor) -> WatchService {
+        let watch = interceptor.call("etcdserverpb.Watch", "Watch");
+        WatchService { interceptor, watch }
     }
 }
 
@@ -37,21 +37,22 @@ impl Watch for WatchService {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Responses>, Status> {
-        let (front, proof, origin) = (self.front.clone(), proof(&request), Origin::of(&request));
+        let (interceptor, proof, origin) =
+            (self.interceptor.clone(), proof(&request), Origin::of(&request));
         let (head, requests) = split(request);
         let open = |caller: Caller, ()| async move {
-            self.front.handle.watch(caller.require_leader).map_err(to_status)
+            self.interceptor.handle.watch(caller.require_leader).map_err(to_status)
         };
-        let session = self.front.open_stream(&self.watch, head, open).await?;
+        let session = self.interceptor.open_stream(&self.watch, head, open).await?;
         self.watch.begin();
         let requests = Some(requests);
-        let failures = &self.front.handle.metrics().server_stream_failures_total;
+        let failures = &self.interceptor.handle.metrics().server_stream_failures_total;
         let failures = failures.with_label_values(&["receive", "watch"]);
         let call = self.watch.clone();
         // Unless the stream ends otherwise.
         let code = Code::Cancelled as i32;
         Ok(Response::new(Responses {
-            front,
+            interceptor,
             proof,
             origin,
             session,
@@ -66,7 +67,7 @@ impl Watch for WatchService {
 /// The responses of one stream. Requests are read only when a response is polled. So a single task
 /// does both, and the server stops reading requests from a client that does not read responses.
 pub struct Responses {
-    front: Front,
+    interceptor: Interceptor,
     /// Each new watcher is judged by what the client is permitted then.
     proof: Proof,
     origin: Origin,
@@ -99,8 +100,8 @@ impl Responses {
         self.call.received(request.encoded_len());
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                let record = self.front.record(&self.call, &create, || self.origin.clone());
-                let who = self.front.handle.identify(&self.proof);
+                let record = self.interceptor.record(&self.call, &create, || self.origin.clone());
+                let who = self.interceptor.handle.identify(&self.proof);
                 let refusal = self.session.create(&who, &create).map(to_status);
                 if let Some(mut record) = record {
                     record.by(&who);

@@ -20,11 +20,11 @@ pub async fn run(handle: Handle, name: String, client_urls: Vec<String>) {
         if handle.has_leader() {
             // A proposal that is lost with its leader would delay the clients for a whole request
             // timeout. It can be repeated safely, so it gets a shorter timeout.
-            let patience = 2 * handle.shared().election_timeout;
+            let timeout = 2 * handle.shared().election_timeout;
             tokio::select! {
                 biased;
                 () = publish(&handle, &name, &client_urls) => {}
-                () = handle.shared().env.clock.sleep(patience) => {}
+                () = handle.shared().env.clock.sleep(timeout) => {}
             }
         }
         handle.shared().env.clock.sleep(POLL).await;
@@ -74,8 +74,8 @@ fn is_known(handle: &Handle, name: &str, client_urls: &[String]) -> bool {
 async fn publish(handle: &Handle, name: &str, client_urls: &[String]) {
     let undecided = handle.shared().state().members.cluster_version().is_empty();
     if undecided && handle.view().is_leader {
-        let level = handle.common_level().await;
-        let version = ClusterVersion { version: CLUSTER_VERSION.to_string(), level };
+        let feature_version = handle.common_feature_version().await;
+        let version = ClusterVersion { version: CLUSTER_VERSION.to_string(), feature_version };
         // If this fails, the caller's loop tries again.
         let _again = handle.propose_own(Op::ClusterVersion(version)).await;
     }

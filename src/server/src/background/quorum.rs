@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// How long there may be no leader before it is logged, in election timeouts. An ordinary election
 /// is over by then.
-const PATIENCE_ELECTIONS: u32 = 3;
+const TIMEOUT_ELECTIONS: u32 = 3;
 /// The time between two log lines.
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -16,8 +16,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 pub async fn run(handle: Handle) {
     let shared = handle.shared();
     let clock = &shared.env.clock;
-    let patience = PATIENCE_ELECTIONS * shared.election_timeout;
-    let mut report_at = clock.now() + patience;
+    let timeout = TIMEOUT_ELECTIONS * shared.election_timeout;
+    let mut report_at = clock.now() + timeout;
     let (mut had_leader, mut is_reported) = (false, false);
     while shared.stop_reason().is_none() {
         let now = clock.now();
@@ -26,7 +26,7 @@ pub async fn run(handle: Handle) {
                 tracing::info!(leader = shared.named(handle.view().leader), "there is a quorum");
             }
             (had_leader, is_reported) = (true, false);
-            report_at = now + patience;
+            report_at = now + timeout;
         } else if now >= report_at && !shared.is_removed() {
             tracing::warn!("{}", missing(&handle, had_leader));
             is_reported = true;

@@ -18,7 +18,7 @@ use crate::member::event::Event;
 use crate::member::shared::Shared;
 use crate::service::handle::Handle;
 use crate::transport::streams::{NO_STATE, Peers};
-use detcd_env::recorder::Standing;
+use detcd_env::recorder::Integrity;
 use detcd_env::yield_now;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
@@ -58,7 +58,7 @@ pub enum Verdict {
     /// A majority of the voters has the same state as this member.
     Sound,
     /// A majority of the voters agrees on another state. These members have it.
-    Damaged(Vec<NodeId>),
+    Corrupt(Vec<NodeId>),
     /// No state can get a majority, whatever the missing answers are.
     NoMajority,
     /// Too few members have answered.
@@ -67,17 +67,17 @@ pub enum Verdict {
 
 /// Judges this member by the voters' hashes at one index. `own` is `None` if it is known to be
 /// damaged.
-pub fn judge(
+pub fn verdict_of(
     voters: &[NodeId],
     me: NodeId,
     own: Option<u64>,
-    answers: &BTreeMap<NodeId, u64>,
+    responses: &BTreeMap<NodeId, u64>,
 ) -> Verdict {
     let majority = voters.len() / 2 + 1;
     let mut unknown = 0;
     let mut groups: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
     for voter in voters {
-        let hash = if *voter == me { own } else { answers.get(voter).copied() };
+        let hash = if *voter == me { own } else { responses.get(voter).copied() };
         match hash {
             Some(hash) => groups.entry(hash).or_default().push(*voter),
             None if *voter == me => {}
@@ -87,7 +87,7 @@ pub fn judge(
     if let Some((hash, agreeing)) = groups.iter().find(|(_, group)| group.len() >= majority) {
         return match own == Some(*hash) {
             true => Verdict::Sound,
-            false => Verdict::Damaged(agreeing.clone()),
+            false => Verdict::Corrupt(agreeing.clone()),
         };
     }
     let most = groups.values().map(Vec::len).max().unwrap_or(0);
@@ -95,10 +95,10 @@ pub fn judge(
 }
 
 /// An index at which hashes are compared, and the answers so far.
-struct Question {
+struct Comparison {
     index: Index,
     own: u64,
-    answers: BTreeMap<NodeId, u64>,
+    responses: BTreeMap<NodeId, u64>,
     rounds: u32,
     /// The value of `Shared::swaps` for the state that the question is about.
     swaps: u64,
@@ -113,7 +113,7 @@ pub async fn run(handle: Handle, rebuilds: mpsc::Sender<Rebuild>) {
         peers,
         rebuilds,
         clients: BTreeMap::new(),
-        question: None,
+        comparison: None,
         asked_at: 0,
         sound_at: 0,
         turns: 0,
@@ -131,7 +131,7 @@ struct StateChecker {
     peers: Arc<Peers>,
     rebuilds: mpsc::Sender<Rebuild>,
     clients: BTreeMap<NodeId, PeerClient<Channel>>,
-    question: Option<Question>,
+    comparison: Option<Comparison>,
     /// The index of the last question, answered or not. The next one is chosen from there: members
     /// that have restarted since may never be able to answer this one.
     asked_at: Index,
@@ -149,29 +149,29 @@ impl StateChecker {
         }
         let voters = self.shared.known().map(|known| known.voters());
         let Some(voters) = voters else { return };
-        if let Some(mut question) = self.question.take()
-            && question.swaps == self.shared.swaps.get()
+        if let Some(mut comparison) = self.comparison.take()
+            && comparison.swaps == self.shared.swaps.get()
         {
-            self.asked_at = question.index;
-            self.ask(&voters, &mut question).await;
-            let is_damaged = self.shared.state().store.is_damaged();
-            let own = (!is_damaged).then_some(question.own);
+            self.asked_at = comparison.index;
+            self.ask(&voters, &mut comparison).await;
+            let is_corrupt = self.shared.state().store.is_corrupt();
+            let own = (!is_corrupt).then_some(comparison.own);
             let me = self.shared.member_id;
             // The state may have been replaced meanwhile; then the answers are about the old one.
-            if question.swaps == self.shared.swaps.get() {
-                let verdict = judge(&voters, me, own, &question.answers);
-                question.rounds += 1;
+            if comparison.swaps == self.shared.swaps.get() {
+                let verdict = verdict_of(&voters, me, own, &comparison.responses);
+                comparison.rounds += 1;
                 // A member that is not trusted tries every new index: others may forget this one.
-                let is_patient = question.rounds < ROUNDS_MAX && self.shared.is_trusted();
-                if verdict == Verdict::Open && is_patient {
-                    self.question = Some(question);
+                let may_wait = comparison.rounds < ROUNDS_MAX && self.shared.is_trusted();
+                if verdict == Verdict::Open && may_wait {
+                    self.comparison = Some(comparison);
                 } else {
-                    self.settle(verdict, question.index, &voters).await;
+                    self.settle(verdict, comparison.index, &voters).await;
                 }
             }
         }
-        if self.question.is_none() {
-            self.question = self.choose();
+        if self.comparison.is_none() {
+            self.comparison = self.choose();
         }
     }
 
@@ -202,16 +202,16 @@ impl StateChecker {
     /// member's log to continue. Their states may still advance.
     async fn is_beyond_help(&self, others: &[NodeId]) -> bool {
         let index = self.shared.state().applied().index;
-        let answers = others.iter().map(|other| async {
+        let responses = others.iter().map(|other| async {
             let mut client = self.peers.client(*other)?;
             let request = InfoRequest { header: Some(self.peers.header(*other)) };
             tokio::select! {
                 biased;
-                answer = client.info(request) => Some(answer),
+                response = client.info(request) => Some(response),
                 () = self.shared.env.clock.sleep(self.shared.election_timeout) => None,
             }
         });
-        futures::future::join_all(answers).await.into_iter().all(|answer| match answer {
+        futures::future::join_all(responses).await.into_iter().all(|response| match response {
             Some(Ok(info)) => info.into_inner().applied < index,
             Some(Err(status)) => status.message() == NO_STATE,
             None => false,
@@ -219,34 +219,34 @@ impl StateChecker {
     }
 
     /// The next question; `None` if nothing has changed since the last successful comparison.
-    fn choose(&self) -> Option<Question> {
+    fn choose(&self) -> Option<Comparison> {
         let swaps = self.shared.swaps.get();
         let hashes = self.shared.hashes();
         let index = hashes.agreed_index(self.asked_at)?;
         let own = hashes.at(index)?;
         let is_known = index == self.sound_at && self.shared.is_trusted();
-        (!is_known).then(|| Question { index, own, answers: BTreeMap::new(), rounds: 0, swaps })
+        (!is_known).then(|| Comparison { index, own, responses: BTreeMap::new(), rounds: 0, swaps })
     }
 
     /// Asks all voters that have not answered yet, in parallel.
-    async fn ask(&mut self, voters: &[NodeId], question: &mut Question) {
+    async fn ask(&mut self, voters: &[NodeId], comparison: &mut Comparison) {
         let known: BTreeSet<NodeId> = voters.iter().copied().collect();
         self.clients.retain(|id, _| known.contains(id));
         let mut asked = Vec::new();
         for id in known {
-            if id == self.shared.member_id || question.answers.contains_key(&id) {
+            if id == self.shared.member_id || comparison.responses.contains_key(&id) {
                 continue;
             }
             let client = self.clients.remove(&id).or_else(|| self.peers.client(id));
             let Some(client) = client else { continue };
-            asked.push(ask(self.shared.clone(), &self.peers, id, client, question.index));
+            asked.push(ask(self.shared.clone(), &self.peers, id, client, comparison.index));
         }
         for (id, answered) in futures::future::join_all(asked).await {
             // A member that does not answer may have a new address, so its connection is dropped.
             let Some((client, hash)) = answered else { continue };
             self.clients.insert(id, client);
             if let Some(hash) = hash {
-                question.answers.insert(id, hash);
+                comparison.responses.insert(id, hash);
             }
         }
     }
@@ -255,12 +255,12 @@ impl StateChecker {
         match verdict {
             Verdict::Sound => {
                 self.sound_at = index;
-                self.shared.set_standing(Standing::Trusted);
+                self.shared.set_integrity(Integrity::Trusted);
             }
-            Verdict::Damaged(healthy) => {
+            Verdict::Corrupt(healthy) => {
                 tracing::error!(index, "the state of this member differs from that of a majority");
                 self.sound_at = 0;
-                self.shared.set_standing(Standing::Quarantined);
+                self.shared.set_integrity(Integrity::Quarantined);
                 let from = healthy[self.turns % healthy.len()];
                 self.turns += 1;
                 self.heal(from).await;
@@ -271,7 +271,7 @@ impl StateChecker {
                     raise_alarm(&self.handle).await;
                 }
             }
-            Verdict::Open if self.shared.standing() == Standing::Quarantined => {
+            Verdict::Open if self.shared.integrity() == Integrity::Quarantined => {
                 // The members that have not answered may lag and need a checkpoint from their
                 // leader, but a damaged leader sends none.
                 if self.shared.view().is_leader {
@@ -312,13 +312,13 @@ async fn ask(
     let request = StateHashRequest { header: Some(peers.header(id)), index };
     let answered = tokio::select! {
         biased;
-        answer = client.state_hash(request) => answer.ok().map(|answer| answer.into_inner()),
+        response = client.state_hash(request) => response.ok().map(|response| response.into_inner()),
         () = shared.env.clock.sleep(shared.election_timeout) => None,
     };
-    let Some(answer) = answered else { return (id, None) };
+    let Some(response) = answered else { return (id, None) };
     // Hashes of another version can't be compared.
-    let is_comparable = answer.index == index && answer.version == STATE_HASH_VERSION;
-    (id, Some((client, is_comparable.then_some(answer.hash))))
+    let is_comparable = response.index == index && response.version == STATE_HASH_VERSION;
+    (id, Some((client, is_comparable.then_some(response.hash))))
 }
 
 /// Whether this member may raise an alarm because `voters` disagree. They must be the present
@@ -367,7 +367,7 @@ pub async fn recheck(shared: Arc<Shared>, interval: Duration) {
 pub async fn recheck_once(shared: &Shared) {
     let swaps = shared.swaps.get();
     let mut next = Some(Revision::default());
-    let mut damage = 0_u64;
+    let mut corruption = 0_u64;
     while let Some(from) = next {
         {
             let state = shared.state();
@@ -375,7 +375,7 @@ pub async fn recheck_once(shared: &Shared) {
                 return;
             }
             let step = state.store.recheck(from, STEP_RECORDS);
-            damage = damage.wrapping_add(step.damage);
+            corruption = corruption.wrapping_add(step.corruption);
             next = step.next;
         }
         yield_now().await;
@@ -385,8 +385,8 @@ pub async fn recheck_once(shared: &Shared) {
         if shared.swaps.get() != swaps {
             return;
         }
-        state.store.set_damage(damage);
-        if damage == 0 {
+        state.store.set_corruption(corruption);
+        if corruption == 0 {
             return;
         }
         // The hashes noted so far are not those of the damaged data in memory.
@@ -397,16 +397,16 @@ pub async fn recheck_once(shared: &Shared) {
         }
     }
     tracing::error!("a value in the memory of this member has changed by itself");
-    shared.set_standing(Standing::Quarantined);
+    shared.set_integrity(Integrity::Quarantined);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn verdict(voters: u64, own: Option<u64>, answers: &[(u64, u64)]) -> Verdict {
+    fn verdict(voters: u64, own: Option<u64>, responses: &[(u64, u64)]) -> Verdict {
         let voters: Vec<NodeId> = (1..=voters).collect();
-        judge(&voters, 1, own, &answers.iter().copied().collect())
+        verdict_of(&voters, 1, own, &responses.iter().copied().collect())
     }
 
     #[test]
@@ -416,21 +416,21 @@ mod tests {
         assert_eq!(verdict(3, good, &[]), Verdict::Open);
         assert_eq!(verdict(3, good, &[(2, 7)]), Verdict::Sound);
         assert_eq!(verdict(3, good, &[(2, 8)]), Verdict::Open);
-        assert_eq!(verdict(3, good, &[(2, 8), (3, 8)]), Verdict::Damaged(vec![2, 3]));
+        assert_eq!(verdict(3, good, &[(2, 8), (3, 8)]), Verdict::Corrupt(vec![2, 3]));
         assert_eq!(verdict(3, good, &[(2, 8), (3, 9)]), Verdict::NoMajority);
         assert_eq!(verdict(2, good, &[(2, 8)]), Verdict::NoMajority);
         assert_eq!(verdict(5, good, &[(2, 8), (3, 8), (4, 7)]), Verdict::Open);
         assert_eq!(verdict(5, good, &[(2, 8), (3, 8), (4, 9)]), Verdict::Open);
         assert_eq!(verdict(5, good, &[(2, 8), (3, 9), (4, 6)]), Verdict::NoMajority);
         let others = [(2, 8), (3, 8), (4, 7), (5, 8)];
-        assert_eq!(verdict(5, good, &others), Verdict::Damaged(vec![2, 3, 5]));
+        assert_eq!(verdict(5, good, &others), Verdict::Corrupt(vec![2, 3, 5]));
     }
 
     #[test]
     fn who_knows_itself_to_be_damaged_does_not_vote() {
         assert_eq!(verdict(1, None, &[]), Verdict::NoMajority);
         assert_eq!(verdict(3, None, &[(2, 7)]), Verdict::Open);
-        assert_eq!(verdict(3, None, &[(2, 7), (3, 7)]), Verdict::Damaged(vec![2, 3]));
+        assert_eq!(verdict(3, None, &[(2, 7), (3, 7)]), Verdict::Corrupt(vec![2, 3]));
         assert_eq!(verdict(3, None, &[(2, 7), (3, 8)]), Verdict::NoMajority);
     }
 
@@ -438,11 +438,11 @@ mod tests {
     fn a_learner_is_judged_and_does_not_vote() {
         let voters = [2, 3, 4];
         let judged = |own, hash| {
-            let answers = BTreeMap::from([(2, hash), (3, hash)]);
-            judge(&voters, 1, Some(own), &answers)
+            let responses = BTreeMap::from([(2, hash), (3, hash)]);
+            verdict_of(&voters, 1, Some(own), &responses)
         };
         assert_eq!(judged(7, 7), Verdict::Sound);
-        assert_eq!(judged(7, 8), Verdict::Damaged(vec![2, 3]));
-        assert_eq!(judge(&voters, 1, Some(7), &BTreeMap::from([(2, 7)])), Verdict::Open);
+        assert_eq!(judged(7, 8), Verdict::Corrupt(vec![2, 3]));
+        assert_eq!(verdict_of(&voters, 1, Some(7), &BTreeMap::from([(2, 7)])), Verdict::Open);
     }
 }

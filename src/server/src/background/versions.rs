@@ -77,7 +77,7 @@ pub async fn run(handle: Handle, rollback_time: Duration) {
         upgraded_since = upgraded_since.or(Some(now)).filter(|_| is_upgraded(&handle));
         if upgraded_since.is_some_and(|since| now - since >= rollback_time) {
             // The next check tries again.
-            let _again = handle.await_level(shared.level).await;
+            let _again = handle.await_feature_version(shared.feature_version).await;
         }
         let (current, wanted) = {
             let state = shared.state();
@@ -95,8 +95,10 @@ pub async fn run(handle: Handle, rollback_time: Duration) {
         };
         if wanted != current {
             tracing::info!(%current, %wanted, "changing the cluster version");
-            let op =
-                Op::ClusterVersion(ClusterVersion { version: format!("{wanted}.0"), level: 0 });
+            let op = Op::ClusterVersion(ClusterVersion {
+                version: format!("{wanted}.0"),
+                feature_version: 0,
+            });
             // The next check tries again.
             let _again = handle.propose(&Caller::server(), op).await;
         }
@@ -106,8 +108,13 @@ pub async fn run(handle: Handle, rollback_time: Duration) {
 /// Whether every member knows this member's level, and the cluster does not use it yet.
 fn is_upgraded(handle: &Handle) -> bool {
     let (shared, state) = (handle.shared(), handle.shared().state());
-    let knows = |id| handle.peers().version(id).is_some_and(|(_, level)| level >= shared.level);
-    state.members.level() < shared.level
+    let knows = |id| {
+        handle
+            .peers()
+            .version(id)
+            .is_some_and(|(_, feature_version)| feature_version >= shared.feature_version)
+    };
+    state.members.feature_version() < shared.feature_version
         && state.members.iter().all(|member| member.id == shared.member_id || knows(member.id))
 }
 

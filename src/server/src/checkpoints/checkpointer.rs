@@ -9,8 +9,8 @@
 //! snapshot never run at the same time.
 
 use crate::background::state_check;
-use crate::data_files::load::places;
-use crate::data_files::outline;
+use crate::data_files::hint_file;
+use crate::data_files::load::positions;
 use crate::data_files::table::to_revision;
 use crate::member::event::Event;
 use crate::member::shared::Shared;
@@ -26,12 +26,12 @@ use detcd_state::mvcc::record::{Location, Record, Value};
 use detcd_state::mvcc::revision::Revision;
 use detcd_state::mvcc::store::Store;
 use detcd_storage::checkpoint::{NextNumbers, clean_up, next_rewrite};
+use detcd_storage::data_file::{DataFile, DataFileMeta, Format};
+use detcd_storage::data_file_writer::{DataFileWriter, rewrite};
 use detcd_storage::error::StorageError;
 use detcd_storage::manifest::Manifest;
 use detcd_storage::record::{self as stored, RecordRevision};
 use detcd_storage::restore::to_stored;
-use detcd_storage::run::{Format, Run, RunMeta};
-use detcd_storage::run_writer::{RunWriter, rewrite};
 use futures::StreamExt;
 use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
@@ -56,11 +56,11 @@ const HURRIED_BURST: Duration = Duration::from_millis(2);
 
 /// The result of writing the records since the last checkpoint.
 enum Written {
-    Run(u64),
+    DataFile(u64),
     /// There were no records.
     Nothing,
     /// A record in memory has changed since it was written there.
-    Damage,
+    Corruption,
 }
 
 /// Takes checkpoints, and owns the directory of runs.
@@ -92,7 +92,7 @@ impl Checkpointer {
             let (state, newest) = (shared.state(), shared.checkpoints.newest());
             (newest, if newest == 0 { 0 } else { state.store.revision() })
         };
-        let (dir, evicted) = (shared.checkpoints.run_dir.clone(), Revision::default());
+        let (dir, evicted) = (shared.checkpoints.checkpoint_dir.clone(), Revision::default());
         let (begun, burst) = ((shared.env.clock.now(), 0), BURST);
         let rewritten = false;
         Checkpointer {
@@ -165,23 +165,24 @@ impl Checkpointer {
 
     /// The next runs to rewrite. A damaged run must be repaired first.
     fn next_rewrite(&self) -> Option<Range<usize>> {
-        let metas = self.shared.runs.metas();
-        let is_damaged = |meta: &RunMeta| self.shared.runs.damage.is_damaged(meta.id);
-        next_rewrite(&metas).filter(|range| !metas[range.clone()].iter().any(is_damaged))
+        let metas = self.shared.files.metas();
+        let is_corrupt = |meta: &DataFileMeta| self.shared.files.corruption.is_corrupt(meta.id);
+        next_rewrite(&metas).filter(|range| !metas[range.clone()].iter().any(is_corrupt))
     }
 
     /// The oldest run that was written before this cluster could compress, or was restored from a
     /// backup. Only one is rewritten after each checkpoint, because it may be long.
     fn next_to_compress(&self) -> Option<usize> {
-        let (runs, format) = (&self.shared.runs, self.format());
-        let is_older = |meta: &RunMeta| runs.get(meta.id).is_some_and(|run| run.format() != format);
-        let is_next = |meta: &RunMeta| is_older(meta) && !runs.damage.is_damaged(meta.id);
-        runs.metas().iter().position(is_next).filter(|_| format == Format::Compressed)
+        let (files, format) = (&self.shared.files, self.format());
+        let is_older =
+            |meta: &DataFileMeta| files.get(meta.id).is_some_and(|file| file.format() != format);
+        let is_next = |meta: &DataFileMeta| is_older(meta) && !files.corruption.is_corrupt(meta.id);
+        files.metas().iter().position(is_next).filter(|_| format == Format::Compressed)
     }
 
     /// How runs are written. Other members may ask for them, so all must be able to read them.
     pub(super) fn format(&self) -> Format {
-        match self.shared.state().members.level() >= COMPRESSED_CHECKPOINTS {
+        match self.shared.state().members.feature_version() >= COMPRESSED_CHECKPOINTS {
             true => Format::Compressed,
             false => Format::Plain,
         }
@@ -198,10 +199,10 @@ impl Checkpointer {
             (state.image(), state.state_hash(), self.shared.removal.pin(), bytes)
         };
         if image.revision > self.revision {
-            match self.write_run(&image).await? {
-                Written::Run(run) => self.shared.runs.append(run),
+            match self.write_file(&image).await? {
+                Written::DataFile(file) => self.shared.files.append(file),
                 Written::Nothing => {}
-                Written::Damage => {
+                Written::Corruption => {
                     drop(pin);
                     // The unfinished file has a temporary name and does no harm. All records are
                     // checked before anything else, because a checkpoint of a damaged state is
@@ -214,14 +215,14 @@ impl Checkpointer {
         // This is set even if storing the manifest fails: the next manifest names the new run.
         self.revision = image.revision;
         drop(pin);
-        let manifest = Manifest { runs: self.shared.runs.metas(), ..self.manifest(&image) };
+        let manifest = Manifest { files: self.shared.files.metas(), ..self.manifest(&image) };
         self.store(&manifest).await?;
         let took = self.shared.env.clock.now() - started;
         let (index, revision) = (manifest.applied_index, manifest.revision);
         self.shared.metrics.snap_save_total_duration_seconds.observe(took.as_secs_f64());
         tracing::debug!(index, revision, ?took, "took a checkpoint");
-        let runs = manifest.runs.len();
-        let event = recorder::Event::Checkpointed { index, revision, state_hash, runs, took };
+        let files = manifest.files.len();
+        let event = recorder::Event::Checkpointed { index, revision, state_hash, files, took };
         self.shared.env.recorder.record(&event);
         self.stored(&manifest, bytes).await
     }
@@ -230,9 +231,9 @@ impl Checkpointer {
         self.shared.env.disk.clone()
     }
 
-    fn writer(&self, id: u64, format: Format) -> Result<RunWriter, StorageError> {
-        let mut writer = RunWriter::new(self.disk(), &self.dir, id, format)?;
-        writer.compresses_aside = true;
+    fn writer(&self, id: u64, format: Format) -> Result<DataFileWriter, StorageError> {
+        let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, format)?;
+        writer.compresses_in_pool = true;
         Ok(writer)
     }
 
@@ -251,9 +252,9 @@ impl Checkpointer {
         Ok(())
     }
 
-    pub(super) fn next_run(&mut self) -> u64 {
-        self.next.run += 1;
-        self.next.run - 1
+    pub(super) fn next_file(&mut self) -> u64 {
+        self.next.file += 1;
+        self.next.file - 1
     }
 
     /// The next manifest for this image. Its list of runs is still empty.
@@ -269,24 +270,27 @@ impl Checkpointer {
             conf_state: image.conf_state.clone(),
             revision: image.revision,
             compact_revision: image.compact_revision,
-            next_run: self.next.run,
-            runs: Vec::new(),
+            next_file: self.next.file,
+            files: Vec::new(),
             sections: image.sections.clone(),
         }
     }
 
     /// Writes the records since the last checkpoint as a run, and opens it.
-    async fn write_run(&mut self, image: &Image) -> Result<Written, StorageError> {
+    async fn write_file(&mut self, image: &Image) -> Result<Written, StorageError> {
         let mut next = Some(Revision::new(self.revision + 1, 0));
-        let (id, format) = (self.next_run(), self.format());
+        let (id, format) = (self.next_file(), self.format());
         if format == Format::Compressed {
-            let (index, level) = (image.applied.index, COMPRESSED_CHECKPOINTS);
-            self.shared.env.recorder.record(&recorder::Event::NeedsLevel { index, level });
+            let (index, feature_version) = (image.applied.index, COMPRESSED_CHECKPOINTS);
+            self.shared
+                .env
+                .recorder
+                .record(&recorder::Event::NeedsFeatureVersion { index, feature_version });
         }
         let (mut writer, mut pace) = (self.writer(id, format)?, self.pace());
-        let mut buried = self.shared.runs.buried(image.revision).into_iter().peekable();
+        let mut buried = self.shared.files.buried(image.revision).into_iter().peekable();
         while let Some(from) = next {
-            let Some(step) = self.records(from, image) else { return Ok(Written::Damage) };
+            let Some(step) = self.records(from, image) else { return Ok(Written::Corruption) };
             let records;
             (records, next) = step;
             for record in records {
@@ -307,9 +311,9 @@ impl Checkpointer {
         }
         let took = (self.shared.env.clock.now() - begun).as_secs_f64();
         self.shared.metrics.snap_db_fsync_duration_seconds.observe(took);
-        let run = Run::open(&*self.disk(), &self.dir, id).await;
-        self.shared.runs.open(run.map_err(StorageError::of_new_file)?);
-        Ok(Written::Run(id))
+        let file = DataFile::open(&*self.disk(), &self.dir, id).await;
+        self.shared.files.open(file.map_err(StorageError::of_new_file)?);
+        Ok(Written::DataFile(id))
     }
 
     /// Whether the checkpoint of this image may pause for clients. It should end before the next
@@ -326,7 +330,7 @@ impl Checkpointer {
     fn records(&self, from: Revision, image: &Image) -> Option<(Vec<Record>, Option<Revision>)> {
         let state = self.shared.state();
         let (up_to, compacted) = (image.revision, image.compact_revision);
-        let (records, next) = if self.shared.runs.metas().is_empty() {
+        let (records, next) = if self.shared.files.metas().is_empty() {
             state.store.records_at(from, up_to, compacted, CHUNK_RECORDS)
         } else {
             state.store.records_behind(from, up_to, compacted, CHUNK_RECORDS)
@@ -344,9 +348,9 @@ impl Checkpointer {
     ) -> Result<(), StorageError> {
         (self.index, self.revision) = (manifest.applied_index, manifest.revision);
         self.shared.checkpoints.taken(self.index, bytes);
-        self.shared.runs.damage.manifest_written();
-        self.shared.runs.close_others();
-        let in_use = self.peers.transfers.runs();
+        self.shared.files.corruption.manifest_written();
+        self.shared.files.close_others();
+        let in_use = self.peers.transfers.files();
         let cleaned = clean_up(&*self.disk(), &self.dir, &in_use).await?;
         let (index, releasable) = (self.index, cleaned.releasable);
         // If there is no receiver, the server is stopping.
@@ -360,7 +364,7 @@ impl Checkpointer {
         while self.shared.state().store.resident_bytes() > budget {
             // Runs without a value in memory are not read. After a start, that may be all.
             let Some(from) = self.first_resident().await else { break };
-            let metas = self.shared.runs.metas();
+            let metas = self.shared.files.metas();
             let position = metas.partition_point(|meta| to_revision(meta.last) < from);
             let Some(meta) = metas.get(position) else { break };
             self.evicted = to_revision(meta.last);
@@ -396,11 +400,12 @@ impl Checkpointer {
 
     /// Merges neighbouring runs into one, and leaves out dead records.
     async fn rewrite(&mut self, range: Range<usize>) -> Result<(), StorageError> {
-        let metas: Vec<RunMeta> = self.shared.runs.metas()[range.clone()].to_vec();
-        let open = |meta: &RunMeta| self.shared.runs.get(meta.id).expect("it is of the state");
-        let old: Vec<Arc<Run>> = metas.iter().map(open).collect();
-        let old: Vec<&Run> = old.iter().map(|run| &**run).collect();
-        let (id, format) = (self.next_run(), self.format());
+        let metas: Vec<DataFileMeta> = self.shared.files.metas()[range.clone()].to_vec();
+        let open =
+            |meta: &DataFileMeta| self.shared.files.get(meta.id).expect("it is of the state");
+        let old: Vec<Arc<DataFile>> = metas.iter().map(open).collect();
+        let old: Vec<&DataFile> = old.iter().map(|file| &**file).collect();
+        let (id, format) = (self.next_file(), self.format());
         let is_oldest = range.start == 0;
         let shared = self.shared.clone();
         // Keeps the records that the store may still read. A tombstone also hides older versions of
@@ -410,26 +415,26 @@ impl Checkpointer {
             let revision = Revision::new(record.main, record.sub);
             must_hide || shared.state().store.knows(revision)
         };
-        let outline = match metas[..] {
+        let hints = match metas[..] {
             [only] if only.live_bytes < only.bytes / SPARSE => {
-                outline::open(&*self.disk(), &self.dir, old[0]).await
+                hint_file::open(&*self.disk(), &self.dir, old[0]).await
             }
             _ => None,
         };
         let (writer, mut pace) = (self.writer(id, format)?, self.pace());
-        let written = match outline {
-            Some(outline) => outline::rewrite(writer, (old[0], &outline), keep, &mut pace).await?,
+        let written = match hints {
+            Some(hints) => hint_file::rewrite(writer, (old[0], &hints), keep, &mut pace).await?,
             None => rewrite(writer, &old, keep, &mut pace).await?,
         };
         if written.is_some() {
-            self.shared.runs.open(Run::open(&*self.disk(), &self.dir, id).await?);
+            self.shared.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
             self.moved(id).await?;
         }
-        self.shared.runs.replace(range, written.map(|meta| meta.id));
+        self.shared.files.replace(range, written.map(|meta| meta.id));
         self.rewritten = true;
         let bytes = metas.iter().map(|meta| meta.bytes).sum();
         let kept = written.map_or(0, |meta| meta.bytes);
-        let event = recorder::Event::Rewritten { runs: metas.len(), bytes, kept };
+        let event = recorder::Event::Rewritten { files: metas.len(), bytes, kept };
         self.shared.env.recorder.record(&event);
         Ok(())
     }
@@ -443,7 +448,7 @@ impl Checkpointer {
         };
         let done = self.move_values(id, Revision::default(), moved).await;
         if done.is_err() {
-            self.shared.runs.hold(id);
+            self.shared.files.hold(id);
         }
         done.map(|_to_the_end| ())
     }
@@ -456,8 +461,8 @@ impl Checkpointer {
         from: Revision,
         mut take: impl FnMut(&mut Store, Revision, Location) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, StorageError> {
-        let run = self.shared.runs.get(id).expect("it was just opened");
-        let mut parts = pin!(places(&run, RecordRevision { main: from.main, sub: from.sub }));
+        let file = self.shared.files.get(id).expect("it was just opened");
+        let mut parts = pin!(positions(&file, RecordRevision { main: from.main, sub: from.sub }));
         let mut pace = self.pace();
         while let Some(part) = parts.next().await {
             for records in part?.chunks(CHUNK_RECORDS) {
@@ -494,6 +499,6 @@ fn tombstone(revision: Revision, key: bytes::Bytes) -> stored::Record {
 fn value_of(record: &Record) -> bytes::Bytes {
     match &record.value {
         Value::Resident(value) => value.clone(),
-        Value::Cold(place) => panic!("revision {:?} is cold at {place:?}", record.revision),
+        Value::Cold(position) => panic!("revision {:?} is cold at {position:?}", record.revision),
     }
 }

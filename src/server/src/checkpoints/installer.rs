@@ -20,7 +20,7 @@ use crate::member::event::{Event, Swap};
 use crate::member::shared::Shared;
 use crate::metrics::hex;
 use bytes::{Buf, Bytes, BytesMut};
-use detcd_env::recorder::{self, Standing, Transfer as Step};
+use detcd_env::recorder::{self, Integrity, Transfer as Step};
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
 use detcd_raft::message::{Index, NodeId};
 use detcd_raft::ready::SnapshotOffer;
@@ -28,10 +28,10 @@ use detcd_state::apply::machine::{Position, StateMachine};
 use detcd_state::apply::snapshot::recorded_hash;
 use detcd_state::mvcc::restore::Restored;
 use detcd_state::mvcc::revision::Revision;
+use detcd_storage::data_file::{DataFile, DataFileMeta};
+use detcd_storage::data_file_receiver::DataFileReceiver;
 use detcd_storage::error::StorageError;
 use detcd_storage::manifest::Manifest;
-use detcd_storage::run::{Run, RunMeta};
-use detcd_storage::run_receiver::RunReceiver;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -56,7 +56,7 @@ impl From<StorageError> for Broken {
     fn from(error: StorageError) -> Broken {
         match error {
             // Only the received data is damaged. This member still has its own state.
-            StorageError::Damaged { .. } => Broken::Transfer(error.to_string()),
+            StorageError::Corrupt { .. } => Broken::Transfer(error.to_string()),
             error => Broken::Storage(error),
         }
     }
@@ -105,7 +105,7 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
 /// When this member's disk fails.
 pub async fn rebuild(owner: &mut Checkpointer, wish: Rebuild) -> Result<(), StorageError> {
     let shared = owner.shared.clone();
-    if shared.standing() != Standing::Quarantined {
+    if shared.integrity() != Integrity::Quarantined {
         return Ok(());
     }
     let (reply, held) = oneshot::channel();
@@ -151,7 +151,7 @@ async fn receive(
     owner: &Checkpointer,
     source: Source,
     attempts: u32,
-) -> Result<Option<(StateMachine, Vec<RunMeta>)>, StorageError> {
+) -> Result<Option<(StateMachine, Vec<DataFileMeta>)>, StorageError> {
     let mut transfer = Transfer::default();
     let (shared, from) = (owner.shared.clone(), hex(source.from));
     let (metrics, from) = (&shared.metrics, [from.as_str()]);
@@ -171,7 +171,7 @@ async fn receive(
                 durations.with_label_values(&from).observe(took);
                 metrics.snap_db_save_total_duration_seconds.observe(took);
                 metrics.snapshot_receive_success.with_label_values(&from).inc();
-                let metas = transfer.runs.iter().map(|run| *run.meta()).collect();
+                let metas = transfer.files.iter().map(|file| *file.meta()).collect();
                 return Ok(into_state(transfer, &shared).map(|state| (state, metas)));
             }
             Err(Broken::Storage(error)) => return Err(error),
@@ -203,8 +203,8 @@ struct Transfer {
     manifest: Option<Manifest>,
     /// It exists once the manifest is complete, and has the records of `runs`.
     loader: Option<Loader>,
-    runs: Vec<Arc<Run>>,
-    receiver: Option<RunReceiver>,
+    files: Vec<Arc<DataFile>>,
+    receiver: Option<DataFileReceiver>,
 }
 
 impl Transfer {
@@ -218,17 +218,17 @@ impl Transfer {
             }
             let receiver = match &mut self.receiver {
                 Some(receiver) => receiver,
-                None => self.begin_run(owner)?,
+                None => self.begin_file(owner)?,
             };
             let left = receiver.missing();
             let piece = data.split_to(usize::try_from(left).unwrap_or(usize::MAX).min(data.len()));
             receiver.push(piece).await?;
             if receiver.missing() == 0 {
                 let receiver = self.receiver.take().expect("it was just filled");
-                let run = Arc::new(receiver.finish().await?);
+                let file = Arc::new(receiver.finish().await?);
                 let loader = self.loader.as_mut().expect("runs come behind the manifest");
-                loader.add(&run, None).await?;
-                self.runs.push(run);
+                loader.add(&file, None).await?;
+                self.files.push(file);
             }
         }
         Ok(())
@@ -248,28 +248,28 @@ impl Transfer {
             head.advance(8);
             let manifest = head.split_to(end - 8);
             let manifest = Manifest::decode(&manifest, &owner.dir.join("received"))?;
-            let bytes = manifest.runs.iter().map(|run| run.bytes).fold(0, u64::saturating_add);
+            let bytes = manifest.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
             let budget = owner.shared.checkpoints.options.resident_bytes;
-            self.loader = Some(Loader::new(&owner.shared.runs, bytes, budget));
+            self.loader = Some(Loader::new(&owner.shared.files, bytes, budget));
             self.manifest = Some(manifest);
             *data = head;
         }
         Ok(())
     }
 
-    fn begin_run(&mut self, owner: &Checkpointer) -> Result<&mut RunReceiver, Broken> {
+    fn begin_file(&mut self, owner: &Checkpointer) -> Result<&mut DataFileReceiver, Broken> {
         let manifest = self.manifest.as_ref().expect("runs come behind the manifest");
-        let Some(meta) = manifest.runs.get(self.runs.len()) else {
+        let Some(meta) = manifest.files.get(self.files.len()) else {
             return Err(Broken::Transfer(
                 "the sender sends more runs than its manifest names".to_string(),
             ));
         };
-        let receiver = RunReceiver::new(owner.disk(), &owner.dir, *meta)?;
+        let receiver = DataFileReceiver::new(owner.disk(), &owner.dir, *meta)?;
         Ok(self.receiver.insert(receiver))
     }
 
     fn is_whole(&self) -> bool {
-        self.manifest.as_ref().is_some_and(|manifest| manifest.runs.len() == self.runs.len())
+        self.manifest.as_ref().is_some_and(|manifest| manifest.files.len() == self.files.len())
     }
 }
 
@@ -294,21 +294,21 @@ async fn fetch(
         offset: broke_at,
     };
     // The sender first takes a new checkpoint, if none reaches the required index.
-    let patience = owner.shared.request_timeout() + owner.shared.election_timeout;
+    let timeout = owner.shared.request_timeout() + owner.shared.election_timeout;
     let opened = tokio::select! {
         biased;
         opened = client.fetch_snapshot(request) => opened.map_err(interrupted)?,
-        () = owner.shared.env.clock.sleep(patience) => {
+        () = owner.shared.env.clock.sleep(timeout) => {
             return Err(Broken::Transfer("the sender does not answer".to_string()));
         }
     };
     let mut stream = opened.into_inner();
     loop {
-        let patience = owner.shared.env.clock.sleep(4 * owner.shared.election_timeout);
+        let timeout = owner.shared.env.clock.sleep(4 * owner.shared.election_timeout);
         let piece = tokio::select! {
             biased;
             piece = stream.message() => piece.map_err(interrupted)?,
-            () = patience => return Err(Broken::Transfer("the sender went silent".to_string())),
+            () = timeout => return Err(Broken::Transfer("the sender went silent".to_string())),
         };
         let Some(SnapshotChunk { offset, data, crc32c, .. }) = piece else {
             return Err(Broken::Transfer("the stream ended early".to_string()));
@@ -344,7 +344,7 @@ async fn fetch(
 /// damaged.
 fn into_state(transfer: Transfer, shared: &Shared) -> Option<StateMachine> {
     let (received, loader) = transfer.manifest.zip(transfer.loader).expect("it is whole");
-    transfer.runs.into_iter().for_each(|run| shared.runs.open(run));
+    transfer.files.into_iter().for_each(|file| shared.files.open(file));
     let Manifest { revision, compact_revision, .. } = received;
     let store = loader.finish(Restored { revision, compact_revision });
     let applied = Position { index: received.applied_index, term: received.applied_term };
@@ -367,7 +367,7 @@ fn into_state(transfer: Transfer, shared: &Shared) -> Option<StateMachine> {
 async fn swap(
     owner: &mut Checkpointer,
     state: StateMachine,
-    metas: Vec<RunMeta>,
+    metas: Vec<DataFileMeta>,
 ) -> Result<(), StorageError> {
     let shared = owner.shared.clone();
     shared.metrics.snapshot_apply_in_progress_total.inc();
@@ -379,18 +379,18 @@ async fn swap(
 async fn put_in_place(
     owner: &mut Checkpointer,
     state: StateMachine,
-    metas: Vec<RunMeta>,
+    metas: Vec<DataFileMeta>,
 ) -> Result<(), StorageError> {
     let shared = owner.shared.clone();
     let (image, index) = (state.image(), state.applied().index);
     let mut manifest = owner.manifest(&image);
-    (manifest.installed, manifest.runs) = (true, metas.clone());
+    (manifest.installed, manifest.files) = (true, metas.clone());
     if let Err(error) = owner.store(&manifest).await {
         let _stopping = shared.inbox.send(Event::AbortInstall).await;
         return Err(error);
     }
     let (done, swapped) = oneshot::channel();
-    let swap = Swap { state, runs: metas, done };
+    let swap = Swap { state, files: metas, done };
     let sent = shared.inbox.send(Event::Install(Box::new(swap))).await.is_ok();
     if !sent || swapped.await.is_err() {
         return Ok(());

@@ -17,22 +17,22 @@
 //! member gives up its whole state and takes another member's, as in `lost_state`.
 
 use super::checkpointer::Checkpointer;
-use crate::data_files::table::to_place;
+use crate::data_files::table::to_position;
 use crate::member::readable::when_fetched;
 use crate::member::shared::{Shared, StopReason};
 use crate::startup::lost_state::alone;
 use crate::transport::streams::Peers;
 use bytes::Bytes;
-use detcd_env::recorder::{self, Standing};
+use detcd_env::recorder::{self, Integrity};
 use detcd_env::yield_now;
 use detcd_proto::raftpb::{FetchValuesRequest, FetchedValue, RecordRevision};
 use detcd_raft::message::NodeId;
 use detcd_state::mvcc::record::{Record, Value};
 use detcd_state::mvcc::revision::Revision;
+use detcd_storage::data_file::{self, DataFile, DataFileMeta, Near};
+use detcd_storage::data_file_writer::DataFileWriter;
 use detcd_storage::error::StorageError;
 use detcd_storage::restore::to_stored;
-use detcd_storage::run::{self, Near, Run, RunMeta};
-use detcd_storage::run_writer::RunWriter;
 use std::sync::Arc;
 
 /// Records read in one step, while the state is locked.
@@ -42,30 +42,30 @@ const ASKED_MAX: usize = 1024;
 /// The longest pause between two attempts to fetch lost values, in election timeouts.
 const PAUSE_MAX_ELECTIONS: u32 = 4;
 /// An answer ends once its values reach this size.
-const ANSWER_BYTES: usize = 1 << 20;
+const RESPONSE_BYTES: usize = 1 << 20;
 /// A compaction revision before all records, so that every record in memory is included.
 const NOTHING_COMPACTED: i64 = -1;
 
 /// Fetches values that can't be read here; runs until the server stops.
 pub async fn run(shared: Arc<Shared>, peers: Arc<Peers>) {
-    let damage = &shared.runs.damage;
+    let corruption = &shared.files.corruption;
     let mut pause = shared.election_timeout;
     // The entry that apply waited for when a value was last found to be gone on all other members.
     let mut gone_at = None;
     loop {
-        let damaged = damage.wait().await;
-        for run in damage.take_unreported() {
-            tracing::error!(file = run::file_name(run), "a data file is damaged");
-            shared.env.recorder.record(&recorder::Event::Damaged { run });
+        let corrupt = corruption.wait().await;
+        for file in corruption.take_unreported() {
+            tracing::error!(file = data_file::file_name(file), "a data file is damaged");
+            shared.env.recorder.record(&recorder::Event::Corrupt { file });
         }
         let mut left = 0;
         let mut gone = None;
-        for run in damaged {
-            let missing = heal(&shared, &peers, run).await;
+        for file in corrupt {
+            let missing = heal(&shared, &peers, file).await;
             left += missing.values;
             gone = gone.or(missing.gone);
         }
-        damage.end_round();
+        corruption.end_round();
         shared.watchers.wake();
         shared.checkpoints.wake();
         if left == 0 {
@@ -77,7 +77,7 @@ pub async fn run(shared: Arc<Shared>, peers: Arc<Peers>) {
             "damaged values could not be fetched from any member yet; trying again"
         );
         // Apply had the whole previous pause to continue with the values of the last round.
-        let waiting = damage.waiting_entry().filter(|_| gone.is_some());
+        let waiting = corruption.waiting_entry().filter(|_| gone.is_some());
         if let Some(error) = gone.filter(|_| waiting.is_some() && waiting == gone_at) {
             give_up(&shared, error);
         }
@@ -88,17 +88,17 @@ pub async fn run(shared: Arc<Shared>, peers: Arc<Peers>) {
 }
 
 /// Apply waits for a value that no member has, so this member gives up its state.
-fn give_up(shared: &Shared, damage: StorageError) {
+fn give_up(shared: &Shared, corruption: StorageError) {
     let me = shared.member_id;
     if !shared.state().members.iter().any(|member| member.id != me) {
-        shared.stop(StopReason::Disk(alone(damage).to_string()));
+        shared.stop(StopReason::Disk(alone(corruption).to_string()));
         return;
     }
     let index = shared.view().applied;
     let what = "no member has a damaged value any more: the whole state will come from another one";
-    tracing::error!(index, %damage, "{what}");
+    tracing::error!(index, %corruption, "{what}");
     shared.state_mut().lose();
-    shared.set_standing(Standing::Quarantined);
+    shared.set_integrity(Integrity::Quarantined);
 }
 
 /// The values that could not be fetched.
@@ -117,11 +117,11 @@ struct Wanted {
 
 /// Fetches the unreadable values of one run, and returns what is still missing.
 async fn heal(shared: &Arc<Shared>, peers: &Arc<Peers>, id: u64) -> Missing {
-    let Some(run) = shared.runs.get(id) else {
-        shared.runs.damage.forget(id);
+    let Some(file) = shared.files.get(id) else {
+        shared.files.corruption.forget(id);
         return Missing { values: 0, gone: None };
     };
-    let (mut wanted, error) = unreadable(shared, &run).await;
+    let (mut wanted, error) = unreadable(shared, &file).await;
     let missing = wanted.len();
     let me = shared.member_id;
     let mut others: Vec<NodeId> = shared.state().members.iter().map(|member| member.id).collect();
@@ -134,19 +134,23 @@ async fn heal(shared: &Arc<Shared>, peers: &Arc<Peers>, id: u64) -> Missing {
     let values = missing - wanted.len();
     shared.metrics.repaired_values_total.inc_by(values as u64);
     if values > 0 {
-        tracing::warn!(file = run::file_name(id), values, "fetched damaged values from others");
-        shared.env.recorder.record(&recorder::Event::ValuesRepaired { run: id, values });
+        tracing::warn!(
+            file = data_file::file_name(id),
+            values,
+            "fetched damaged values from others"
+        );
+        shared.env.recorder.record(&recorder::Event::ValuesRepaired { file: id, values });
     }
     if wanted.is_empty() {
-        shared.runs.damage.healed(id);
+        shared.files.corruption.healed(id);
     }
     let is_gone = wanted.iter().any(|value| value.gone == others.len());
     Missing { values: wanted.len(), gone: error.filter(|_| is_gone) }
 }
 
 /// The values of a run that can't be read, and the first error.
-async fn unreadable(shared: &Arc<Shared>, run: &Run) -> (Vec<Wanted>, Option<StorageError>) {
-    let RunMeta { id, first, last, .. } = *run.meta();
+async fn unreadable(shared: &Arc<Shared>, file: &DataFile) -> (Vec<Wanted>, Option<StorageError>) {
+    let DataFileMeta { id, first, last, .. } = *file.meta();
     let mut next = Some(Revision::new(first.main, first.sub));
     let mut wanted = Vec::new();
     let mut why = None;
@@ -157,8 +161,8 @@ async fn unreadable(shared: &Arc<Shared>, run: &Run) -> (Vec<Wanted>, Option<Sto
             shared.state().store.records_at(from, last.main, NOTHING_COMPACTED, CHUNK_RECORDS);
         for record in &records {
             if let Value::Cold(location) = record.value
-                && location.run == id
-                && let Err(error) = run.value_near(to_place(location), &mut near).await
+                && location.file == id
+                && let Err(error) = file.value_near(to_position(location), &mut near).await
             {
                 wanted.push(Wanted { revision: record.revision, gone: 0 });
                 why.get_or_insert(error);
@@ -186,13 +190,13 @@ async fn fetch(
         };
         let revisions = asked.iter().map(revision).collect();
         let request = FetchValuesRequest { header: Some(peers.header(from)), revisions };
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = client.fetch_values(request) => answer,
+            response = client.fetch_values(request) => response,
             () = shared.env.clock.sleep(2 * shared.election_timeout) => break,
         };
-        let Ok(answer) = answer else { break };
-        let values = answer.into_inner().values;
+        let Ok(response) = response else { break };
+        let values = response.into_inner().values;
         if values.is_empty() {
             break;
         }
@@ -221,7 +225,7 @@ pub async fn values(shared: &Shared, revisions: &[RecordRevision]) -> Vec<Fetche
         bytes += value.as_ref().map_or(0, Bytes::len);
         let found = value.is_some();
         values.push(FetchedValue { found, value: value.unwrap_or_default(), gone });
-        if bytes >= ANSWER_BYTES {
+        if bytes >= RESPONSE_BYTES {
             break;
         }
     }
@@ -235,21 +239,21 @@ impl Checkpointer {
     /// When the disk fails for another reason than damage.
     pub async fn repair(&mut self) -> Result<(), StorageError> {
         let shared = self.shared.clone();
-        let damage = &shared.runs.damage;
-        while let Some(id) = damage.next_healed() {
-            let position = self.shared.runs.metas().iter().position(|meta| meta.id == id);
+        let corruption = &shared.files.corruption;
+        while let Some(id) = corruption.next_healed() {
+            let position = self.shared.files.metas().iter().position(|meta| meta.id == id);
             if let Some(position) = position {
                 let rebuilt = self.rebuild(position).await;
                 if !self.is_whole(rebuilt)? {
                     // An older run must be healed first. This run goes back to the fetching task,
                     // which pauses, so that the repair is not repeated at once.
-                    damage.report(id);
+                    corruption.report(id);
                     return Ok(());
                 }
-                tracing::warn!(file = run::file_name(id), "a damaged data file was replaced");
-                self.shared.env.recorder.record(&recorder::Event::RunRepaired { run: id });
+                tracing::warn!(file = data_file::file_name(id), "a damaged data file was replaced");
+                self.shared.env.recorder.record(&recorder::Event::FileRepaired { file: id });
             }
-            damage.forget(id);
+            corruption.forget(id);
         }
         self.take().await
     }
@@ -258,12 +262,12 @@ impl Checkpointer {
     pub(super) fn is_whole(&self, done: Result<(), StorageError>) -> Result<bool, StorageError> {
         match done {
             Ok(()) => Ok(true),
-            Err(StorageError::Damaged { path, offset, what }) => {
+            Err(StorageError::Corrupt { path, offset, what }) => {
                 let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
-                let Some(id) = name.as_deref().and_then(run::parse_name) else {
-                    return Err(StorageError::Damaged { path, offset, what });
+                let Some(id) = name.as_deref().and_then(data_file::parse_name) else {
+                    return Err(StorageError::Corrupt { path, offset, what });
                 };
-                self.shared.runs.damage.report(id);
+                self.shared.files.corruption.report(id);
                 Ok(false)
             }
             Err(error) => Err(error),
@@ -272,9 +276,9 @@ impl Checkpointer {
 
     /// Replaces this run and all older ones by a new run with the records that memory knows.
     async fn rebuild(&mut self, position: usize) -> Result<(), StorageError> {
-        let up_to = self.shared.runs.metas()[position].last.main;
-        let id = self.next_run();
-        let mut writer = RunWriter::new(self.disk(), &self.dir, id, self.format())?;
+        let up_to = self.shared.files.metas()[position].last.main;
+        let id = self.next_file();
+        let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format())?;
         let mut next = Some(Revision::default());
         let mut near = Near::default();
         // Without the pin, a compaction could remove a record from memory before the new run is
@@ -297,11 +301,11 @@ impl Checkpointer {
         }
         let written = writer.finish().await?;
         if written.is_some() {
-            self.shared.runs.open(Run::open(&*self.disk(), &self.dir, id).await?);
+            self.shared.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
             self.moved(id).await?;
         }
         drop(pin);
-        self.shared.runs.replace(0..position + 1, written.map(|meta| meta.id));
+        self.shared.files.replace(0..position + 1, written.map(|meta| meta.id));
         // The fetched values are in memory, and some are older than `evicted`.
         self.evicted = Revision::default();
         Ok(())
@@ -312,7 +316,8 @@ impl Checkpointer {
             Value::Resident(value) => return Ok(value.clone()),
             Value::Cold(location) => *location,
         };
-        let run = self.shared.runs.get(location.run).expect("a cold value stands in an open run");
-        run.value_near(to_place(location), near).await
+        let file =
+            self.shared.files.get(location.file).expect("a cold value stands in an open run");
+        file.value_near(to_position(location), near).await
     }
 }

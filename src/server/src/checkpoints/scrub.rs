@@ -3,9 +3,9 @@
 
 use crate::member::shared::Shared;
 use detcd_env::recorder;
+use detcd_storage::data_file::DataFile;
 use detcd_storage::error::StorageError;
 use detcd_storage::manifest::{KEPT, Manifest};
-use detcd_storage::run::Run;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,15 +16,15 @@ pub async fn run(shared: Arc<Shared>) {
     }
     loop {
         let next = shared.env.clock.now() + shared.checkpoints.options.scrub_interval;
-        for meta in shared.runs.metas() {
+        for meta in shared.files.metas() {
             // A run that is missing was rewritten meanwhile.
-            let Some(run) = shared.runs.get(meta.id) else { continue };
-            if shared.runs.damage.is_damaged(meta.id) {
+            let Some(file) = shared.files.get(meta.id) else { continue };
+            if shared.files.corruption.is_corrupt(meta.id) {
                 continue;
             }
-            if let Err(error) = scrub(&shared, &run).await {
+            if let Err(error) = scrub(&shared, &file).await {
                 found(&shared, &error);
-                shared.runs.damage.report(meta.id);
+                shared.files.corruption.report(meta.id);
             }
         }
         scrub_manifests(&shared).await;
@@ -40,11 +40,11 @@ fn found(shared: &Shared, error: &StorageError) {
 }
 
 /// Reads a whole run, at the configured speed.
-async fn scrub(shared: &Shared, run: &Run) -> Result<(), StorageError> {
-    let mut read = run.verify_ends().await?;
+async fn scrub(shared: &Shared, file: &DataFile) -> Result<(), StorageError> {
+    let mut read = file.verify_ends().await?;
     let mut next = 0;
-    while next < run.blocks() {
-        let (end, bytes) = run.verify_blocks(next).await?;
+    while next < file.blocks() {
+        let (end, bytes) = file.verify_blocks(next).await?;
         pause(shared, read + bytes).await;
         (next, read) = (end, 0);
     }
@@ -61,13 +61,13 @@ async fn pause(shared: &Shared, read: u64) {
 
 /// Checks the manifests. A damaged one is useless, and the next checkpoint replaces it.
 async fn scrub_manifests(shared: &Shared) {
-    let (disk, dir) = (&*shared.env.disk, &*shared.checkpoints.run_dir);
+    let (disk, dir) = (&*shared.env.disk, &*shared.checkpoints.checkpoint_dir);
     // A manifest that is missing was deleted meanwhile.
     for sequence in Manifest::sequences(disk, dir).unwrap_or_default().into_iter().take(KEPT) {
         let loaded = Manifest::load(disk, dir, sequence).await;
-        if let Err(error @ StorageError::Damaged { .. }) = loaded {
+        if let Err(error @ StorageError::Corrupt { .. }) = loaded {
             found(shared, &error);
-            shared.runs.damage.report_manifest();
+            shared.files.corruption.report_manifest();
             shared.checkpoints.wake();
         }
     }

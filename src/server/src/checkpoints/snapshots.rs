@@ -12,13 +12,13 @@ use crate::metrics::hex;
 use crate::transport::streams::Peers;
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::clock::Mono;
-use detcd_env::recorder::Standing;
+use detcd_env::recorder::Integrity;
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
 use detcd_raft::message::{Index, NodeId};
 use detcd_storage::checkpoint::Checkpoint;
+use detcd_storage::data_file;
 use detcd_storage::error::StorageError;
 use detcd_storage::manifest::Manifest;
-use detcd_storage::run;
 use std::io;
 use std::sync::Arc;
 use tonic::Status;
@@ -69,8 +69,8 @@ impl Outgoing {
         let mut head = BytesMut::with_capacity(8 + manifest.len());
         head.put_u64_le(manifest.len() as u64);
         head.extend_from_slice(&manifest);
-        let runs: u64 = checkpoint.manifest.runs.iter().map(|run| run.bytes).sum();
-        let total = head.len() as u64 + runs;
+        let files: u64 = checkpoint.manifest.files.iter().map(|file| file.bytes).sum();
+        let total = head.len() as u64 + files;
         let offset = offset.min(total);
         let (shared, peers, head) = (shared.clone(), peers.clone(), head.freeze());
         let begun = shared.env.clock.now();
@@ -118,11 +118,11 @@ impl Outgoing {
             return Ok(self.head.slice(start..self.head.len().min(start + piece)));
         }
         let mut start = head;
-        for run in &checkpoint.runs {
-            let end = start + run.meta().bytes;
+        for file in &checkpoint.files {
+            let end = start + file.meta().bytes;
             if self.offset < end {
                 // Damaged data must not be sent, and it must be reported on this member for repair.
-                return run.piece(self.offset - start, piece).await;
+                return file.piece(self.offset - start, piece).await;
             }
             start = end;
         }
@@ -137,7 +137,7 @@ impl Outgoing {
 /// timeout.
 #[allow(clippy::result_large_err, reason = "a status is what the transport takes")]
 pub async fn await_checkpoint(shared: &Shared, index: Index) -> Result<(), Status> {
-    if shared.standing() == Standing::Quarantined {
+    if shared.integrity() == Integrity::Quarantined {
         return Err(Status::unavailable("the state of this member is damaged"));
     }
     tokio::select! {
@@ -152,7 +152,7 @@ pub async fn await_checkpoint(shared: &Shared, index: Index) -> Result<(), Statu
 /// The error for the receiver. After `DataLoss` it starts the transfer again from the beginning.
 fn refusal(error: &StorageError) -> Status {
     match error {
-        StorageError::Damaged { .. } => Status::data_loss(error.to_string()),
+        StorageError::Corrupt { .. } => Status::data_loss(error.to_string()),
         _ => Status::internal(error.to_string()),
     }
 }
@@ -160,12 +160,12 @@ fn refusal(error: &StorageError) -> Status {
 /// Reports damage for repair. Otherwise the next receiver of this checkpoint would get the same
 /// error.
 fn report(shared: &Shared, error: &StorageError) {
-    let StorageError::Damaged { path, .. } = error else { return };
+    let StorageError::Corrupt { path, .. } = error else { return };
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
-    match name.as_deref().and_then(run::parse_name) {
-        Some(run) => shared.runs.damage.report(run),
+    match name.as_deref().and_then(data_file::parse_name) {
+        Some(file) => shared.files.corruption.report(file),
         None => {
-            shared.runs.damage.report_manifest();
+            shared.files.corruption.report_manifest();
             shared.checkpoints.wake();
         }
     }
@@ -190,14 +190,14 @@ impl Drop for Outgoing {
 
 /// The newest undamaged checkpoint.
 async fn newest(shared: &Shared) -> Result<Option<Checkpoint>, StorageError> {
-    let (disk, dir) = (&*shared.env.disk, &*shared.checkpoints.run_dir);
-    let mut damaged = None;
+    let (disk, dir) = (&*shared.env.disk, &*shared.checkpoints.checkpoint_dir);
+    let mut corrupt = None;
     for sequence in Manifest::sequences(disk, dir)? {
         match Checkpoint::open(disk, dir, sequence).await {
             Ok(found) => return Ok(Some(found)),
-            Err(error @ StorageError::Damaged { .. }) => {
+            Err(error @ StorageError::Corrupt { .. }) => {
                 report(shared, &error);
-                damaged.get_or_insert(error);
+                corrupt.get_or_insert(error);
             }
             // This checkpoint was deleted after the file names were read, because a newer one has
             // replaced it.
@@ -205,5 +205,5 @@ async fn newest(shared: &Shared) -> Result<Option<Checkpoint>, StorageError> {
             Err(error) => return Err(error),
         }
     }
-    damaged.map_or(Ok(None), Err)
+    corrupt.map_or(Ok(None), Err)
 }

@@ -94,9 +94,9 @@ mod tests {
 
     /// Keeps what is logged.
     #[derive(Clone, Default)]
-    struct Kept(Arc<Mutex<Vec<u8>>>);
+    struct Captured(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Kept {
+    impl io::Write for Captured {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().expect("one writer").extend(bytes);
             Ok(bytes.len())
@@ -109,15 +109,15 @@ mod tests {
 
     #[test]
     fn a_line_has_the_keys_of_etcd_and_escapes_what_it_is_told() {
-        let kept = Kept::default();
-        let writer = kept.clone();
+        let captured = Captured::default();
+        let writer = captured.clone();
         let log = tracing_subscriber::fmt().with_writer(move || writer.clone());
         let log = log.event_format(JsonLines).finish();
         tracing::subscriber::with_default(log, || {
             let error = io::Error::other("no \"room\"\n");
             tracing::warn!(%error, count = 3, name = "m1", "it {}", "failed");
         });
-        let text = String::from_utf8(kept.0.lock().expect("one writer").clone()).expect("text");
+        let text = String::from_utf8(captured.0.lock().expect("one writer").clone()).expect("text");
         assert!(
             text.starts_with("{\"level\":\"warn\",\"ts\":\"2") && text.ends_with("}\n"),
             "{text}"

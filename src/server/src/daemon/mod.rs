@@ -11,8 +11,8 @@ use crate::api::audit::Audit;
 use crate::api::audit::rules::Rules;
 use crate::background::quorum;
 use crate::http;
-use crate::http::access::Access;
-use crate::http::site::{Options, Site};
+use crate::http::host_policy::HostPolicy;
+use crate::http::listener::{HttpListener, Options};
 use crate::http::threads::Threads;
 use crate::member::checkpointing::CheckpointOptions;
 use crate::member::shared::{Limits, StopReason};
@@ -23,7 +23,7 @@ use crate::service::handle::Handle;
 use crate::startup::server_config::ServerConfig;
 use crate::transport::dialer::Dialer;
 use detcd_config::auth_token::AuthToken;
-use detcd_config::openings::openings;
+use detcd_config::security_warnings::security_warnings;
 use detcd_config::settings::{self, ClusterState, Config, ConfigError, GATES, LogLevel, Start};
 use detcd_config::url;
 use detcd_env::Env;
@@ -153,10 +153,11 @@ fn log_to_stderr(config: &Config) -> std::io::Result<Arc<LineFile>> {
 /// Writes down the settings that explain most incidents, with the names of their flags.
 fn log_settings(config: &Config) {
     let urls = |urls: &[url::Url]| url::texts(urls).join(",");
-    let founder = |(name, urls): &(String, Vec<String>)| {
+    let initial_member = |(name, urls): &(String, Vec<String>)| {
         urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>()
     };
-    let founders: Vec<String> = config.initial_cluster.iter().flat_map(founder).collect();
+    let initial_members: Vec<String> =
+        config.initial_cluster.iter().flat_map(initial_member).collect();
     tracing::info!(
         "etcd-version" = ETCD_VERSION,
         "detcd-version" = env!("CARGO_PKG_VERSION"),
@@ -168,7 +169,7 @@ fn log_settings(config: &Config) {
         "listen-metrics-urls" = urls(&config.listen_metrics_urls),
         "initial-advertise-peer-urls" = urls(&config.initial_advertise_peer_urls),
         "advertise-client-urls" = urls(&config.advertise_client_urls),
-        "initial-cluster" = founders.join(","),
+        "initial-cluster" = initial_members.join(","),
         "initial-cluster-token" = config.initial_cluster_token,
         "force-new-cluster" = config.force_new_cluster,
         "heartbeat-interval" = config.heartbeat_ms,
@@ -246,14 +247,14 @@ async fn serve(config: Config) -> Result<(), String> {
     let env = Env { clock: clock.clone(), disk, seed, secrets, recorder };
     let dialer = Dialer::new(tls.dialer.clone());
     let server_config = ServerConfig { dialer, ..server_config(&config)? };
-    let access = Access::new(&config.cors, &config.host_whitelist);
+    let policy = HostPolicy::new(&config.cors, &config.host_whitelist);
     let Listeners { clients, probes, .. } = &listeners;
     let started = tokio::select! {
         biased;
         // A start survives a crash at any point, so it can be given up at any point.
         () = signalled(&mut signals) => Err(None),
         started = Server::start(server_config, env) => started.map_err(|e| Some(e.to_string())),
-        () = http::starting::serve(clients, probes, &config.name, &access, &*clock) => {
+        () = http::starting::serve(clients, probes, &config.name, &policy, &*clock) => {
             unreachable!("it never completes")
         }
     };
@@ -266,7 +267,7 @@ async fn serve(config: Config) -> Result<(), String> {
                 descriptors: listeners.descriptors,
                 max_concurrent_streams: config.max_concurrent_streams,
                 gateway: config.enable_grpc_gateway,
-                access,
+                policy,
                 audit: audit.clone(),
                 threads: None,
                 keepalive_interval: config.grpc_keepalive_interval,
@@ -274,7 +275,7 @@ async fn serve(config: Config) -> Result<(), String> {
                 waits_until: clock.now() + config.wait_cluster_ready_timeout,
             };
             let ports = OpenPorts::open(&server, listeners, options, &config);
-            let ended = run_until_told(server, ports, &config, signals).await;
+            let ended = run_until_signal(server, ports, &config, signals).await;
             audit.iter().for_each(|audit| audit.finish(RUNTIME_STOP));
             ended
         }
@@ -305,7 +306,7 @@ fn watch_certificates(server: &Server, files: Vec<Dated>) {
 
 /// Serves until a signal arrives or the server stops by itself. Then it finishes the open calls,
 /// unless a second signal arrives.
-async fn run_until_told(
+async fn run_until_signal(
     server: Server,
     ports: OpenPorts,
     config: &Config,
@@ -330,7 +331,7 @@ async fn run_until_told(
     let reason = server.handle().stop_reason();
     server.stop();
     ports.close().await;
-    reason.map_or(Ok(()), told)
+    reason.map_or(Ok(()), text)
 }
 
 /// Completes with the next signal to stop.
@@ -364,7 +365,7 @@ fn on(kind: SignalKind) -> Result<Signal, String> {
 }
 
 /// The exit status for a server that has stopped by itself.
-fn told(reason: StopReason) -> Result<(), String> {
+fn text(reason: StopReason) -> Result<(), String> {
     match reason {
         StopReason::Requested => Ok(()),
         StopReason::Removed => {
@@ -377,7 +378,7 @@ fn told(reason: StopReason) -> Result<(), String> {
 
 /// The tasks that serve all ports. What they serve depends on the state of the member.
 struct OpenPorts {
-    clients: Arc<Site>,
+    clients: Arc<HttpListener>,
     /// Nothing is ever sent. The ports shut down when this is dropped.
     alive: watch::Sender<()>,
     tasks: Vec<JoinHandle<()>>,
@@ -386,21 +387,21 @@ struct OpenPorts {
 impl OpenPorts {
     fn open(server: &Server, listeners: Listeners, options: Options, config: &Config) -> OpenPorts {
         let handle = server.handle();
-        let probes = Site::probes(handle.clone(), options.clone());
-        let peers = Site::peers(handle.clone(), server.peer_service(), options.clone());
+        let probes = HttpListener::probes(handle.clone(), options.clone());
+        let peers = HttpListener::peers(handle.clone(), server.peer_service(), options.clone());
         let threads = connection_threads(config, &handle.shared().env.clock);
-        let clients = Site::clients(handle.clone(), Options { threads, ..options });
+        let clients = HttpListener::clients(handle.clone(), Options { threads, ..options });
         let (alive, dropped) = watch::channel(());
         let mut tasks = Vec::new();
-        for (listeners, site) in
+        for (listeners, port) in
             [(listeners.probes, &probes), (listeners.peers, &peers), (listeners.clients, &clients)]
         {
             for listener in listeners {
                 let mut dropped = dropped.clone();
                 let shutdown = async move { drop(dropped.changed().await) };
-                let task = tokio::spawn(http::serve(listener, site.clone(), shutdown));
+                let task = tokio::spawn(http::serve(listener, port.clone(), shutdown));
                 // The streams of other members never end, and nothing on them needs an answer.
-                tasks.extend(Some(task).filter(|_| !Arc::ptr_eq(site, &peers)));
+                tasks.extend(Some(task).filter(|_| !Arc::ptr_eq(port, &peers)));
             }
         }
         tokio::spawn(quorum::run(handle));
@@ -476,12 +477,12 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
 
 /// Says whether permissions are checked, and warns of what is left open to strangers.
 fn tell_who_may_enter(handle: &Handle, config: &Config) {
-    let checks = handle.shared().state().access.is_enabled();
+    let checks = handle.shared().state().auth.is_enabled();
     tracing::info!(authentication = if checks { "on" } else { "off" }, "users and roles");
     // The files were read at the start. If one is being replaced, the next start looks again.
     let shares_ca = shares_ca(&config.tls, handle.shared().env.clock.wall());
     let shares_ca = shares_ca.unwrap_or(Some(false));
-    for opening in openings(config, Some(checks), shares_ca) {
+    for opening in security_warnings(config, Some(checks), shares_ca) {
         tracing::warn!("{opening}");
     }
 }

@@ -7,8 +7,8 @@
 
 use super::block_cache::{BlockCache, BlockId};
 use bytes::Bytes;
+use detcd_storage::data_file::DataFile;
 use detcd_storage::error::StorageError;
-use detcd_storage::run::Run;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const FETCHES_MAX: usize = 64;
 
 /// A block that can't be read, or does not verify.
 #[derive(Clone, Copy, Debug)]
-pub struct Damaged;
+pub struct Corrupt;
 
 /// The blocks that one reader needs, over all of its attempts.
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub struct NeededBlocks {
     /// Blocks that the last attempt could not read.
     missing: BTreeSet<BlockId>,
     /// Blocks that were read or fetched since the first one was missing.
-    held: BTreeMap<BlockId, Result<Bytes, Damaged>>,
+    held: BTreeMap<BlockId, Result<Bytes, Corrupt>>,
     holds: bool,
 }
 
@@ -72,14 +72,14 @@ impl BlockReader {
     pub fn attempt<T>(&self, needs: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
         needs.missing.clear();
         NEEDS.set(Some(std::mem::take(needs)));
-        let answer = read();
+        let response = read();
         *needs = NEEDS.take().expect("a thread makes one attempt at a time");
-        answer
+        response
     }
 
     /// The records of a block; `None` if that would mean waiting for the disk.
-    pub fn now(&self, run: &Run, number: usize) -> Result<Option<Bytes>, Damaged> {
-        let id = (run.meta().id, number);
+    pub fn now(&self, file: &DataFile, number: usize) -> Result<Option<Bytes>, Corrupt> {
+        let id = (file.meta().id, number);
         let held = NEEDS.with_borrow(|needs| needs.as_ref()?.held.get(&id).cloned());
         if let Some(held) = held {
             return held.map(Some);
@@ -87,7 +87,7 @@ impl BlockReader {
         let block = match self.cache.get(id) {
             Some(block) => Some(block),
             None => {
-                let read = run.block_now(number).map_err(damaged)?;
+                let read = file.block_now(number).map_err(corrupt)?;
                 read.inspect(|block| self.cache.keep(id, block.clone()))
             }
         };
@@ -104,28 +104,32 @@ impl BlockReader {
     }
 
     /// Fetches the blocks that the last attempt missed. `find` returns an open run by its id.
-    pub async fn fetch(&self, needs: &mut NeededBlocks, find: impl Fn(u64) -> Option<Arc<Run>>) {
+    pub async fn fetch(
+        &self,
+        needs: &mut NeededBlocks,
+        find: impl Fn(u64) -> Option<Arc<DataFile>>,
+    ) {
         needs.holds = true;
         let missing = std::mem::take(&mut needs.missing);
         // A closed run was rewritten, and its values are in another run now.
         let open = missing.into_iter().filter_map(|id| Some((id, find(id.0)?)));
-        let fetched = open.map(|(id, run)| async move { (id, self.wait_for(&run, id).await) });
+        let fetched = open.map(|(id, file)| async move { (id, self.wait_for(&file, id).await) });
         needs.held.extend(futures::future::join_all(fetched).await);
     }
 
-    async fn wait_for(&self, run: &Run, id: BlockId) -> Result<Bytes, Damaged> {
+    async fn wait_for(&self, file: &DataFile, id: BlockId) -> Result<Bytes, Corrupt> {
         let _permit = self.fetches.acquire().await.expect("nobody closes it");
         // Another reader may have fetched the same block meanwhile.
         if let Some(block) = self.cache.get(id) {
             return Ok(block);
         }
-        let block = run.block(id.1).await.map_err(damaged)?;
+        let block = file.block(id.1).await.map_err(corrupt)?;
         self.cache.keep(id, block.clone());
         Ok(block)
     }
 }
 
-fn damaged(error: StorageError) -> Damaged {
+fn corrupt(error: StorageError) -> Corrupt {
     tracing::debug!(%error, "cannot read a block of a data file");
-    Damaged
+    Corrupt
 }

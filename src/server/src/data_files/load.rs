@@ -1,13 +1,13 @@
 //! Reads whole runs. Other threads verify the blocks and compute what depends on the values, while
 //! the caller takes the records before them.
 
-use detcd_env::aside;
+use detcd_env::spawn_blocking;
 use detcd_state::mvcc::record::Location;
-use detcd_state::mvcc::restore::Lent;
+use detcd_state::mvcc::restore::BorrowedRecord;
 use detcd_state::mvcc::revision::Revision;
+use detcd_storage::data_file::{DataFile, Stored};
 use detcd_storage::error::StorageError;
 use detcd_storage::record::{Record, RecordRevision};
-use detcd_storage::run::{Run, Stored};
 use futures::{Stream, StreamExt, stream};
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,54 +27,54 @@ pub struct Loaded {
 
 impl Loaded {
     pub(super) fn new(stored: Stored) -> Loaded {
-        let (location, digest) = (location(&stored), to_lent(&stored.record).digest());
+        let (location, digest) = (location(&stored), to_borrowed(&stored.record).digest());
         Loaded { record: stored.record, location, digest }
     }
 }
 
 fn location(stored: &Stored) -> Option<Location> {
-    let Stored { record, place } = stored;
-    (place.length > 0).then(|| {
+    let Stored { record, position } = stored;
+    (position.length > 0).then(|| {
         let crc = crc32c::crc32c(&record.value);
-        Location { run: place.run, offset: place.offset, len: place.length, crc }
+        Location { file: position.file, offset: position.offset, len: position.length, crc }
     })
 }
 
 /// Where the values of a run are, from a revision on, and perhaps of some records before it. Empty
 /// values have no place.
-pub fn places(
-    run: &Arc<Run>,
+pub fn positions(
+    file: &Arc<DataFile>,
     from: RecordRevision,
 ) -> impl Stream<Item = Result<Vec<(Revision, Option<Location>)>>> {
-    let place = |stored: Stored| {
+    let position = |stored: Stored| {
         let revision = Revision::new(stored.record.main, stored.record.sub);
         Ok((revision, location(&stored)))
     };
-    parts(run, from, 1, place)
+    parts(file, from, 1, position)
 }
 
 /// Reads a run from a revision on, and perhaps some records before it. `load` runs on other
 /// threads, for up to `ahead` parts of the run at the same time.
 pub(super) fn parts<T: Send + 'static>(
-    run: &Arc<Run>,
+    file: &Arc<DataFile>,
     from: RecordRevision,
     ahead: usize,
     load: impl Fn(Stored) -> Result<T> + Clone + Send + 'static,
 ) -> impl Stream<Item = Result<Vec<T>>> {
-    let blocks: Vec<Range<usize>> = run.parts_from(from).collect();
-    let run = run.clone();
+    let blocks: Vec<Range<usize>> = file.parts_from(from).collect();
+    let file = file.clone();
     let read = move |blocks| {
-        let (run, load) = (run.clone(), load.clone());
+        let (file, load) = (file.clone(), load.clone());
         async move {
-            let part = run.part(blocks).await?;
-            aside(move || part.records()?.into_iter().map(load).collect()).await
+            let part = file.part(blocks).await?;
+            spawn_blocking(move || part.records()?.into_iter().map(load).collect()).await
         }
     };
     stream::iter(blocks).map(read).buffered(ahead)
 }
 
-pub(super) fn to_lent(record: &Record) -> Lent<'_> {
-    Lent {
+pub(super) fn to_borrowed(record: &Record) -> BorrowedRecord<'_> {
+    BorrowedRecord {
         revision: Revision::new(record.main, record.sub),
         tombstone: record.tombstone,
         key: &record.key,

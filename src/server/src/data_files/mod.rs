@@ -6,11 +6,11 @@ pub mod block_cache;
 /// Reads blocks while nobody holds the state.
 pub mod block_reader;
 /// The damage that was found, and the tasks that wait for its repair.
-pub mod damage;
+pub mod corruption;
+/// The records of a run without their values.
+pub mod hint_file;
 /// Reads whole runs.
 pub mod load;
-/// The records of a run without their values.
-pub mod outline;
 /// Fills a store from runs.
 pub mod restore;
 /// The runs of the newest checkpoint.

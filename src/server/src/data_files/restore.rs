@@ -1,14 +1,14 @@
 //! Fills a store from the runs of a checkpoint.
 
-use super::load::{Loaded, parts, to_lent};
-use super::outline::{self, Outlines};
-use super::table::RunTable;
+use super::hint_file::{self, HintFiles};
+use super::load::{Loaded, parts, to_borrowed};
+use super::table::DataFileTable;
 use detcd_env::yield_now;
 use detcd_state::mvcc::restore::{Restore, Restored};
 use detcd_state::mvcc::store::Store;
+use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::error::StorageError;
 use detcd_storage::record::RecordRevision;
-use detcd_storage::run::{Run, RunMeta};
 use futures::{Stream, StreamExt};
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,18 +22,18 @@ const PARTS_AHEAD: usize = 4;
 /// # Errors
 /// When a run is damaged or can't be read.
 pub async fn restore(
-    table: &Arc<RunTable>,
-    runs: &[RunMeta],
+    table: &Arc<DataFileTable>,
+    files: &[DataFileMeta],
     restored: Restored,
     budget_bytes: u64,
-    outlines: Option<&Outlines>,
+    hint_files: Option<&HintFiles>,
 ) -> Result<Store, StorageError> {
-    let open = |meta: &RunMeta| table.get(meta.id).expect("the runs of a state are open");
-    let runs: Vec<Arc<Run>> = runs.iter().map(open).collect();
-    let bytes = runs.iter().map(|run| run.plain_bytes()).sum();
+    let open = |meta: &DataFileMeta| table.get(meta.id).expect("the runs of a state are open");
+    let files: Vec<Arc<DataFile>> = files.iter().map(open).collect();
+    let bytes = files.iter().map(|file| file.plain_bytes()).sum();
     let mut loader = Loader::new(table, bytes, budget_bytes);
-    for run in &runs {
-        loader.add(run, outlines).await?;
+    for file in &files {
+        loader.add(file, hint_files).await?;
     }
     Ok(loader.finish(restored))
 }
@@ -42,14 +42,14 @@ pub async fn restore(
 pub struct Loader {
     restore: Restore,
     /// How many more bytes of runs may have their values in memory.
-    room_bytes: u64,
+    space_bytes: u64,
 }
 
 impl Loader {
     /// `least_bytes` is what all runs together are known to hold. It may be too low.
-    pub fn new(table: &Arc<RunTable>, least_bytes: u64, budget_bytes: u64) -> Loader {
-        let room_bytes = if least_bytes > budget_bytes { 0 } else { budget_bytes };
-        Loader { restore: Restore::new(Some(table.clone())), room_bytes }
+    pub fn new(table: &Arc<DataFileTable>, least_bytes: u64, budget_bytes: u64) -> Loader {
+        let space_bytes = if least_bytes > budget_bytes { 0 } else { budget_bytes };
+        Loader { restore: Restore::new(Some(table.clone())), space_bytes }
     }
 
     /// Enters the records of the next run.
@@ -58,26 +58,26 @@ impl Loader {
     /// When the run is damaged or can't be read. The loader is then useless.
     pub async fn add(
         &mut self,
-        run: &Arc<Run>,
-        outlines: Option<&Outlines>,
+        file: &Arc<DataFile>,
+        hint_files: Option<&HintFiles>,
     ) -> Result<(), StorageError> {
-        let is_cold = run.plain_bytes() > self.room_bytes;
-        self.room_bytes = self.room_bytes.saturating_sub(run.plain_bytes());
+        let is_cold = file.plain_bytes() > self.space_bytes;
+        self.space_bytes = self.space_bytes.saturating_sub(file.plain_bytes());
         let mut last = None;
         if is_cold
-            && let Some(outlines) = outlines
-            && let Some(outline) = outlines.open(run).await
+            && let Some(hint_files) = hint_files
+            && let Some(hints) = hint_files.open(file).await
         {
-            let of_run = run.clone();
-            let load = move |stored| outline::load(&of_run, stored);
-            let records = parts(&outline, RecordRevision::default(), PARTS_AHEAD, load);
+            let of_file = file.clone();
+            let load = move |stored| hint_file::load(&of_file, stored);
+            let records = parts(&hints, RecordRevision::default(), PARTS_AHEAD, load);
             if let Err(error) = enter(&mut self.restore, records, &mut last, is_cold).await {
                 tracing::warn!(%error, "an outline can't be used; reading the values themselves");
             }
         }
-        if last != Some(run.meta().last) {
+        if last != Some(file.meta().last) {
             let load = |stored| Ok(Loaded::new(stored));
-            let records = parts(run, last.unwrap_or_default(), PARTS_AHEAD, load);
+            let records = parts(file, last.unwrap_or_default(), PARTS_AHEAD, load);
             enter(&mut self.restore, records, &mut last, is_cold).await?;
         }
         Ok(())
@@ -101,7 +101,7 @@ async fn enter(
         for Loaded { record, location, digest } in part? {
             if Some(record.revision()) > *last {
                 *last = Some(record.revision());
-                restore.take(to_lent(&record), digest, location.filter(|_| is_cold));
+                restore.take(to_borrowed(&record), digest, location.filter(|_| is_cold));
             }
         }
         yield_now().await;
@@ -116,9 +116,9 @@ mod tests {
     use detcd_env::disk::Disk;
     use detcd_env::mem_disk::MemDisk;
     use detcd_env::pace::Pace;
+    use detcd_storage::data_file::{Format, file_name};
+    use detcd_storage::data_file_writer::{DataFileWriter, write_file};
     use detcd_storage::record::Record;
-    use detcd_storage::run::{Format, file_name};
-    use detcd_storage::run_writer::{RunWriter, write_run};
     use std::collections::BTreeSet;
     use std::path::{Path, PathBuf};
 
@@ -146,7 +146,7 @@ mod tests {
     struct Member {
         disk: MemDisk,
         dir: PathBuf,
-        run: Arc<Run>,
+        file: Arc<DataFile>,
     }
 
     impl Member {
@@ -154,19 +154,19 @@ mod tests {
             let (memory, dir) = (MemDisk::new(), PathBuf::from("/runs"));
             let disk: Arc<dyn Disk> = Arc::new(memory.clone());
             disk.create_dir_all(&dir).expect("in memory");
-            let written = write_run(&disk, &dir, (id, Format::Plain), records(), |_, _| {}).await;
+            let written = write_file(&disk, &dir, (id, Format::Plain), records(), |_, _| {}).await;
             written.expect("in memory").expect("there are records");
-            let run = Arc::new(Run::open(&*disk, &dir, id).await.expect("it was written"));
-            assert_eq!(outline::list(&*disk, &dir).expect("in memory"), BTreeSet::new());
+            let file = Arc::new(DataFile::open(&*disk, &dir, id).await.expect("it was written"));
+            assert_eq!(hint_file::list(&*disk, &dir).expect("in memory"), BTreeSet::new());
             let mut pace = Pace::new(Arc::new(ManualClock::new()));
-            outline::write(&disk, &dir, &run, &mut pace).await.expect("in memory");
-            assert_eq!(outline::list(&*disk, &dir).expect("in memory"), [id].into());
-            Member { disk: memory, dir, run }
+            hint_file::write(&disk, &dir, &file, &mut pace).await.expect("in memory");
+            assert_eq!(hint_file::list(&*disk, &dir).expect("in memory"), [id].into());
+            Member { disk: memory, dir, file }
         }
 
         /// Changes a byte in the middle of a file.
-        fn damage(&self, path: &Path) {
-            let path = self.dir.join(path).join(file_name(self.run.meta().id));
+        fn corrupt_file(&self, path: &Path) {
+            let path = self.dir.join(path).join(file_name(self.file.meta().id));
             let mut bytes = self.disk.contents(&path).expect("it was written");
             let middle = bytes.len() / 2;
             bytes[middle] ^= 1;
@@ -175,12 +175,13 @@ mod tests {
 
         /// Rewrites the run by its outline, and checks that the wanted records are left.
         async fn rewrite(&self, keep: fn(&Record) -> bool) -> Result<(), StorageError> {
-            let outline = outline::open(&self.disk, &self.dir, &self.run).await.expect("it fits");
-            let writer = RunWriter::new(Arc::new(self.disk.clone()), &self.dir, 9, Format::Plain)?;
+            let hints = hint_file::open(&self.disk, &self.dir, &self.file).await.expect("it fits");
+            let writer =
+                DataFileWriter::new(Arc::new(self.disk.clone()), &self.dir, 9, Format::Plain)?;
             let mut pace = Pace::new(Arc::new(ManualClock::new()));
-            outline::rewrite(writer, (&self.run, &outline), keep, &mut pace).await?;
-            let run = Run::open(&self.disk, &self.dir, 9).await?;
-            let mut scan = run.scan();
+            hint_file::rewrite(writer, (&self.file, &hints), keep, &mut pace).await?;
+            let file = DataFile::open(&self.disk, &self.dir, 9).await?;
+            let mut scan = file.scan();
             for wanted in records().filter(keep).map(Some).chain([None]) {
                 assert_eq!(scan.next().await?.map(|stored| stored.record), wanted);
             }
@@ -188,13 +189,14 @@ mod tests {
         }
 
         /// The state hash after a start that may use the outlines of these runs.
-        async fn start(&self, runs: &[u64]) -> Result<u64, StorageError> {
-            let (disk, run_dir) = (Arc::new(self.disk.clone()), self.dir.clone());
-            let outlines = Outlines { disk, run_dir, runs: runs.iter().copied().collect() };
-            let run = Run::open(&self.disk, &self.dir, self.run.meta().id).await?;
-            let table = Arc::new(RunTable::new(vec![run]));
+        async fn start(&self, files: &[u64]) -> Result<u64, StorageError> {
+            let (disk, checkpoint_dir) = (Arc::new(self.disk.clone()), self.dir.clone());
+            let hint_files =
+                HintFiles { disk, checkpoint_dir, files: files.iter().copied().collect() };
+            let file = DataFile::open(&self.disk, &self.dir, self.file.meta().id).await?;
+            let table = Arc::new(DataFileTable::new(vec![file]));
             let restored = Restored { revision: LAST, compact_revision: -1 };
-            let store = restore(&table, &table.metas(), restored, 0, Some(&outlines)).await?;
+            let store = restore(&table, &table.metas(), restored, 0, Some(&hint_files)).await?;
             assert_eq!(store.resident_bytes(), 0);
             for record in records().filter(|record| !record.tombstone) {
                 let found = store.value_at(&record.key, record.main).expect("it was put");
@@ -207,25 +209,25 @@ mod tests {
     #[tokio::test]
     async fn an_outline_gives_the_same_state_as_its_run() {
         let member = Member::new(1).await;
-        let from_run = member.start(&[]).await.expect("it is whole");
-        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_run);
+        let from_file = member.start(&[]).await.expect("it is whole");
+        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_file);
         // Of a damaged outline, the records before the damage are used. That of another run is not.
-        member.damage(Path::new("outlines"));
-        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_run);
+        member.corrupt_file(Path::new("outlines"));
+        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_file);
         let other = Member::new(2).await;
         let path = |id| Path::new("/runs/outlines").join(file_name(id));
         member.disk.set_contents(&path(1), other.disk.contents(&path(2)).expect("it was written"));
-        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_run);
+        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_file);
     }
 
     #[tokio::test]
     async fn a_run_that_holds_more_than_was_known_stays_within_the_budget() {
-        let (member, table) = (Member::new(1).await, Arc::new(RunTable::new(Vec::new())));
-        table.open(member.run.clone());
-        let bytes = member.run.plain_bytes();
+        let (member, table) = (Member::new(1).await, Arc::new(DataFileTable::new(Vec::new())));
+        table.open(member.file.clone());
+        let bytes = member.file.plain_bytes();
         for (budget, is_in_memory) in [(bytes, true), (bytes - 1, false)] {
             let mut loader = Loader::new(&table, 0, budget);
-            loader.add(&member.run, None).await.expect("it is whole");
+            loader.add(&member.file, None).await.expect("it is whole");
             let store = loader.finish(Restored { revision: LAST, compact_revision: -1 });
             assert_eq!(store.resident_bytes() > 0, is_in_memory);
         }
@@ -234,7 +236,7 @@ mod tests {
     #[tokio::test]
     async fn a_rewrite_reads_only_the_values_that_it_keeps() {
         let member = Member::new(1).await;
-        member.damage(Path::new(""));
+        member.corrupt_file(Path::new(""));
         member
             .rewrite(|record| record.tombstone || record.main < 20)
             .await
@@ -245,25 +247,25 @@ mod tests {
     #[tokio::test]
     async fn a_rewrite_goes_on_with_the_run_where_the_outline_is_damaged() {
         let member = Member::new(1).await;
-        member.damage(Path::new("outlines"));
+        member.corrupt_file(Path::new("outlines"));
         member.rewrite(|record| record.main % 3 != 0).await.expect("the run is whole");
     }
 
     #[tokio::test]
     async fn a_run_with_an_outline_is_not_read() {
         let member = Member::new(1).await;
-        let run = member.run.clone();
-        let (disk, run_dir) = (Arc::new(member.disk.clone()), member.dir.clone());
-        let outlines = Outlines { disk, run_dir, runs: [1].into() };
-        let table = Arc::new(RunTable::new(vec![
-            Run::open(&member.disk, &member.dir, 1).await.expect("it was written"),
+        let file = member.file.clone();
+        let (disk, checkpoint_dir) = (Arc::new(member.disk.clone()), member.dir.clone());
+        let hint_files = HintFiles { disk, checkpoint_dir, files: [1].into() };
+        let table = Arc::new(DataFileTable::new(vec![
+            DataFile::open(&member.disk, &member.dir, 1).await.expect("it was written"),
         ]));
-        member.damage(Path::new(""));
+        member.corrupt_file(Path::new(""));
         let restored = Restored { revision: LAST, compact_revision: -1 };
         let metas = table.metas();
-        let start = |outlines| restore(&table, &metas, restored, 0, outlines);
+        let start = |hint_files| restore(&table, &metas, restored, 0, hint_files);
         assert!(start(None).await.is_err());
-        let store = start(Some(&outlines)).await.expect("no value is read");
-        assert_eq!(store.revision(), run.meta().last.main);
+        let store = start(Some(&hint_files)).await.expect("no value is read");
+        assert_eq!(store.revision(), file.meta().last.main);
     }
 }

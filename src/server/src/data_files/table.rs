@@ -1,15 +1,15 @@
 //! The table of the open runs that hold the state on disk, and how much of each run is still live.
 
-use super::block_reader::{BlockReader, Damaged, NeededBlocks};
-use super::damage::Damage;
+use super::block_reader::{BlockReader, Corrupt, NeededBlocks};
+use super::corruption::Corruption;
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::error::{Error, Result};
 use detcd_state::mvcc::record::{ColdValues, Location, Record, Swept, Value};
 use detcd_state::mvcc::revision::Revision;
+use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::record as stored;
-use detcd_storage::record::{RecordRevision, ValuePlace};
-use detcd_storage::run::{Run, RunMeta};
+use detcd_storage::record::{RecordRevision, ValuePosition};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ const RECORD_OVERHEAD_BYTES: u64 = 12;
 /// Invariants:
 /// - `current` ascends: all revisions of a run are before those of the next run.
 /// - Every value that the store holds as cold is in a run of `open`.
-pub struct RunTable {
+pub struct DataFileTable {
     inner: Mutex<Inner>,
     /// The damage found in the runs.
-    pub damage: Damage,
+    pub corruption: Corruption,
     blocks: BlockReader,
     /// The number of values read from runs so far.
     reads: AtomicU64,
@@ -34,7 +34,7 @@ pub struct RunTable {
 
 #[derive(Default)]
 struct Inner {
-    open: BTreeMap<u64, Arc<Run>>,
+    open: BTreeMap<u64, Arc<DataFile>>,
     current: Vec<Counted>,
     /// Runs that do not belong to the state, although some of its values can be read only there.
     held: BTreeSet<u64>,
@@ -45,7 +45,7 @@ struct Inner {
 /// A run of the state, and how many of its bytes a rewrite would save.
 #[derive(Clone, Copy)]
 struct Counted {
-    meta: RunMeta,
+    meta: DataFileMeta,
     /// The length of the run if nothing was compressed. The dead bytes are counted in this way.
     plain_bytes: u64,
     /// Bytes of dead records that a rewrite can always drop.
@@ -55,32 +55,32 @@ struct Counted {
 }
 
 impl Counted {
-    fn new(run: &Run) -> Counted {
-        let (meta, plain_bytes) = (*run.meta(), run.plain_bytes());
+    fn new(file: &DataFile) -> Counted {
+        let (meta, plain_bytes) = (*file.meta(), file.plain_bytes());
         Counted { meta, plain_bytes, dead: 0, dead_tombstones: 0 }
     }
 
-    fn meta(&self, is_oldest: bool) -> RunMeta {
+    fn meta(&self, is_oldest: bool) -> DataFileMeta {
         let dead = self.dead + if is_oldest { self.dead_tombstones } else { 0 };
         let live = self.plain_bytes.saturating_sub(dead);
         // Live and dead records probably compress alike.
         let live_bytes =
             u128::from(live) * u128::from(self.meta.bytes) / u128::from(self.plain_bytes);
-        RunMeta { live_bytes: live_bytes as u64, ..self.meta }
+        DataFileMeta { live_bytes: live_bytes as u64, ..self.meta }
     }
 }
 
-impl RunTable {
+impl DataFileTable {
     /// Creates a table of these runs, which must be in the order of their revisions.
-    pub fn new(runs: Vec<Run>) -> RunTable {
+    pub fn new(files: Vec<DataFile>) -> DataFileTable {
         let mut inner = Inner::default();
-        for run in runs {
-            inner.current.push(Counted::new(&run));
-            inner.open.insert(run.meta().id, Arc::new(run));
+        for file in files {
+            inner.current.push(Counted::new(&file));
+            inner.open.insert(file.meta().id, Arc::new(file));
         }
-        RunTable {
+        DataFileTable {
             inner: Mutex::new(inner),
-            damage: Damage::default(),
+            corruption: Corruption::default(),
             blocks: BlockReader::default(),
             reads: AtomicU64::new(0),
         }
@@ -91,9 +91,9 @@ impl RunTable {
     }
 
     /// The runs in order, each with the number of bytes that a rewrite would keep.
-    pub fn metas(&self) -> Vec<RunMeta> {
+    pub fn metas(&self) -> Vec<DataFileMeta> {
         let inner = self.lock();
-        inner.current.iter().enumerate().map(|(n, run)| run.meta(n == 0)).collect()
+        inner.current.iter().enumerate().map(|(n, file)| file.meta(n == 0)).collect()
     }
 
     /// The number of open runs. Each uses a file descriptor.
@@ -101,14 +101,14 @@ impl RunTable {
         self.lock().open.len()
     }
 
-    pub fn get(&self, id: u64) -> Option<Arc<Run>> {
+    pub fn get(&self, id: u64) -> Option<Arc<DataFile>> {
         self.lock().open.get(&id).cloned()
     }
 
     /// Makes a run readable that does not belong to the state yet.
-    pub fn open(&self, run: impl Into<Arc<Run>>) {
-        let run = run.into();
-        self.lock().open.insert(run.meta().id, run);
+    pub fn open(&self, file: impl Into<Arc<DataFile>>) {
+        let file = file.into();
+        self.lock().open.insert(file.meta().id, file);
     }
 
     /// Keeps a run open until another state is installed. The run was to join the state, but it was
@@ -121,19 +121,20 @@ impl RunTable {
     /// Adds an open run after all others.
     pub fn append(&self, id: u64) {
         let mut inner = self.lock();
-        let run = Counted::new(&inner.open[&id]);
+        let file = Counted::new(&inner.open[&id]);
         if let Some(last) = inner.current.last() {
-            assert!(run.meta.first > last.meta.last, "run {id} overlaps run {}", last.meta.id);
+            assert!(file.meta.first > last.meta.last, "run {id} overlaps run {}", last.meta.id);
         }
-        inner.current.push(run);
-        inner.buried.retain(|(revision, _)| *revision > to_revision(run.meta.last));
+        inner.current.push(file);
+        inner.buried.retain(|(revision, _)| *revision > to_revision(file.meta.last));
     }
 
     /// Sets the runs of the state. They must be open already.
-    pub fn set_current(&self, runs: &[RunMeta]) {
+    pub fn set_current(&self, files: &[DataFileMeta]) {
         let mut inner = self.lock();
-        let open = |run: &RunMeta| inner.open.get(&run.id).expect("the runs of a state are open");
-        inner.current = runs.iter().map(|run| Counted::new(open(run))).collect();
+        let open =
+            |file: &DataFileMeta| inner.open.get(&file.id).expect("the runs of a state are open");
+        inner.current = files.iter().map(|file| Counted::new(open(file))).collect();
         inner.buried.clear();
         inner.held.clear();
     }
@@ -148,10 +149,10 @@ impl RunTable {
     /// Closes all runs that the state does not need.
     pub fn close_others(&self) {
         let mut inner = self.lock();
-        let mut needed: BTreeSet<u64> = inner.current.iter().map(|run| run.meta.id).collect();
+        let mut needed: BTreeSet<u64> = inner.current.iter().map(|file| file.meta.id).collect();
         needed.extend(&inner.held);
         inner.open.retain(|id, _| needed.contains(id));
-        self.damage.retain(|id| needed.contains(&id));
+        self.corruption.retain(|id| needed.contains(&id));
     }
 
     /// The number of values read from runs so far.
@@ -174,12 +175,12 @@ impl RunTable {
     pub fn count_swept(&self, swept: Vec<Swept>) {
         let mut inner = self.lock();
         for Swept { revision, tombstone, bytes } in swept {
-            let at = inner.current.partition_point(|run| to_revision(run.meta.last) < revision);
+            let at = inner.current.partition_point(|file| to_revision(file.meta.last) < revision);
             let bytes = u64::from(bytes) + RECORD_OVERHEAD_BYTES;
             let is_first = inner.current.is_empty();
             match (inner.current.get_mut(at), tombstone) {
-                (Some(run), Some(_)) => run.dead_tombstones += bytes,
-                (Some(run), None) => run.dead += bytes,
+                (Some(file), Some(_)) => file.dead_tombstones += bytes,
+                (Some(file), None) => file.dead += bytes,
                 (None, Some(key)) if !is_first => inner.buried.push((revision, key)),
                 // A record that is in no run yet will never be written to one.
                 (None, _) => {}
@@ -197,26 +198,26 @@ impl RunTable {
     }
 }
 
-impl ColdValues for RunTable {
+impl ColdValues for DataFileTable {
     fn read(&self, location: Location) -> Result<Bytes> {
-        let (id, place) = (location.run, to_place(location));
-        let run = self.get(id);
-        let run = run.unwrap_or_else(|| panic!("a value stands in run {id}, which is closed"));
+        let (id, position) = (location.file, to_position(location));
+        let file = self.get(id);
+        let file = file.unwrap_or_else(|| panic!("a value stands in run {id}, which is closed"));
         self.reads.fetch_add(1, Ordering::Relaxed);
-        let Some(number) = run.block_of(place) else { return Ok(Bytes::new()) };
-        match self.blocks.now(&run, number) {
-            Ok(Some(records)) => Ok(run.value_in(place, number, &records)),
+        let Some(number) = file.block_of(position) else { return Ok(Bytes::new()) };
+        match self.blocks.now(&file, number) {
+            Ok(Some(records)) => Ok(file.value_in(position, number, &records)),
             Ok(None) => Err(Error::Unreadable),
-            Err(Damaged) => {
-                self.damage.report(id);
+            Err(Corrupt) => {
+                self.corruption.report(id);
                 Err(Error::Unreadable)
             }
         }
     }
 }
 
-pub fn to_place(location: Location) -> ValuePlace {
-    ValuePlace { run: location.run, offset: location.offset, length: location.len }
+pub fn to_position(location: Location) -> ValuePosition {
+    ValuePosition { file: location.file, offset: location.offset, length: location.len }
 }
 
 pub fn to_revision(revision: RecordRevision) -> Revision {
@@ -244,22 +245,22 @@ mod tests {
     use detcd_env::mem_disk::MemDisk;
     use detcd_state::mvcc::restore::Restored;
     use detcd_state::mvcc::store::Store;
-    use detcd_storage::run::{Format, file_name};
-    use detcd_storage::run_writer::write_run;
+    use detcd_storage::data_file::{Format, file_name};
+    use detcd_storage::data_file_writer::write_file;
     use futures::executor::block_on;
     use std::path::Path;
     use std::time::Duration;
 
     /// A table with one run of these records.
-    async fn table_of(disk: &MemDisk, records: Vec<stored::Record>) -> Arc<RunTable> {
+    async fn table_of(disk: &MemDisk, records: Vec<stored::Record>) -> Arc<DataFileTable> {
         let dir = Path::new("/runs");
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         disk.create_dir_all(dir).expect("in memory");
         let written =
-            write_run(&disk, dir, (1, Format::Plain), records.into_iter(), |_, _| {}).await;
+            write_file(&disk, dir, (1, Format::Plain), records.into_iter(), |_, _| {}).await;
         written.expect("in memory").expect("there are records");
-        let run = Run::open(&*disk, dir, 1).await.expect("it was written");
-        Arc::new(RunTable::new(vec![run]))
+        let file = DataFile::open(&*disk, dir, 1).await.expect("it was written");
+        Arc::new(DataFileTable::new(vec![file]))
     }
 
     fn record(main: i64, value: impl Into<Bytes>) -> stored::Record {
@@ -276,13 +277,17 @@ mod tests {
     }
 
     /// A table with `key 2`, whose value is empty, and `key 3`.
-    async fn table_of_one() -> Arc<RunTable> {
+    async fn table_of_one() -> Arc<DataFileTable> {
         table_of(&MemDisk::new(), vec![record(2, ""), record(3, "some")]).await
     }
 
     /// Reads all values of a store in one attempt, and repeats it until it succeeds. Also returns
     /// the number of attempts.
-    async fn read_all(table: &RunTable, store: &Store, last: i64) -> (Result<Vec<Bytes>>, usize) {
+    async fn read_all(
+        table: &DataFileTable,
+        store: &Store,
+        last: i64,
+    ) -> (Result<Vec<Bytes>>, usize) {
         let (mut needs, mut attempts) = (NeededBlocks::default(), 0);
         loop {
             let value = |main| store.value_of(Revision::new(main, 0)).expect("it is there");
@@ -317,7 +322,7 @@ mod tests {
         disk.set_contents(&path, bytes);
         let (read, _) = read_all(&table, &store, LAST).await;
         assert_eq!(read, Err(Error::Unreadable));
-        assert!(table.damage.is_damaged(1));
+        assert!(table.corruption.is_corrupt(1));
     }
 
     #[tokio::test]

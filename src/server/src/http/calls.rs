@@ -2,7 +2,7 @@
 
 use crate::api::kv::Frequent;
 use crate::http::handshake::shown;
-use crate::http::site::{Role, Site, is_grpc, is_grpc_type};
+use crate::http::listener::{HttpListener, Role, is_grpc, is_grpc_type};
 use crate::http::unary::{self, Rest};
 use crate::member::budget::Share;
 use detcd_env::clock::Mono;
@@ -33,7 +33,7 @@ const HEAD_FACTOR: usize = 4;
 
 /// The other end of one connection.
 pub struct Client {
-    pub site: Arc<Site>,
+    pub listener: Arc<HttpListener>,
     /// The client's address. A unix socket has none.
     pub from: Option<IpAddr>,
     /// The client's certificate and address. Each request gets a copy.
@@ -45,16 +45,16 @@ pub struct Client {
 
 impl Client {
     /// Answers any request.
-    pub async fn answer(&self, mut request: Request<Body>) -> Response<Body> {
+    pub async fn respond(&self, mut request: Request<Body>) -> Response<Body> {
         *request.extensions_mut() = self.extensions.clone();
-        self.site.answer(request, self.is_secure).await
+        self.listener.respond(request, self.is_secure).await
     }
 
     /// Refuses a call because too many are open.
     fn refuse(&self, call: Call) {
-        let shared = self.site.handle.shared();
+        let shared = self.listener.handle.shared();
         shared.metrics.refused_calls_total.inc();
-        if let Some(others) = self.site.refusals.allows(shared.env.clock.now()) {
+        if let Some(others) = self.listener.refusals.allows(shared.env.clock.now()) {
             tracing::warn!(
                 remote_addr = shown(self.from),
                 calls_on_connection = call.open_calls(),
@@ -68,9 +68,9 @@ impl Client {
 
     /// Serves a frequent call the short way, as far as that is possible.
     async fn serve_frequent<T: Frequent>(&self, head: &mut Head, call: &Call) {
-        let rest = match &self.site.role {
-            Role::Clients(services, _) if !self.site.handle.shared().answers.is_full() => {
-                unary::answer::<T>(services.kv_methods(), &self.extensions, head, call).await
+        let rest = match &self.listener.role {
+            Role::Clients(services, _) if !self.listener.handle.shared().responses.is_full() => {
+                unary::respond::<T>(services.kv_methods(), &self.extensions, head, call).await
             }
             _ => Rest::Request(Body::new(call.body())),
         };
@@ -86,10 +86,10 @@ impl Client {
         }
         let response = match rest {
             Rest::Nothing => return,
-            Rest::Response(response) => self.site.counted(*response),
+            Rest::Response(response) => self.listener.counted(*response),
             Rest::Request(body) => match head.take_request(body) {
-                Some(request) if is_grpc(request.headers()) => self.answer(request).await,
-                Some(request) => self.answer_page(request).await,
+                Some(request) if is_grpc(request.headers()) => self.respond(request).await,
+                Some(request) => self.serve_page(request).await,
                 None => {
                     let mut refusal = Response::new(Body::empty());
                     *refusal.status_mut() = StatusCode::BAD_REQUEST;
@@ -101,10 +101,11 @@ impl Client {
     }
 
     /// Answers a request that is no gRPC call, and adds what the library adds in HTTP/1.
-    async fn answer_page(&self, request: Request<Body>) -> Response<Body> {
+    async fn serve_page(&self, request: Request<Body>) -> Response<Body> {
         let wants_body = request.method() != Method::HEAD;
-        let (mut head, body) = self.answer(request).await.into_parts();
-        let now = httpdate::fmt_http_date(UNIX_EPOCH + self.site.handle.shared().env.clock.wall());
+        let (mut head, body) = self.respond(request).await.into_parts();
+        let now =
+            httpdate::fmt_http_date(UNIX_EPOCH + self.listener.handle.shared().env.clock.wall());
         head.headers.insert(DATE, HeaderValue::try_from(now).expect("a date is ASCII"));
         if let Some(bytes) = body.size_hint().exact().filter(|bytes| *bytes > 0) {
             head.headers.insert(CONTENT_LENGTH, bytes.into());
@@ -118,12 +119,12 @@ pub struct ClientCalls(pub Arc<Client>);
 
 impl Calls for ClientCalls {
     fn heard(&mut self) {
-        self.0.heard.set(self.0.site.handle.shared().env.clock.now());
+        self.0.heard.set(self.0.listener.handle.shared().env.clock.now());
     }
 
     fn start(&mut self, head: &mut Head, call: Call) {
-        let (budget, mut share) = (&self.0.site.handle.shared().open_calls, None);
-        if call.open_calls() > FREE_CALLS && !matches!(self.0.site.role, Role::Peers(_)) {
+        let (budget, mut share) = (&self.0.listener.handle.shared().open_calls, None);
+        if call.open_calls() > FREE_CALLS && !matches!(self.0.listener.role, Role::Peers(_)) {
             if budget.is_full() {
                 return self.0.refuse(call);
             }

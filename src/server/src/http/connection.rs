@@ -3,9 +3,9 @@
 use crate::api::audit::Address;
 use crate::http::calls::{Client, ClientCalls};
 use crate::http::gateway::paths::behind_prefix;
-use crate::http::places::Place;
+use crate::http::listener::{HttpListener, is_grpc};
+use crate::http::permits::ConnectionPermit;
 use crate::http::settings;
-use crate::http::site::{Site, is_grpc};
 use crate::member::state::Calls;
 use detcd_env::clock::{Clock, Mono};
 use detcd_env::signal::Signal;
@@ -40,19 +40,19 @@ const LATE: Duration = Duration::from_secs(5);
 /// Serves one connection to its end. Errors concern only its client.
 pub async fn serve(
     accepted: Accepted,
-    site: Arc<Site>,
+    listener: Arc<HttpListener>,
     mut stopped: watch::Receiver<bool>,
-    _place: Place,
+    _permit: ConnectionPermit,
 ) {
     let from = accepted.from;
-    let address = from.map(Address).filter(|_| site.options.audit.is_some());
+    let address = from.map(Address).filter(|_| listener.options.audit.is_some());
     let opened = tokio::select! {
         biased;
-        opened = Box::pin(site.door.open(accepted, site.calls() == Calls::Served)) => opened,
+        opened = Box::pin(listener.acceptor.open(accepted, listener.calls() == Calls::Served)) => opened,
         () = until_told(&mut stopped) => None,
     };
     let Some((mut stream, name)) = opened else { return };
-    let clock = site.handle.shared().env.clock.clone();
+    let clock = listener.handle.shared().env.clock.clone();
     let first_by = clock.now() + FIRST_REQUEST;
     let first = tokio::select! {
         biased;
@@ -65,12 +65,12 @@ pub async fn serve(
     address.map(|address| extensions.insert(address));
     let is_secure = matches!(stream, Stream::Secure(_));
     let heard = Signal::new(clock.now());
-    let client = Arc::new(Client { site, from, extensions, is_secure, heard });
+    let client = Arc::new(Client { listener, from, extensions, is_secure, heard });
     let mut ending = Ending { clock: &*clock, stopped, first_by };
     if first == PREFACE {
         let admitted = tokio::select! {
             biased;
-            admitted = client.site.admit() => admitted,
+            admitted = client.listener.admit() => admitted,
             () = until_told(&mut ending.stopped) => None,
         };
         // A gRPC client uses a connection only once the server has sent its settings.
@@ -109,10 +109,10 @@ async fn serve_http1(
                 is_grpc(request.headers()) || behind_prefix(request.uri().path()).is_some();
             let _busy = match is_call {
                 // After an error, the library closes the connection without an answer.
-                true => Some(client.site.admit().await.ok_or("this member serves no clients")?),
+                true => Some(client.listener.admit().await.ok_or("this member serves no clients")?),
                 false => None,
             };
-            Ok::<_, &str>(client.answer(request.map(Body::new)).await)
+            Ok::<_, &str>(client.respond(request.map(Body::new)).await)
         })
     });
     let was_asked = || asked.load(Ordering::Relaxed);
@@ -136,7 +136,7 @@ async fn serve_http1(
 
 /// The driver is a task of its own, so that its turns do not poll the timers of this one.
 async fn serve_http2(stream: Stream, client: Arc<Client>, ending: &mut Ending<'_>) {
-    let session = Arc::new(Mutex::new(Session::new(settings::http2(&client.site))));
+    let session = Arc::new(Mutex::new(Session::new(settings::http2(&client.listener))));
     let mut driver =
         tokio::spawn(Driver::new(stream, session.clone(), ClientCalls(client.clone())).run());
     let (clock, was_asked) = (ending.clock, || lock(&session).was_asked());
@@ -153,7 +153,7 @@ async fn serve_http2(stream: Stream, client: Arc<Client>, ending: &mut Ending<'_
             }
         }
         () = close => {}
-        () = drain(&client.site, &session, clock) => {}
+        () = drain(&client.listener, &session, clock) => {}
         () = ignores_ping(&client, &session, clock) => tracing::debug!("a ping was not answered"),
     }
     driver.abort();
@@ -161,15 +161,15 @@ async fn serve_http2(stream: Stream, client: Arc<Client>, ending: &mut Ending<'_
 
 /// Tells the client to go away once the member goes out of service. Completes if the client keeps
 /// the connection all the same, when its calls have ended or have had their time.
-async fn drain(site: &Site, session: &Mutex<Session>, clock: &dyn Clock) {
-    match site.closing().await {
+async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Clock) {
+    match listener.closing().await {
         Calls::Drained => lock(session).begin_close(),
         Calls::Delayed | Calls::Served | Calls::Refused => lock(session).close(),
     }
     clock.sleep(DRAIN).await;
     lock(session).close();
     // The last call that was accepted has got an answer by then, if only that it has timed out.
-    let until = clock.now() + site.handle.shared().request_timeout() + DRAIN / 2;
+    let until = clock.now() + listener.handle.shared().request_timeout() + DRAIN / 2;
     while clock.now() < until && lock(session).open_streams() > 0 {
         clock.sleep(DRAIN / 10).await;
     }
@@ -181,13 +181,13 @@ async fn drain(site: &Site, session: &Mutex<Session>, clock: &dyn Clock) {
 async fn ignores_ping(client: &Client, session: &Mutex<Session>, clock: &dyn Clock) {
     loop {
         let heard = client.heard.get();
-        clock.sleep_until(heard + settings::ping_interval(&client.site)).await;
+        clock.sleep_until(heard + settings::ping_interval(&client.listener)).await;
         if client.heard.get() == heard {
             lock(session).ping();
             tokio::select! {
                 biased;
                 _ = client.heard.wait_for(|last| *last != heard) => {}
-                () = clock.sleep(client.site.options.keepalive_timeout) => return,
+                () = clock.sleep(client.listener.options.keepalive_timeout) => return,
             }
         }
     }
@@ -219,12 +219,16 @@ impl Ending<'_> {
 
 /// Answers one plain HTTP request on a connection beyond the limit, such as `/metrics`, and closes
 /// it.
-pub async fn serve_late(accepted: Accepted, site: Arc<Site>, _place: Place) {
-    let Some((stream, _)) = site.door.open(accepted, false).await else { return };
+pub async fn serve_late(
+    accepted: Accepted,
+    listener: Arc<HttpListener>,
+    _permit: ConnectionPermit,
+) {
+    let Some((stream, _)) = listener.acceptor.open(accepted, false).await else { return };
     let is_secure = matches!(stream, Stream::Secure(_));
     let service = service_fn(|request: Request<Incoming>| {
-        let (site, request) = (site.clone(), request.map(Body::new));
-        async move { Ok::<_, Infallible>(site.answer_page(None, request, is_secure).await) }
+        let (listener, request) = (listener.clone(), request.map(Body::new));
+        async move { Ok::<_, Infallible>(listener.serve_page(None, request, is_secure).await) }
     });
     let mut builder = settings::http1();
     let answered = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service);
@@ -235,7 +239,7 @@ pub async fn serve_late(accepted: Accepted, site: Arc<Site>, _place: Place) {
                 tracing::debug!(%error, "a connection beyond the limit asked for nothing plain");
             }
         }
-        () = site.handle.shared().env.clock.sleep(LATE) => {}
+        () = listener.handle.shared().env.clock.sleep(LATE) => {}
     }
 }
 

@@ -4,15 +4,15 @@ use crate::api::audit::Audit;
 use crate::api::auth::AuthService;
 use crate::api::cluster::ClusterService;
 use crate::api::election::ElectionService;
-use crate::api::front::Front;
 use crate::api::health::HealthService;
+use crate::api::interceptor::Interceptor;
 use crate::api::kv::KvService;
 use crate::api::lease::LeaseService;
 use crate::api::lock::LockService;
 use crate::api::maintenance::MaintenanceService;
 use crate::api::max_message_bytes;
 use crate::api::watch::WatchService;
-use crate::http::aside;
+use crate::http::offload;
 use crate::service::handle::Handle;
 use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::auth_server::AuthServer;
@@ -51,20 +51,20 @@ pub struct Services {
 }
 
 /// How long a call waits while unread answers use up the memory for answers.
-const ROOM_TIME: Duration = Duration::from_secs(5);
+const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Services {
     pub fn new(handle: Handle, audit: Option<Arc<Audit>>) -> Services {
         let bytes = max_message_bytes(&handle);
-        let front = Front::new(handle.clone()).with_audit(audit);
-        let kv_methods = Arc::new(KvService::new(front.clone()));
+        let interceptor = Interceptor::new(handle.clone()).with_audit(audit);
+        let kv_methods = Arc::new(KvService::new(interceptor.clone()));
         let kv = KvServer::from_arc(kv_methods.clone());
-        let cluster = ClusterServer::new(ClusterService::new(front.clone()));
-        let maintenance = MaintenanceServer::new(MaintenanceService::new(front.clone()));
-        let auth = AuthServer::new(AuthService::new(front.clone()));
-        let watch = WatchServer::new(WatchService::new(front.clone()));
-        let lock = LockServer::new(LockService::new(front.clone()));
-        let election = ElectionServer::new(ElectionService::new(front.clone()));
+        let cluster = ClusterServer::new(ClusterService::new(interceptor.clone()));
+        let maintenance = MaintenanceServer::new(MaintenanceService::new(interceptor.clone()));
+        let auth = AuthServer::new(AuthService::new(interceptor.clone()));
+        let watch = WatchServer::new(WatchService::new(interceptor.clone()));
+        let lock = LockServer::new(LockService::new(interceptor.clone()));
+        let election = ElectionServer::new(ElectionService::new(interceptor.clone()));
         Services {
             kv: kv.max_decoding_message_size(bytes),
             kv_methods,
@@ -72,10 +72,10 @@ impl Services {
             maintenance: maintenance.max_decoding_message_size(bytes),
             auth: auth.max_decoding_message_size(bytes),
             watch: watch.max_decoding_message_size(bytes),
-            lease: LeaseServer::new(LeaseService::new(front.clone())),
+            lease: LeaseServer::new(LeaseService::new(interceptor.clone())),
             lock: lock.max_decoding_message_size(bytes),
             election: election.max_decoding_message_size(bytes),
-            health: HealthServer::new(HealthService::new(front)),
+            health: HealthServer::new(HealthService::new(interceptor)),
             handle,
         }
     }
@@ -87,9 +87,9 @@ impl Services {
 }
 
 /// Answers one gRPC request, from the network or from the JSON gateway.
-pub async fn answer(services: &Services, request: Request<Body>) -> Response<Body> {
-    if services.handle.shared().answers.is_full()
-        && let Err(refusal) = room_for_answer(&services.handle, request.uri().path()).await
+pub async fn respond(services: &Services, request: Request<Body>) -> Response<Body> {
+    if services.handle.shared().responses.is_full()
+        && let Err(refusal) = wait_for_budget(&services.handle, request.uri().path()).await
     {
         return refusal.into_http();
     }
@@ -111,12 +111,12 @@ pub async fn answer(services: &Services, request: Request<Body>) -> Response<Bod
         }
     };
     let Ok(response) = response;
-    aside::encode(reword(uri.path(), response)).await
+    offload::encode(reword(uri.path(), response)).await
 }
 
 /// Waits while unread answers use up the memory for answers, if the answer to this call may be
 /// long.
-async fn room_for_answer(handle: &Handle, path: &str) -> Result<(), Status> {
+async fn wait_for_budget(handle: &Handle, path: &str) -> Result<(), Status> {
     let shared = handle.shared();
     let method = path.rsplit('/').next().unwrap_or("");
     let may_be_long = ["Range", "RangeStream", "Txn", "DeleteRange"].contains(&method);
@@ -125,8 +125,8 @@ async fn room_for_answer(handle: &Handle, path: &str) -> Result<(), Status> {
     }
     tokio::select! {
         biased;
-        () = shared.answers.has_room() => Ok(()),
-        () = shared.env.clock.sleep(ROOM_TIME) => Err(to_status(Error::TooManyRequests)),
+        () = shared.responses.has_space() => Ok(()),
+        () = shared.env.clock.sleep(BUDGET_TIMEOUT) => Err(to_status(Error::TooManyRequests)),
     }
 }
 

@@ -4,9 +4,9 @@
 //! a connection from the beginning, and its time is limited. Failures are counted, and some are
 //! logged.
 
-use crate::http::places;
+use crate::http::permits;
 use crate::service::handle::Handle;
-use detcd_env::rarely::Rarely;
+use detcd_env::rate_limiter::RateLimiter;
 use detcd_net::tls::certificate::SubjectNames;
 use detcd_net::tls::listener::Accepted;
 use detcd_net::tls::server::Refusal;
@@ -24,7 +24,7 @@ const TIME_IF_BUSY: Duration = Duration::from_secs(2);
 const HOLD: Duration = Duration::from_secs(2);
 
 /// Opens the connections of one port.
-pub struct Door {
+pub struct TlsAcceptor {
     handle: Handle,
     port: &'static str,
     /// The log message about a failure. It is etcd's.
@@ -32,16 +32,16 @@ pub struct Door {
     /// Handshakes that may be under way at once. On the ports of members and probes, half of the
     /// connections are left for those that have proved who they are.
     most: i64,
-    logged: Rarely,
+    logged: RateLimiter,
 }
 
-impl Door {
-    pub fn new(handle: &Handle, port: &'static str, most: i64) -> Door {
+impl TlsAcceptor {
+    pub fn new(handle: &Handle, port: &'static str, most: i64) -> TlsAcceptor {
         let refusal = match port {
             "members" => "rejected connection on peer endpoint",
             _ => "rejected connection on client endpoint",
         };
-        Door { handle: handle.clone(), port, refusal, most, logged: Rarely::default() }
+        TlsAcceptor { handle: handle.clone(), port, refusal, most, logged: RateLimiter::default() }
     }
 
     /// Makes a connection ready for requests. Also returns the names in the client's certificate,
@@ -62,7 +62,7 @@ impl Door {
             return Some((Stream::Plain(accepted.socket), None));
         }
         let metrics = self.handle.metrics();
-        let Some((_place, is_busy)) = places::handshake(metrics, self.port, self.most) else {
+        let Some((_permit, is_busy)) = permits::handshake(metrics, self.port, self.most) else {
             metrics.refused_connections_total.with_label_values(&[self.port]).inc();
             return None;
         };
@@ -70,7 +70,7 @@ impl Door {
         let from = accepted.from;
         let opened = tokio::select! {
             biased;
-            opened = shake_hands(accepted, prefers_http2) => opened,
+            opened = handshake(accepted, prefers_http2) => opened,
             () = self.handle.shared().env.clock.sleep(time) => {
                 Err(format!("it took longer than {time:?}").into())
             }
@@ -111,7 +111,7 @@ async fn until_closed(mut socket: Socket) {
 }
 
 /// Makes the TLS handshake, if the connection has one. It has no time limit.
-pub async fn shake_hands(
+pub async fn handshake(
     accepted: Accepted,
     prefers_http2: bool,
 ) -> Result<(Stream, Option<CertificateName>), Refusal> {

@@ -82,12 +82,12 @@ async fn read(handle: &Handle, serializable: bool) -> Option<String> {
     let key = bytes::Bytes::from_static(b"health");
     let request =
         RangeRequest { key, limit: 1, keys_only: true, serializable, ..Default::default() };
-    let answer = handle.range(&Caller::server(), request).await;
-    answer.err().map(|error| to_status(error).message().to_string())
+    let response = handle.range(&Caller::server(), request).await;
+    response.err().map(|error| to_status(error).message().to_string())
 }
 
 /// The result of `/health`: the first problem, if there is one.
-pub async fn sick(handle: &Handle, excluded: &[String], serializable: bool) -> Option<String> {
+pub async fn unhealthy(handle: &Handle, excluded: &[String], serializable: bool) -> Option<String> {
     if let Some(reason) = not_serving(handle.shared().member_state()) {
         return Some(reason);
     }

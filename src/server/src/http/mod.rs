@@ -6,9 +6,6 @@
 //! (`gateway`). Any other request is plain HTTP (`plain`): health, metrics or version.
 //! There is no router and no middleware, because every request would pay for them.
 
-pub mod access;
-pub mod arriving;
-pub mod aside;
 pub mod calls;
 pub mod connection;
 pub mod framing;
@@ -16,21 +13,24 @@ pub mod gateway;
 pub mod grpc;
 pub mod handshake;
 pub mod health;
-pub mod opening;
-pub mod places;
+pub mod host_policy;
+pub mod listener;
+pub mod offload;
+pub mod peer_call_body;
+pub mod permits;
 pub mod plain;
 pub mod process;
+pub mod request_body;
+pub mod response_body;
 pub mod resumed;
 pub mod settings;
-pub mod site;
 pub mod starting;
 pub mod threads;
 pub mod unary;
-pub mod unsent;
 
 use crate::http::connection::DRAIN;
-use crate::http::places::Place;
-use crate::http::site::Site;
+use crate::http::listener::HttpListener;
+use crate::http::permits::ConnectionPermit;
 use detcd_net::tls::listener::{Accepted, Listener};
 use std::future::Future;
 use std::pin::pin;
@@ -44,7 +44,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Serves connections until `shutdown` completes, then gives open requests a moment to finish.
 pub async fn serve(
     listener: impl Into<Listener>,
-    site: Arc<Site>,
+    port: Arc<HttpListener>,
     shutdown: impl Future<Output = ()>,
 ) {
     let listener = listener.into();
@@ -58,17 +58,17 @@ pub async fn serve(
         };
         match accepted {
             Ok(accepted) => {
-                if let Some(place) = site.place() {
-                    begin(accepted, site.clone(), stopped.clone(), place);
-                } else if let Some(place) = site.late_place() {
-                    tokio::spawn(connection::serve_late(accepted, site.clone(), place));
+                if let Some(permit) = port.permit() {
+                    begin(accepted, port.clone(), stopped.clone(), permit);
+                } else if let Some(permit) = port.late_permit() {
+                    tokio::spawn(connection::serve_late(accepted, port.clone(), permit));
                 }
                 // Any other connection is closed at once, so that its client can try another
                 // member.
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                site.handle.shared().env.clock.sleep(ACCEPT_PAUSE).await;
+                port.handle.shared().env.clock.sleep(ACCEPT_PAUSE).await;
             }
         }
     }
@@ -79,20 +79,25 @@ pub async fn serve(
     tokio::select! {
         biased;
         () = stop.closed() => {}
-        () = site.handle.shared().env.clock.sleep(DRAIN) => {}
+        () = port.handle.shared().env.clock.sleep(DRAIN) => {}
     }
 }
 
 /// Serves a new connection: on a thread for connections, if there are any.
-fn begin(accepted: Accepted, site: Arc<Site>, stopped: watch::Receiver<bool>, place: Place) {
-    let Some(threads) = site.options.threads.clone() else {
-        tokio::spawn(connection::serve(accepted, site, stopped, place));
+fn begin(
+    accepted: Accepted,
+    listener: Arc<HttpListener>,
+    stopped: watch::Receiver<bool>,
+    permit: ConnectionPermit,
+) {
+    let Some(threads) = listener.options.threads.clone() else {
+        tokio::spawn(connection::serve(accepted, listener, stopped, permit));
         return;
     };
     match accepted.detach() {
         Ok(detached) => threads.run(move || match detached.attach() {
             Ok(accepted) => {
-                tokio::spawn(connection::serve(accepted, site, stopped, place));
+                tokio::spawn(connection::serve(accepted, listener, stopped, permit));
             }
             Err(error) => tracing::warn!(%error, "cannot serve a connection"),
         }),

@@ -21,7 +21,7 @@ const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// Answers one request. Its body is ignored.
-pub async fn answer<B>(handle: &Handle, request: &Request<B>) -> Response<Body> {
+pub async fn respond<B>(handle: &Handle, request: &Request<B>) -> Response<Body> {
     if request.method() == Method::OPTIONS {
         return reply(StatusCode::OK, JSON, String::new());
     }
@@ -43,7 +43,7 @@ pub async fn answer<B>(handle: &Handle, request: &Request<B>) -> Response<Body> 
 }
 
 /// Answers for the member `name` while it loads its data.
-pub fn answer_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
+pub fn serve_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
     let state = MemberState::Starting;
     let reason = health::not_serving(state).unwrap_or_default();
     let path = request.uri().path().trim_start_matches('/');
@@ -61,7 +61,7 @@ pub fn answer_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
 }
 
 /// Answers on the peer port.
-pub fn answer_peer<B>(handle: &Handle, request: &Request<B>) -> Response<Body> {
+pub fn serve_peer<B>(handle: &Handle, request: &Request<B>) -> Response<Body> {
     match request.uri().path() {
         "/version" => get(request, || reply(StatusCode::OK, JSON, version(handle))),
         "/members" => get(request, || reply(StatusCode::OK, JSON, members(handle))),
@@ -91,9 +91,9 @@ fn not_found() -> Response<Body> {
     reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_string())
 }
 
-fn get<B>(request: &Request<B>, answer: impl FnOnce() -> Response<Body>) -> Response<Body> {
+fn get<B>(request: &Request<B>, response: impl FnOnce() -> Response<Body>) -> Response<Body> {
     let allowed = [Method::GET, Method::HEAD].contains(request.method());
-    if allowed { answer() } else { not_allowed() }
+    if allowed { response() } else { not_allowed() }
 }
 
 fn not_allowed() -> Response<Body> {
@@ -195,10 +195,10 @@ fn metrics(handle: &Handle) -> String {
         metrics.mvcc_db_total_size_in_bytes.set(size);
         metrics.mvcc_db_total_size_in_use_in_bytes.set(size);
         metrics.mvcc_current_revision.set(state.store.revision());
-        let reads = i64::try_from(shared.runs.reads()).unwrap_or(i64::MAX);
+        let reads = i64::try_from(shared.files.reads()).unwrap_or(i64::MAX);
         metrics.value_reads_total.set(reads);
-        let damaged = shared.runs.damage.runs();
-        metrics.damaged_runs.set(i64::try_from(damaged).unwrap_or(i64::MAX));
+        let corrupt = shared.files.corruption.files();
+        metrics.damaged_runs.set(i64::try_from(corrupt).unwrap_or(i64::MAX));
         metrics.mvcc_compact_revision.set(state.store.compact_revision());
         metrics.mvcc_keys_total.set(i64::try_from(state.store.key_count()).unwrap_or(i64::MAX));
         metrics.known_peers.reset();
@@ -223,7 +223,7 @@ fn metrics(handle: &Handle) -> String {
     let pins = i64::try_from(shared.removal.pins()).unwrap_or(i64::MAX);
     metrics.mvcc_db_open_read_transactions.set(pins);
     for (gauge, budget) in [
-        (&metrics.unsent_answer_bytes, &shared.answers),
+        (&metrics.unsent_answer_bytes, &shared.responses),
         (&metrics.gateway_request_bytes, &shared.json_requests),
         (&metrics.arriving_request_bytes, &shared.arriving_requests),
         (&metrics.open_call_bytes, &shared.open_calls),
@@ -239,7 +239,7 @@ fn metrics(handle: &Handle) -> String {
 async fn health(handle: &Handle, query: &Query<'_>) -> Response<Body> {
     let excluded: Vec<String> = query.all("exclude").collect();
     let serializable = query.all("serializable").next().as_deref() == Some("true");
-    let reason = health::sick(handle, &excluded, serializable).await;
+    let reason = health::unhealthy(handle, &excluded, serializable).await;
     let metrics = handle.metrics();
     match reason {
         None => {
@@ -268,7 +268,7 @@ async fn probe(
     query: &Query<'_>,
 ) -> Response<Body> {
     let excluded: Vec<String> = query.all("exclude").collect();
-    let (mut text, mut sick) = (String::new(), false);
+    let (mut text, mut unhealthy) = (String::new(), false);
     for check in checks {
         let name = check.name();
         if excluded.iter().any(|excluded| excluded == name) {
@@ -279,17 +279,17 @@ async fn probe(
         let line = match failure {
             None => writeln!(text, "[+]{name} ok"),
             Some(error) => {
-                sick = true;
+                unhealthy = true;
                 writeln!(text, "[-]{name} failed: {error}")
             }
         };
         line.expect("a string takes every line");
     }
-    if sick {
+    if unhealthy {
         return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text + "\n");
     }
-    let told = if query.has("verbose") { text } else { String::new() };
-    reply(StatusCode::OK, TEXT, told + "ok\n")
+    let report = if query.has("verbose") { text } else { String::new() };
+    reply(StatusCode::OK, TEXT, report + "ok\n")
 }
 
 /// The query string of a request.

@@ -1,6 +1,6 @@
 //! The settings of HTTP/1 and HTTP/2, with their reasons.
 
-use crate::http::site::{Role, Site};
+use crate::http::listener::{HttpListener, Role};
 use detcd_net::http2::session::Settings;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
@@ -38,10 +38,10 @@ pub fn http1() -> http1::Builder {
     builder
 }
 
-pub fn http2(site: &Site) -> Settings {
-    match site.role {
+pub fn http2(listener: &HttpListener) -> Settings {
+    match listener.role {
         Role::Clients(..) | Role::Probes => Settings {
-            streams_max: site.options.max_concurrent_streams,
+            streams_max: listener.options.max_concurrent_streams,
             stream_window: STREAM_WINDOW,
             connection_window: CONNECTION_WINDOW,
         },
@@ -50,9 +50,9 @@ pub fn http2(site: &Site) -> Settings {
 }
 
 /// How long an HTTP/2 connection may be silent before it gets a ping.
-pub fn ping_interval(site: &Site) -> Duration {
-    match site.role {
-        Role::Clients(..) | Role::Probes => site.options.keepalive_interval,
+pub fn ping_interval(listener: &HttpListener) -> Duration {
+    match listener.role {
+        Role::Clients(..) | Role::Probes => listener.options.keepalive_interval,
         Role::Peers(_) => MEMBER_PING,
     }
 }

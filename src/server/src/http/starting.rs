@@ -1,9 +1,9 @@
 //! Answers probes while a member loads its data, before there is a server to ask.
 
-use crate::http::access::Access;
 use crate::http::gateway::paths::behind_prefix;
-use crate::http::handshake::shake_hands;
-use crate::http::places::PROBES_MAX;
+use crate::http::handshake::handshake;
+use crate::http::host_policy::HostPolicy;
+use crate::http::permits::PROBES_MAX;
 use crate::http::{plain, settings};
 use detcd_env::clock::Clock;
 use detcd_net::tls::listener::{Accepted, Listener};
@@ -29,7 +29,7 @@ pub async fn serve<'a>(
     clients: &'a [Listener],
     probes: &'a [Listener],
     name: &str,
-    access: &Access,
+    policy: &HostPolicy,
     clock: &dyn Clock,
 ) {
     clock.sleep(DELAY).await;
@@ -38,7 +38,7 @@ pub async fn serve<'a>(
         let Ok(accepted) = accepted else { return clock.sleep(TIME).await };
         tokio::select! {
             biased;
-            () = answer(accepted, name, access, is_probe) => {}
+            () = respond(accepted, name, policy, is_probe) => {}
             () = clock.sleep(TIME) => {}
         }
     };
@@ -54,15 +54,15 @@ pub async fn serve<'a>(
     pending().await
 }
 
-async fn answer(accepted: Accepted, name: &str, access: &Access, is_probe: bool) {
-    let Ok((stream, _)) = shake_hands(accepted, false).await else { return };
+async fn respond(accepted: Accepted, name: &str, policy: &HostPolicy, is_probe: bool) {
+    let Ok((stream, _)) = handshake(accepted, false).await else { return };
     let is_secure = matches!(stream, Stream::Secure(_));
     let service = service_fn(|request: Request<Incoming>| {
-        let refusal = if is_probe { Access::refusal_of_name } else { Access::refusal };
-        ready(match refusal(access, &request).filter(|_| !is_secure) {
+        let refusal = if is_probe { HostPolicy::refusal_of_name } else { HostPolicy::refusal };
+        ready(match refusal(policy, &request).filter(|_| !is_secure) {
             Some(refusal) => Ok(plain::misdirected(refusal)),
             None if behind_prefix(request.uri().path()).is_some() => Err("no calls are served yet"),
-            None => Ok(plain::answer_starting(name, &request)),
+            None => Ok(plain::serve_starting(name, &request)),
         })
     });
     let mut builder = settings::http1();

@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn the_threads_take_turns() {
         let threads = Threads::start(2).expect("two threads start");
-        let (tell, told) = channel();
+        let (tell, text) = channel();
         for _ in 0..4 {
             let tell = tell.clone();
             threads.run(move || {
@@ -86,7 +86,7 @@ mod tests {
                 tell.send(name).expect("somebody listens");
             });
         }
-        let mut names: Vec<String> = told.iter().take(4).collect();
+        let mut names: Vec<String> = text.iter().take(4).collect();
         names.sort();
         assert_eq!(names, ["connections-0", "connections-0", "connections-1", "connections-1"]);
     }

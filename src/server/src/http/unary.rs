@@ -4,14 +4,14 @@
 //! more than the read or write itself. Every request that is unusual in any way still goes to the
 //! library, so the library alone decides what is an error.
 
-use crate::api::front::LONG_ANSWER_BYTES;
+use crate::api::interceptor::LARGE_RESPONSE_BYTES;
 use crate::api::kv::{Frequent, KvService};
 use crate::api::metadata::Metadata;
 use crate::http::framing::{self, PREFIX_BYTES};
+use crate::http::response_body::COUNTED_BYTES_MIN;
 use crate::http::resumed::{Next, resumed};
-use crate::http::unsent::COUNTED_BYTES_MIN;
 use bytes::Bytes;
-use detcd_env::aside;
+use detcd_env::spawn_blocking;
 use detcd_net::http2::call::Call;
 use detcd_net::http2::head::Head;
 use detcd_proto::status::to_status;
@@ -42,7 +42,7 @@ pub enum Rest {
 }
 
 /// Answers a call whose request is a `T`. `from` says who the client is.
-pub async fn answer<T: Frequent>(
+pub async fn respond<T: Frequent>(
     kv: &KvService,
     from: &Extensions,
     head: &mut Head,
@@ -55,18 +55,18 @@ pub async fn answer<T: Frequent>(
         Ok(message) => message,
         Err(body) => return Rest::Request(body),
     };
-    let (front, counters) = (&kv.front, T::counters(kv));
-    let mut begun = front.begin(counters, &Metadata::new(head.headers()), from, &message);
+    let (interceptor, counters) = (&kv.interceptor, T::counters(kv));
+    let mut begun = interceptor.begin(counters, &Metadata::new(head.headers()), from, &message);
     // A call that waits holds as little memory as possible.
     *head = Head::default();
-    let answer = match front.caller(&mut begun).await {
-        Ok(caller) => message.serve(&front.handle, &caller).await.map_err(to_status),
+    let reply = match interceptor.caller(&mut begun).await {
+        Ok(caller) => message.serve(&interceptor.handle, &caller).await.map_err(to_status),
         Err(refusal) => Err(refusal),
     };
-    let bytes = front.end(counters, begun, answer.as_ref());
-    let encoded = match answer {
-        Ok(long) if bytes > LONG_ANSWER_BYTES => {
-            Box::pin(aside(move || encode(&long, bytes))).await
+    let bytes = interceptor.end(counters, begun, reply.as_ref());
+    let encoded = match reply {
+        Ok(long) if bytes > LARGE_RESPONSE_BYTES => {
+            Box::pin(spawn_blocking(move || encode(&long, bytes))).await
         }
         Ok(short) => encode(&short, bytes),
         Err(status) => Err(status),
@@ -76,7 +76,7 @@ pub async fn answer<T: Frequent>(
         Ok(data) => return Rest::Response(Box::new(response(data))),
         Err(status) => return Rest::Response(Box::new(status.into_http())),
     };
-    call.answer(HEADERS, data, TRAILERS).await;
+    call.respond_encoded(HEADERS, data, TRAILERS).await;
     Rest::Nothing
 }
 

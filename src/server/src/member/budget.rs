@@ -37,7 +37,7 @@ impl Budget {
     }
 
     /// Completes once there is room.
-    pub async fn has_room(&self) {
+    pub async fn has_space(&self) {
         self.held.wait_for(|held| *held < self.bytes_max).await;
     }
 
@@ -80,10 +80,10 @@ mod tests {
         let mut large = budget.take(20);
         large.grow(70);
         assert_eq!(budget.held(), 130);
-        let mut room = Box::pin(budget.has_room());
-        assert!((&mut room).now_or_never().is_none());
+        let mut space = Box::pin(budget.has_space());
+        assert!((&mut space).now_or_never().is_none());
         drop(small);
-        assert!((&mut room).now_or_never().is_some());
+        assert!((&mut space).now_or_never().is_some());
         drop(large);
         assert_eq!(budget.held(), 0);
     }

@@ -24,7 +24,7 @@ pub struct CheckpointOptions {
     pub resident_bytes: u64,
     /// Write an outline of a run if its records have this many bytes on average. Shorter ones are
     /// read as fast as a start can enter them into memory.
-    pub outlined_bytes: u64,
+    pub hint_file_bytes: u64,
     /// Bytes of one piece of a checkpoint that is sent to another member.
     pub piece_bytes: usize,
     /// How fast the scrub reads the runs; 0 turns it off.
@@ -41,7 +41,7 @@ impl Default for CheckpointOptions {
             keep_entries: 5_000,
             keep_bytes: 32 << 20,
             resident_bytes: 16 << 20,
-            outlined_bytes: 512,
+            hint_file_bytes: 512,
             piece_bytes: 128 << 10,
             scrub_bytes_per_second: 1 << 20,
             scrub_interval: Duration::from_secs(60),
@@ -52,7 +52,7 @@ impl Default for CheckpointOptions {
 pub struct Checkpointing {
     pub options: CheckpointOptions,
     /// The directory of the runs and manifests.
-    pub run_dir: PathBuf,
+    pub checkpoint_dir: PathBuf,
     due: Notify,
     /// The last entry in the newest checkpoint.
     newest: Signal<Index>,
@@ -73,11 +73,15 @@ struct Progress {
 
 impl Checkpointing {
     /// `applied` is the last entry of the checkpoint that the member starts from.
-    pub fn new(options: CheckpointOptions, run_dir: PathBuf, applied: Index) -> Checkpointing {
+    pub fn new(
+        options: CheckpointOptions,
+        checkpoint_dir: PathBuf,
+        applied: Index,
+    ) -> Checkpointing {
         let progress = Mutex::new(Progress { applied, ..Progress::default() });
         Checkpointing {
             options,
-            run_dir,
+            checkpoint_dir,
             due: Notify::new(),
             newest: Signal::new(applied),
             progress,

@@ -7,7 +7,7 @@ use detcd_proto::raftpb;
 use detcd_raft::message::{ConfState, Index, Message, NodeId};
 use detcd_state::apply::machine::{Position, StateMachine};
 use detcd_state::auth::identity::Identity;
-use detcd_storage::run::RunMeta;
+use detcd_storage::data_file::DataFileMeta;
 use tokio::sync::oneshot;
 
 /// An event for the consensus task.
@@ -91,7 +91,7 @@ pub struct MemberChange {
 pub struct Swap {
     pub state: StateMachine,
     /// The runs that hold its records. They are already open in the run table.
-    pub runs: Vec<RunMeta>,
+    pub files: Vec<DataFileMeta>,
     pub done: oneshot::Sender<()>,
 }
 

@@ -45,8 +45,8 @@ impl HashHistory {
     /// The hash after the entry at `index`, if it is still known.
     pub fn at(&self, index: Index) -> Option<u64> {
         [&self.recent, &self.sparse].into_iter().find_map(|known| {
-            let place = known.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-            Some(known[place].1)
+            let position = known.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+            Some(known[position].1)
         })
     }
 

@@ -2,10 +2,10 @@
 
 use super::shared::{Shared, State};
 use super::state::{Calls, Change, MemberState};
-use detcd_env::recorder::{self, Standing};
+use detcd_env::recorder::{self, Integrity};
 use detcd_proto::error::{Error, Result};
 use detcd_raft::message::NodeId;
-use detcd_state::apply::permission::Judge;
+use detcd_state::apply::permission::Authorizer;
 use detcd_state::auth::identity::Identity;
 
 /// The data of a member that has joined its cluster, locked for reading.
@@ -16,8 +16,8 @@ pub struct Known<'a>(State<'a>);
 
 impl Known<'_> {
     /// Decides what a caller may do now.
-    pub fn judge<'a>(&'a self, who: &'a Identity) -> Judge<'a> {
-        self.0.judge(who)
+    pub fn authorizer<'a>(&'a self, who: &'a Identity) -> Authorizer<'a> {
+        self.0.authorizer(who)
     }
 
     /// The voters; there is at least one.
@@ -70,12 +70,12 @@ impl Shared {
         }
     }
 
-    pub fn standing(&self) -> Standing {
+    pub fn integrity(&self) -> Integrity {
         self.lifecycle.get().data()
     }
 
     pub fn is_trusted(&self) -> bool {
-        self.standing() == Standing::Trusted
+        self.integrity() == Integrity::Trusted
     }
 
     /// Refuses to go on with a call, if the data was found damaged since the call began.
@@ -97,17 +97,17 @@ impl Shared {
     }
 
     /// Sets whether the data of this member is trusted. A quarantine ends all watchers.
-    pub fn set_standing(&self, standing: Standing) {
-        if self.standing() == standing {
+    pub fn set_integrity(&self, integrity: Integrity) {
+        if self.integrity() == integrity {
             return;
         }
-        self.change_state(Change::Data(standing));
+        self.change_state(Change::Data(integrity));
         let index = self.view().applied;
-        self.env.recorder.record(&recorder::Event::Standing { standing, index });
-        match standing {
-            Standing::Trusted => tracing::info!(index, "the state of this member is trusted"),
-            Standing::Unverified => {}
-            Standing::Quarantined => {
+        self.env.recorder.record(&recorder::Event::Integrity { integrity, index });
+        match integrity {
+            Integrity::Trusted => tracing::info!(index, "the state of this member is trusted"),
+            Integrity::Unverified => {}
+            Integrity::Quarantined => {
                 tracing::error!(
                     index,
                     "the state of this member is damaged: quarantined until it is rebuilt"

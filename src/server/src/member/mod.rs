@@ -1,6 +1,8 @@
 //! The data that all tasks of one member share: its identity and limits, its state machine, its
 //! view of the cluster, and the queues between its tasks.
 
+/// The tokens, keys and passwords of users.
+pub mod authenticator;
 /// Memory limits that all callers share.
 pub mod budget;
 /// When the next checkpoint is due.
@@ -25,8 +27,6 @@ pub mod readable;
 pub mod removal;
 /// The shared data itself.
 pub mod shared;
-/// The tokens, keys and passwords of users.
-pub mod sign_in;
 /// The quota, and the free space on the disk.
 pub mod space;
 /// The states of a member, and what it does in each.

@@ -58,10 +58,10 @@ impl Pending {
         }
         let id = self.next_id;
         self.next_id += 1;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.bytes += bytes;
         self.waiting.insert(id, Waiting { deadline, sent: None, bytes, reply });
-        Ok((id, answer))
+        Ok((id, response))
     }
 
     /// Notes that the request was sent to the leader of this term. With `request` it may be sent
@@ -105,7 +105,7 @@ impl Pending {
     }
 
     /// Answers the caller of this request, if the request came from this member.
-    pub fn answer(&mut self, id: u64, result: Result<Response>) {
+    pub fn respond(&mut self, id: u64, result: Result<Response>) {
         if let Some(waiting) = self.waiting.remove(&id) {
             self.bytes -= waiting.bytes;
             // The caller may be gone; then the answer is dropped.
@@ -113,8 +113,8 @@ impl Pending {
         }
     }
 
-    pub fn answer_all(&mut self, answers: Vec<(u64, Result<Response>)>) {
-        answers.into_iter().for_each(|(id, result)| self.answer(id, result));
+    pub fn respond_to_all(&mut self, responses: Vec<(u64, Result<Response>)>) {
+        responses.into_iter().for_each(|(id, result)| self.respond(id, result));
     }
 
     /// Answers all callers that have timed out: with `NoLeader` if the request was never sent, with
@@ -126,7 +126,7 @@ impl Pending {
                 break;
             }
             let error = if waiting.sent.is_some() { Error::Timeout } else { Error::NoLeader };
-            self.answer(id, Err(error));
+            self.respond(id, Err(error));
             expired += 1;
         }
         expired
@@ -135,7 +135,7 @@ impl Pending {
     /// Answers all callers, because the server stops.
     pub fn stop(&mut self) {
         while let Some((&id, _)) = self.waiting.first_key_value() {
-            self.answer(id, Err(Error::Stopped));
+            self.respond(id, Err(Error::Stopped));
         }
     }
 
@@ -165,13 +165,13 @@ mod tests {
     #[test]
     fn a_request_that_was_never_sent_is_refused_and_one_that_was_is_unknown() {
         let mut pending = Pending::new(7, 10, 1000);
-        let (first, mut first_answer) = pending.enter(1, at(5)).expect("room");
-        let (_, mut second_answer) = pending.enter(1, at(6)).expect("room");
+        let (first, mut first_response) = pending.enter(1, at(5)).expect("room");
+        let (_, mut second_response) = pending.enter(1, at(6)).expect("room");
         pending.sent(first, 1, None);
         assert_eq!(pending.expire(at(4)), 0);
         assert_eq!(pending.expire(at(6)), 2);
-        assert_eq!(first_answer.try_recv().expect("answered").unwrap_err(), Error::Timeout);
-        let second = second_answer.try_recv().expect("answered");
+        assert_eq!(first_response.try_recv().expect("answered").unwrap_err(), Error::Timeout);
+        let second = second_response.try_recv().expect("answered");
         assert_eq!(second.unwrap_err(), Error::NoLeader);
         assert!(pending.is_empty());
     }
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(pending.enter(20, at(1)).err(), Some(Error::TooManyRequests));
         let _second = pending.enter(10, at(1)).expect("room");
         assert_eq!(pending.enter(0, at(1)).err(), Some(Error::TooManyRequests));
-        pending.answer(id, Ok(Response::Done));
+        pending.respond(id, Ok(Response::Done));
         assert_eq!(pending.len(), 1);
         assert!(pending.enter(20, at(1)).is_ok());
     }

@@ -13,11 +13,11 @@ use detcd_proto::error::{Error, Result};
 pub async fn when_fetched<T>(shared: &Shared, mut read: impl FnMut() -> T) -> T {
     let mut needs = NeededBlocks::default();
     loop {
-        let answer = shared.runs.attempt(&mut needs, &mut read);
+        let response = shared.files.attempt(&mut needs, &mut read);
         if !needs.lacks_some() {
-            return answer;
+            return response;
         }
-        shared.runs.fetch(&mut needs).await;
+        shared.files.fetch(&mut needs).await;
     }
 }
 
@@ -26,23 +26,23 @@ pub async fn when_fetched<T>(shared: &Shared, mut read: impl FnMut() -> T) -> T 
 /// # Errors
 /// The errors of `read`; `Timeout` when the disk took too long.
 pub async fn when_readable<T>(shared: &Shared, mut read: impl FnMut() -> Result<T>) -> Result<T> {
-    let answer = read();
-    if !matches!(answer, Err(Error::Unreadable)) {
-        return answer;
+    let response = read();
+    if !matches!(response, Err(Error::Unreadable)) {
+        return response;
     }
     let until = shared.env.clock.now() + shared.request_timeout();
     loop {
-        let round = shared.runs.damage.round();
-        let answer = tokio::select! {
+        let round = shared.files.corruption.round();
+        let response = tokio::select! {
             biased;
-            answer = when_fetched(shared, &mut read) => answer,
+            response = when_fetched(shared, &mut read) => response,
             () = shared.env.clock.sleep_until(until) => return Err(Error::Timeout),
         };
-        match answer {
+        match response {
             Err(Error::Unreadable) if shared.env.clock.now() < until => {
                 shared.repaired_since(round, until).await;
             }
-            answer => return answer,
+            response => return response,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The state that the tasks of one server share with its callers, and the limits on callers.
 
+use super::authenticator::Authenticator;
 use super::budget::Budget;
 use super::checkpointing::{CheckpointOptions, Checkpointing};
 use super::event::Event;
@@ -7,16 +8,15 @@ use super::hash_history::HashHistory;
 use super::lock_order::{Lock, Ordered};
 use super::pending::Pending;
 use super::removal::Removal;
-use super::sign_in::SignIn;
 use super::space::Space;
 use super::state::{Change, Lifecycle};
 use super::watchers::Watchers;
-use crate::data_files::table::RunTable;
+use crate::data_files::table::DataFileTable;
 use crate::metrics::Metrics;
 use detcd_env::Env;
 use detcd_env::clock::{Clock, Mono};
 use detcd_env::locks::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use detcd_env::recorder::{self, Standing};
+use detcd_env::recorder::{self, Integrity};
 use detcd_env::signal::Signal;
 use detcd_env::yield_now;
 use detcd_proto::error::{Error, Result};
@@ -55,7 +55,7 @@ pub struct Limits {
     /// The most keys read or changed in one step, while the state is locked.
     pub apply_step_keys: usize,
     /// The most bytes of keys and values in one answer.
-    pub max_answer_bytes: usize,
+    pub max_response_bytes: usize,
     /// The most bytes of answers that clients have not read yet, over all calls.
     pub max_unsent_bytes: usize,
     /// The most bytes of JSON requests that are being read or answered, over all clients.
@@ -71,7 +71,7 @@ pub struct Limits {
     /// Records of a backup that are read in one step, while the state is locked.
     pub backup_chunk_records: usize,
     /// Bytes of one piece of a backup.
-    pub backup_piece_bytes: usize,
+    pub backup_chunk_bytes: usize,
     /// Unary requests that take longer are logged.
     pub slow_request: Duration,
     /// Applies that take longer are logged, and counted.
@@ -89,7 +89,7 @@ impl Default for Limits {
             max_waiting_reads: 100_000,
             apply_step_keys: 4_096,
             // The longest message that etcd sends and that its clients accept.
-            max_answer_bytes: i32::MAX as usize,
+            max_response_bytes: i32::MAX as usize,
             max_apply_lag: 50_000,
             max_unsent_bytes: 512 << 20,
             max_json_bytes: 64 << 20,
@@ -99,7 +99,7 @@ impl Default for Limits {
             catch_up_changes: 250,
             backup_chunk_records: 128,
             // The size of the pieces that etcd sends.
-            backup_piece_bytes: 32 << 10,
+            backup_chunk_bytes: 32 << 10,
             slow_request: Duration::from_millis(300),
             slow_apply: Duration::from_millis(100),
         }
@@ -185,7 +185,7 @@ pub struct Shared {
     /// The addresses at which the other members reach this one.
     pub peer_urls: Vec<String>,
     /// The operations that this member knows (`apply/operations.rs`).
-    pub level: u32,
+    pub feature_version: u32,
     /// The members as the settings of this process name them, for log lines.
     pub configured: Members,
     /// The shortest TTL that a lease can get.
@@ -199,14 +199,14 @@ pub struct Shared {
     pub inbox: mpsc::Sender<Event>,
     /// The quota, and the free space on the disk.
     pub space: Space,
-    pub sign_in: SignIn,
+    pub authenticator: Authenticator,
     pub watchers: Watchers,
     pub removal: Arc<Removal>,
     pub checkpoints: Checkpointing,
     /// The runs of the newest checkpoint, and their directory.
-    pub runs: Arc<RunTable>,
+    pub files: Arc<DataFileTable>,
     /// The budget for answers that clients have not read yet.
-    pub answers: Arc<Budget>,
+    pub responses: Arc<Budget>,
     /// The budget for JSON requests that are being read or answered.
     pub json_requests: Arc<Budget>,
     /// The memory for gRPC requests that are still arriving (`http/arriving`).
@@ -225,7 +225,7 @@ pub struct Shared {
 
     pending: Mutex<Pending>,
     view: Mutex<View>,
-    chance: Mutex<StdRng>,
+    rng: Mutex<StdRng>,
     stopped: Signal<Option<StopReason>>,
 }
 
@@ -239,15 +239,15 @@ pub struct Parts {
     pub election_timeout: Duration,
     pub space: Space,
     pub peer_urls: Vec<String>,
-    pub level: u32,
-    pub sign_in: SignIn,
+    pub feature_version: u32,
+    pub authenticator: Authenticator,
     pub configured: Members,
     pub inbox: mpsc::Sender<Event>,
     pub state: StateMachine,
     pub lifecycle: Lifecycle,
     pub checkpoints: CheckpointOptions,
-    pub runs: Arc<RunTable>,
-    pub run_dir: PathBuf,
+    pub files: Arc<DataFileTable>,
+    pub checkpoint_dir: PathBuf,
     pub lease_ttl_secs_min: i64,
     pub lease_checkpoint_interval: Duration,
     pub hub: Hub,
@@ -257,10 +257,10 @@ pub struct Parts {
 impl Shared {
     pub fn new(parts: Parts) -> Shared {
         parts.lifecycle.state().report(&parts.metrics);
-        let mut chance = StdRng::seed_from_u64(parts.env.seed);
+        let mut rng = StdRng::seed_from_u64(parts.env.seed);
         // The high bits hold the member's id, so that two members never use the same request id.
         // The rest is random, so that it differs after each restart.
-        let first_id = (parts.member_id << 48) | (chance.random::<u64>() >> 17) | 1;
+        let first_id = (parts.member_id << 48) | (rng.random::<u64>() >> 17) | 1;
         let pending = Pending::new(
             first_id,
             parts.limits.max_pending_requests,
@@ -281,19 +281,19 @@ impl Shared {
             member_id: parts.member_id,
             election_timeout: parts.election_timeout,
             peer_urls: parts.peer_urls,
-            level: parts.level,
+            feature_version: parts.feature_version,
             configured: parts.configured,
             lease_ttl_secs_min: parts.lease_ttl_secs_min,
             lease_checkpoint_interval: parts.lease_checkpoint_interval,
             metrics: parts.metrics,
             inbox: parts.inbox,
             space: parts.space,
-            sign_in: parts.sign_in,
+            authenticator: parts.authenticator,
             watchers: Watchers::new(parts.hub),
             removal: Removal::new(compacted),
-            checkpoints: Checkpointing::new(parts.checkpoints, parts.run_dir, applied),
-            runs: parts.runs,
-            answers: Budget::new(parts.limits.max_unsent_bytes),
+            checkpoints: Checkpointing::new(parts.checkpoints, parts.checkpoint_dir, applied),
+            files: parts.files,
+            responses: Budget::new(parts.limits.max_unsent_bytes),
             json_requests: Budget::new(parts.limits.max_json_bytes),
             arriving_requests: Budget::new(parts.limits.max_arriving_bytes),
             open_calls: Budget::new(parts.limits.max_open_call_bytes),
@@ -305,7 +305,7 @@ impl Shared {
             next_apply: Notify::new(),
             pending: Mutex::new(pending),
             view: Mutex::new(View { applied, ..View::default() }),
-            chance: Mutex::new(chance),
+            rng: Mutex::new(rng),
             stopped: Signal::new(None),
             env: parts.env,
         }
@@ -384,12 +384,12 @@ impl Shared {
 
     /// Whether to take a checkpoint now. A state that is known to be damaged gets none.
     pub fn is_checkpoint_due(&self) -> bool {
-        self.standing() != Standing::Quarantined && self.checkpoints.is_due()
+        self.integrity() != Integrity::Quarantined && self.checkpoints.is_due()
     }
 
     /// A random number from this member's own generator.
     pub fn draw(&self) -> u64 {
-        self.chance.lock().expect("no holder of chance panics and goes on").random()
+        self.rng.lock().expect("no holder of chance panics and goes on").random()
     }
 
     /// The response header for the current revision.
@@ -419,7 +419,7 @@ impl Shared {
     pub async fn repaired_since(&self, round: u64, until: Mono) {
         tokio::select! {
             biased;
-            () = self.runs.damage.repaired_since(round) => {}
+            () = self.files.corruption.repaired_since(round) => {}
             () = self.env.clock.sleep_until(until) => {}
         }
     }

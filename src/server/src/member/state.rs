@@ -4,7 +4,7 @@
 //! asks `MemberState::rules`.
 
 use crate::metrics::Metrics;
-use detcd_env::recorder::Standing;
+use detcd_env::recorder::Integrity;
 
 /// The state of a member, in the order of its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +116,7 @@ pub enum Change {
     /// It has applied everything that a leader had committed a moment ago.
     CaughtUp,
     /// Its data was compared with that of the others, replaced, or found damaged.
-    Data(Standing),
+    Data(Integrity),
     Removed,
     /// It was told to stop.
     Stopping,
@@ -129,35 +129,35 @@ pub enum Change {
 pub struct Lifecycle {
     has_joined: bool,
     is_caught_up: bool,
-    data: Standing,
+    data: Integrity,
     /// `Removed`, `Stopping` or `Stopped`. A member never serves again after these.
     end: Option<MemberState>,
 }
 
 impl Lifecycle {
     /// A member that has just loaded its data.
-    pub fn new(has_joined: bool, data: Standing) -> Lifecycle {
+    pub fn new(has_joined: bool, data: Integrity) -> Lifecycle {
         Lifecycle { has_joined, is_caught_up: false, data, end: None }
     }
 
     pub fn state(&self) -> MemberState {
         self.end.unwrap_or(match self.data {
-            Standing::Quarantined => MemberState::Quarantined,
+            Integrity::Quarantined => MemberState::Quarantined,
             _ if !self.has_joined => MemberState::Joining,
-            Standing::Unverified => MemberState::Verifying,
-            Standing::Trusted if self.is_caught_up => MemberState::Serving,
-            Standing::Trusted => MemberState::CatchingUp,
+            Integrity::Unverified => MemberState::Verifying,
+            Integrity::Trusted if self.is_caught_up => MemberState::Serving,
+            Integrity::Trusted => MemberState::CatchingUp,
         })
     }
 
     /// Whether the data is trusted. This matters to checkpoints in every state.
-    pub fn data(&self) -> Standing {
+    pub fn data(&self) -> Integrity {
         self.data
     }
 
     /// Whether the member still has to catch up with a leader before it can serve.
     pub fn must_catch_up(&self) -> bool {
-        !self.is_caught_up && self.data != Standing::Quarantined && self.end.is_none()
+        !self.is_caught_up && self.data != Integrity::Quarantined && self.end.is_none()
     }
 
     pub fn change(&mut self, change: Change) {
@@ -174,7 +174,7 @@ impl Lifecycle {
             Change::Stopped => self.end = Some(MemberState::Stopped),
         }
         // No entries are applied during a rebuild.
-        self.is_caught_up &= self.data != Standing::Quarantined;
+        self.is_caught_up &= self.data != Integrity::Quarantined;
     }
 }
 
@@ -192,22 +192,22 @@ mod tests {
 
     #[test]
     fn a_member_serves_once_it_has_joined_is_verified_and_has_caught_up() {
-        let new = Lifecycle::new(false, Standing::Unverified);
-        let [trusted, damaged, rebuilt] =
-            [Standing::Trusted, Standing::Quarantined, Standing::Unverified].map(Change::Data);
+        let new = Lifecycle::new(false, Integrity::Unverified);
+        let [trusted, corrupt, rebuilt] =
+            [Integrity::Trusted, Integrity::Quarantined, Integrity::Unverified].map(Change::Data);
         assert_eq!(
-            states(new, &[Change::CaughtUp, Change::Joined, trusted, damaged, Change::CaughtUp]),
+            states(new, &[Change::CaughtUp, Change::Joined, trusted, corrupt, Change::CaughtUp]),
             ["joining", "verifying", "serving", "quarantined", "quarantined"]
         );
         assert_eq!(
-            states(new, &[Change::Joined, Change::CaughtUp, damaged, rebuilt, trusted]),
+            states(new, &[Change::Joined, Change::CaughtUp, corrupt, rebuilt, trusted]),
             ["verifying", "verifying", "quarantined", "verifying", "catching-up"]
         );
     }
 
     #[test]
     fn only_a_member_that_serves_drains_and_none_comes_back() {
-        let started = Lifecycle::new(true, Standing::Trusted);
+        let started = Lifecycle::new(true, Integrity::Trusted);
         assert_eq!(states(started, &[Change::Stopping, Change::CaughtUp]), ["stopped"; 2]);
         assert_eq!(states(started, &[Change::Removed, Change::CaughtUp]), ["removed"; 2]);
         assert_eq!(

@@ -5,16 +5,16 @@ use crate::data_files::block_reader::NeededBlocks;
 use crate::member::event::{Event, Installed, Swap};
 use crate::member::shared::{Shared, StopReason};
 use detcd_env::pace::Pace;
-use detcd_env::recorder::{self, Standing};
+use detcd_env::recorder::{self, Integrity};
 use detcd_env::yield_now;
 use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_proto::raftpb;
 use detcd_raft::message::Entry;
 use detcd_state::apply::machine::{Applying, StateMachine};
-use detcd_state::apply::outcome::{AccessFact, LeaseFact, Outcome, Response};
-use detcd_state::mvcc::answer::Answer;
+use detcd_state::apply::outcome::{AuthFact, LeaseFact, Outcome, Response};
 use detcd_state::mvcc::change::Change;
+use detcd_state::mvcc::response::PendingResponse;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,10 +85,10 @@ async fn apply_all(entries: &[Entry], jobs: &mut Jobs, shared: &Shared) -> bool 
     for chunk in entries.chunks(CHUNK_ENTRIES) {
         let mut left = chunk;
         while !left.is_empty() {
-            let round = shared.runs.damage.round();
+            let round = shared.files.corruption.round();
             let attempt = || apply_chunk(left, &mut under_way, shared);
             let Applied { entries: done, conf_changes, waits } =
-                shared.runs.attempt(&mut needs, attempt);
+                shared.files.attempt(&mut needs, attempt);
             let (applied, behind) = left.split_at(done);
             left = behind;
             if let Some(index) = applied.last().map(|entry| entry.index) {
@@ -127,7 +127,7 @@ async fn fetch(needs: &mut NeededBlocks, jobs: &mut Jobs, shared: &Shared) -> bo
     tokio::select! {
         biased;
         () = jobs.install_arrived() => true,
-        () = shared.runs.fetch(needs) => false,
+        () = shared.files.fetch(needs) => false,
     }
 }
 
@@ -138,7 +138,7 @@ async fn wait_for_value(entry: &Entry, round: u64, jobs: &mut Jobs, shared: &Sha
         index = entry.index,
         "cannot apply an entry until a damaged value that it needs is repaired"
     );
-    shared.runs.damage.apply_waits(Some(entry.index));
+    shared.files.corruption.apply_waits(Some(entry.index));
     let until = shared.env.clock.now() + shared.election_timeout;
     let replaced = tokio::select! {
         biased;
@@ -146,14 +146,14 @@ async fn wait_for_value(entry: &Entry, round: u64, jobs: &mut Jobs, shared: &Sha
         () = shared.repaired_since(round, until) => false,
     };
     if replaced {
-        shared.runs.damage.apply_waits(None);
+        shared.files.corruption.apply_waits(None);
     }
     replaced
 }
 
 /// Replaces the state machine by an installed snapshot. Watchers continue from its history.
 fn install(swap: Swap, shared: &Shared) -> Installed {
-    let Swap { state: new, runs, done } = swap;
+    let Swap { state: new, files, done } = swap;
     // Loading it blocked no other task, so this work is not reported to the clock.
     new.store.take_work();
     let (applied, members) = (new.applied(), new.members.iter().cloned().collect());
@@ -169,8 +169,8 @@ fn install(swap: Swap, shared: &Shared) -> Installed {
         );
         let before = std::mem::replace(&mut *state, new);
         // Nobody knows which passwords have changed meanwhile.
-        shared.sign_in.tokens.end_all();
-        shared.sign_in.changes.update(|changes| *changes += 1);
+        shared.authenticator.tokens.end_all();
+        shared.authenticator.changes.update(|changes| *changes += 1);
         shared.env.recorder.record(&recorder::Event::Installed {
             index: applied.index,
             term: applied.term,
@@ -179,7 +179,7 @@ fn install(swap: Swap, shared: &Shared) -> Installed {
         });
         shared.env.recorder.record(&members_changed(&state));
         shared.swaps.update(|swaps| *swaps += 1);
-        shared.runs.set_current(&runs);
+        shared.files.set_current(&files);
         let mut hashes = shared.hashes();
         hashes.clear();
         hashes.note(applied.index, state.state_hash());
@@ -190,13 +190,13 @@ fn install(swap: Swap, shared: &Shared) -> Installed {
             // The damaged state may have been at a later revision, so its watchers can't continue.
             hub.end_all(state.store.revision());
         }
-        hub.judge_all(&state.access);
+        hub.authorize_all(&state.auth);
         before
     };
     // The old state is freed after the lock is released, because a large one takes long to free.
     drop(before);
-    if shared.standing() == Standing::Quarantined {
-        shared.set_standing(Standing::Unverified);
+    if shared.integrity() == Integrity::Quarantined {
+        shared.set_integrity(Integrity::Unverified);
     }
     shared.removal.done(compacted);
     shared.removal.wake();
@@ -219,7 +219,7 @@ struct Applied {
 /// several calls; `under_way` keeps its progress between them.
 fn apply_chunk(chunk: &[Entry], under_way: &mut Option<Applying>, shared: &Shared) -> Applied {
     let now = shared.env.clock.now().since_start();
-    let (mut conf_changes, mut answers) = (Vec::new(), Vec::new());
+    let (mut conf_changes, mut responses) = (Vec::new(), Vec::new());
     let mut state = shared.state_mut();
     let mut hashes = shared.hashes();
     let alarms = state.alarms.list(AlarmType::None);
@@ -255,20 +255,20 @@ fn apply_chunk(chunk: &[Entry], under_way: &mut Option<Applying>, shared: &Share
             shared.env.recorder.record(&members_changed(&state));
             conf_changes.push(change);
         }
-        answers.extend(deliver(outcome, &mut state, &mut budget, shared));
+        responses.extend(deliver(outcome, &mut state, &mut budget, shared));
         if budget == 0 {
             break;
         }
     }
     if done > 0 {
-        shared.runs.damage.apply_waits(None);
+        shared.files.corruption.apply_waits(None);
     }
     let alarmed = state.alarms.is_raised_by(shared.member_id, AlarmType::Nospace);
     shared.space.applied(state.store.live_bytes(), alarmed);
     let alarms_after = state.alarms.list(AlarmType::None);
     drop((state, hashes));
     // Not earlier: the callers may be on other threads, and would wait for the state there.
-    shared.pending().answer_all(answers);
+    shared.pending().respond_to_all(responses);
     note_alarms(shared, &alarms, &alarms_after);
     if let Some(last) = chunk[..done].last() {
         shared.metrics.proposals_applied_total.set(last.index as i64);
@@ -282,13 +282,18 @@ fn begin(entry: &Entry, state: &StateMachine, now: Duration, shared: &Shared) ->
     let (index, term, checksum) = (entry.index, entry.term, crc32c::crc32c(&entry.data));
     shared.env.recorder.record(&recorder::Event::Committed { index, term, checksum });
     let begun = state.begin(entry, now).and_then(|applying| {
-        let (level, known) = (applying.level, shared.level);
-        if level > 1 {
-            shared.env.recorder.record(&recorder::Event::NeedsLevel { index, level });
+        let (feature_version, known) = (applying.feature_version, shared.feature_version);
+        if feature_version > 1 {
+            shared
+                .env
+                .recorder
+                .record(&recorder::Event::NeedsFeatureVersion { index, feature_version });
         }
-        match level <= known {
+        match feature_version <= known {
             true => Ok(applying),
-            false => Err(format!("it needs level {level}, and this member knows {known}")),
+            false => {
+                Err(format!("it needs level {feature_version}, and this member knows {known}"))
+            }
         }
     });
     let stop = |why| {
@@ -349,18 +354,18 @@ fn deliver(
         shared.removal.wake();
         shared.watchers.wake();
     }
-    if let Some(fact) = &outcome.access {
-        note_access(fact, state, shared);
+    if let Some(fact) = &outcome.auth {
+        note_auth(fact, state, shared);
     }
     let Outcome { request_id, touches_data, result, revisions, .. } = outcome;
     let is_awaited = request_id != 0 && shared.pending().contains(request_id);
-    let answer = is_awaited.then(|| {
+    let response = is_awaited.then(|| {
         // The answer of a damaged state may be wrong, but the other members have applied the
         // request.
         let is_doubtful = touches_data && !shared.is_trusted();
         let mut result = if is_doubtful { Err(Error::Timeout) } else { result };
-        if let Ok(Response::Written(answer)) = &mut result {
-            begin_answer(answer, state, budget);
+        if let Ok(Response::Written(response)) = &mut result {
+            begin_response(response, state, budget);
         }
         (request_id, result)
     });
@@ -369,25 +374,30 @@ fn deliver(
             tokio::spawn(forget(revision.changes, shared.limits.apply_step_keys));
         }
     }
-    answer
+    response
 }
 
 /// Notes a change of users or permissions, before anybody gets another answer or event.
-fn note_access(fact: &AccessFact, state: &StateMachine, shared: &Shared) {
+fn note_auth(fact: &AuthFact, state: &StateMachine, shared: &Shared) {
     match fact {
-        AccessFact::SignedIn { user, token, issued_at_ms } => {
+        AuthFact::SignedIn { user, token, issued_at_ms } => {
             let age = match Duration::from_millis(*issued_at_ms) {
                 Duration::ZERO => Duration::ZERO,
                 issued_at => shared.env.clock.wall().saturating_sub(issued_at),
             };
-            return shared.sign_in.tokens.add(user, token.clone(), age, shared.env.clock.now());
+            return shared.authenticator.tokens.add(
+                user,
+                token.clone(),
+                age,
+                shared.env.clock.now(),
+            );
         }
-        AccessFact::SignedOut(user) => shared.sign_in.tokens.end(user),
-        AccessFact::Disabled => shared.sign_in.tokens.end_all(),
-        AccessFact::Changed => {}
+        AuthFact::SignedOut(user) => shared.authenticator.tokens.end(user),
+        AuthFact::Disabled => shared.authenticator.tokens.end_all(),
+        AuthFact::Changed => {}
     }
-    shared.sign_in.changes.update(|changes| *changes += 1);
-    shared.watchers.hub().judge_all(&state.access);
+    shared.authenticator.changes.update(|changes| *changes += 1);
+    shared.watchers.hub().authorize_all(&state.auth);
 }
 
 /// Frees many changes in steps, unless watchers still use them. Freeing a million at once would
@@ -402,12 +412,12 @@ async fn forget(changes: Arc<Vec<Change>>, step: usize) {
 
 /// Starts to read an answer. Most are short and complete at once; the caller reads the rest of a
 /// long one.
-fn begin_answer(answer: &mut Answer, state: &mut StateMachine, budget: &mut usize) {
+fn begin_response(response: &mut PendingResponse, state: &mut StateMachine, budget: &mut usize) {
     // A value that can't be read now must not delay the next entries.
-    if !answer.read_on(&state.store, budget).unwrap_or(false) {
-        answer.pin(&state.store);
+    if !response.read_on(&state.store, budget).unwrap_or(false) {
+        response.pin(&state.store);
     }
-    answer.take_creations().into_iter().for_each(|found| state.store.keep_queue(found));
+    response.take_creations().into_iter().for_each(|found| state.store.keep_queue(found));
 }
 
 /// Removes compacted records in bounded steps, between which the other tasks run.
@@ -434,7 +444,7 @@ pub async fn compactor(shared: Arc<Shared>) {
                 let more = state.store.compact_step(STEP_RECORDS);
                 let swept = state.store.take_swept();
                 let count = swept.len() as u64;
-                shared.runs.count_swept(swept);
+                shared.files.count_swept(swept);
                 metrics.mvcc_db_compaction_keys_total.inc_by(count);
                 metrics.mvcc_db_compaction_pause_duration_milliseconds.observe(ms_since(held));
                 (more, state.store.is_sweep_held(), state.store.compact_revision())

@@ -2,7 +2,7 @@
 
 use crate::metrics::Metrics;
 use detcd_state::apply::outcome::{Outcome, Response};
-use detcd_state::mvcc::answer::Operations;
+use detcd_state::mvcc::response::Operations;
 use std::time::Duration;
 
 /// Updates the metrics for one applied entry. One that took longer than `slow` is logged too.
@@ -25,8 +25,8 @@ pub fn count(metrics: &Metrics, outcome: &Outcome, took: Duration, slow: Duratio
             metrics.lease_ttl_total.observe(granted.ttl as f64);
         }
         Response::LeaseRevoke(_) => metrics.lease_revoked_total.inc(),
-        Response::Written(answer) => {
-            let Operations { ranges, puts, deletes } = answer.operations();
+        Response::Written(pending) => {
+            let Operations { ranges, puts, deletes } = pending.operations();
             metrics.mvcc_range_total.inc_by(ranges);
             metrics.mvcc_put_total.inc_by(puts);
             metrics.mvcc_delete_total.inc_by(deletes);
@@ -59,8 +59,8 @@ mod tests {
         let txn = TxnRequest { success, ..TxnRequest::default() };
         let mut store = Store::new();
         let written = store.write_on(&mut Transaction::new(txn), &|_| false, &mut 100);
-        let answer = written.expect("a sound request").expect("it is short").answer;
-        Outcome { op: "Txn", result: Ok(Response::Written(Box::new(answer))), ..Outcome::of(1) }
+        let response = written.expect("a sound request").expect("it is short").response;
+        Outcome { op: "Txn", result: Ok(Response::Written(Box::new(response))), ..Outcome::of(1) }
     }
 
     fn op(request: Request) -> RequestOp {

@@ -6,7 +6,7 @@ use crate::member::event::MemberChange;
 use crate::member::shared::Shared;
 use crate::node::raft_node::Node;
 use crate::transport::streams::Peers;
-use detcd_env::recorder::{self, Standing};
+use detcd_env::recorder::{self, Integrity};
 use detcd_proto::error::{Error, Result};
 use detcd_proto::raftpb::ConfChange;
 use detcd_raft::core::{ProposeRefused, RaftCore};
@@ -48,7 +48,7 @@ impl Node {
                 }
                 // A leadership transfer is running. It ends within an election timeout.
                 Err(Error::LeaderChanged) => return,
-                Err(refusal) => self.shared.pending().answer(id, Err(refusal)),
+                Err(refusal) => self.shared.pending().respond(id, Err(refusal)),
             }
             self.conf_changes.pop_front();
         }
@@ -67,8 +67,8 @@ fn propose(
         return Err(Error::NotLeader);
     }
     // A leader with damaged data can't tell who is permitted, and is about to hand over.
-    let known = shared.known().filter(|_| shared.standing() != Standing::Quarantined);
-    known.ok_or(Error::NotLeader)?.judge(who).check(&Needs::Admin)?;
+    let known = shared.known().filter(|_| shared.integrity() != Integrity::Quarantined);
+    known.ok_or(Error::NotLeader)?.authorizer(who).check(&Needs::Admin)?;
     let progress = core.progress();
     let health = |id| Health {
         connected: peers.connected_for(id),

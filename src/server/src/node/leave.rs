@@ -37,25 +37,25 @@ async fn others_know(shared: &Arc<Shared>, peers: &Peers) -> bool {
         let ids = state.members.iter().map(|member| member.id);
         ids.filter(|id| *id != shared.member_id).collect()
     };
-    let answers = others.iter().map(|other| ask(shared, peers, *other));
-    let answers: Vec<InfoResponse> =
-        futures::future::join_all(answers).await.into_iter().flatten().collect();
-    let Some(newest) = answers.iter().max_by_key(|info| info.applied) else { return false };
+    let responses = others.iter().map(|other| ask(shared, peers, *other));
+    let responses: Vec<InfoResponse> =
+        futures::future::join_all(responses).await.into_iter().flatten().collect();
+    let Some(newest) = responses.iter().max_by_key(|info| info.applied) else { return false };
     let is_voter = |member: &&Member| !member.is_learner && member.id != shared.member_id;
     let voters: Vec<NodeId> = newest.members.iter().filter(is_voter).map(|m| m.id).collect();
     let knows = |info: &&InfoResponse| {
         voters.contains(&info.member_id) && info.removed.contains(&shared.member_id)
     };
-    answers.iter().filter(knows).count() >= majority(voters.len())
+    responses.iter().filter(knows).count() >= majority(voters.len())
 }
 
 async fn ask(shared: &Arc<Shared>, peers: &Peers, other: NodeId) -> Option<InfoResponse> {
     let mut client = peers.client(other)?;
     let request = InfoRequest { header: Some(peers.header(other)) };
-    let answer = tokio::select! {
+    let response = tokio::select! {
         biased;
-        answer = client.info(request) => answer.ok()?.into_inner(),
+        response = client.info(request) => response.ok()?.into_inner(),
         () = shared.env.clock.sleep(shared.election_timeout) => return None,
     };
-    (answer.cluster_id == shared.cluster_id).then_some(answer)
+    (response.cluster_id == shared.cluster_id).then_some(response)
 }

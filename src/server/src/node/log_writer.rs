@@ -127,7 +127,7 @@ impl LogWriter {
     /// Makes the records durable. While the disk is full or too many files are open, it waits.
     async fn append(&mut self, records: &[WalBatch]) -> Result<(), StorageError> {
         while let Some(obstacle) = passing(self.wal.append(records).await)? {
-            self.wait_for_room(obstacle).await?;
+            self.wait_for_space(obstacle).await?;
         }
         Ok(())
     }
@@ -135,7 +135,7 @@ impl LogWriter {
     /// Waits until another attempt makes sense after `obstacle`. Until then this member
     /// acknowledges no writes. On a full disk, a checkpoint makes room when it releases part of the
     /// log.
-    async fn wait_for_room(&mut self, obstacle: StorageError) -> Result<(), StorageError> {
+    async fn wait_for_space(&mut self, obstacle: StorageError) -> Result<(), StorageError> {
         if !matches!(obstacle, StorageError::NoSpace { .. }) {
             tracing::warn!(%obstacle, "cannot write to the log now; trying again");
         } else if self.shared.space.free_reserve_for_log() {

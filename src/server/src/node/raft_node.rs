@@ -15,7 +15,7 @@ use crate::member::event::{Event, Installed, MemberChange};
 use crate::member::shared::Shared;
 use crate::member::state::Change;
 use crate::transport::streams::Peers;
-use crate::transport::transfers::{Moment, PATIENCE_ELECTIONS};
+use crate::transport::transfers::{Moment, TIMEOUT_ELECTIONS};
 use bytes::Bytes;
 use detcd_env::clock::Mono;
 use detcd_env::recorder::{self, RoleName, Transfer};
@@ -326,7 +326,7 @@ impl Node {
             return;
         }
         // An older leader would also take a proposal that was sent to it in an earlier term.
-        if self.shared.state().members.level() < operations::PROPOSALS_OF_ONE_TERM {
+        if self.shared.state().members.feature_version() < operations::PROPOSALS_OF_ONE_TERM {
             return;
         }
         let lost = self.shared.pending().take_lost(term);
@@ -361,7 +361,7 @@ impl Node {
             let moment = Moment {
                 now,
                 applied_bytes: self.shared.checkpoints.applied_bytes(),
-                patience: self.shared.election_timeout * PATIENCE_ELECTIONS,
+                timeout: self.shared.election_timeout * TIMEOUT_ELECTIONS,
                 margin_bytes: 4 * self.shared.checkpoints.options.log_bytes,
             };
             for (to, reason) in transfers.review(&moment, has_arrived) {
@@ -466,7 +466,7 @@ impl Node {
 
     fn refuse_first(&mut self) {
         if let Some(Unsent { id, .. }) = self.unsent.pop_front() {
-            self.shared.pending().answer(id, Err(Error::TooManyRequests));
+            self.shared.pending().respond(id, Err(Error::TooManyRequests));
         }
     }
 

@@ -95,7 +95,7 @@ impl Reads {
         let Some(round) = self.round.take_if(|round| round.ctx == ctx) else { return };
         let replies = round.readers.into_iter().map(|reader| reader.reply);
         if index <= applied {
-            replies.for_each(|reply| answer(reply, Ok(applied)));
+            replies.for_each(|reply| respond(reply, Ok(applied)));
         } else {
             self.ready.entry(index).or_default().extend(replies);
         }
@@ -106,7 +106,7 @@ impl Reads {
         while let Some(first) = self.ready.first_entry()
             && *first.key() <= applied
         {
-            first.remove().into_iter().for_each(|reply| answer(reply, Ok(applied)));
+            first.remove().into_iter().for_each(|reply| respond(reply, Ok(applied)));
         }
     }
 
@@ -116,7 +116,7 @@ impl Reads {
         let round = self.round.iter_mut().map(|round| &mut round.readers);
         for readers in round.chain(std::iter::once(&mut self.waiting)) {
             for reader in readers.extract_if(.., |reader| reader.deadline <= now) {
-                answer(reader.reply, Err(error.clone()));
+                respond(reader.reply, Err(error.clone()));
                 expired += 1;
             }
         }
@@ -136,7 +136,7 @@ impl Reads {
 }
 
 /// Sends the answer. The reader may be gone; then the answer is dropped.
-fn answer(reply: Reply, result: Result<Index>) {
+fn respond(reply: Reply, result: Result<Index>) {
     let _gone = reply.send(result);
 }
 
@@ -149,9 +149,9 @@ mod tests {
     }
 
     fn reader(reads: &mut Reads) -> oneshot::Receiver<Result<Index>> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         reads.enter(at(7000), reply);
-        answer
+        response
     }
 
     #[test]
@@ -176,15 +176,15 @@ mod tests {
     #[test]
     fn a_lost_round_is_asked_again_under_a_new_number_and_its_late_answer_is_ignored() {
         let mut reads = Reads::new(7);
-        let mut answer = reader(&mut reads);
+        let mut response = reader(&mut reads);
         let lost = reads.begin(at(0)).expect("a reader waits");
         let again = reads.begin(at(500)).expect("the round was lost");
         assert_ne!(lost, again);
         assert_eq!((reads.take_lost(), reads.take_lost()), (1, 0));
         reads.confirmed(lost, 1, 1);
-        assert!(answer.try_recv().is_err());
+        assert!(response.try_recv().is_err());
         reads.refused(again);
         assert_eq!(reads.expire(at(7000), &Error::NoLeader), 1);
-        assert_eq!(answer.try_recv().expect("answered"), Err(Error::NoLeader));
+        assert_eq!(response.try_recv().expect("answered"), Err(Error::NoLeader));
     }
 }

@@ -4,7 +4,7 @@
 use crate::member::halt_file::HaltFile;
 use crate::member::shared::{Shared, StopReason};
 use crate::member::state::Change;
-use detcd_env::rarely::Rarely;
+use detcd_env::rate_limiter::RateLimiter;
 use detcd_raft::violation::Violation;
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ pub struct Violations {
     shared: Arc<Shared>,
     file: HaltFile,
     /// Most violations are found again at every heartbeat.
-    logged: Rarely,
+    logged: RateLimiter,
 }
 
 impl Violations {
     pub fn new(shared: Arc<Shared>, file: HaltFile) -> Violations {
-        Violations { shared, file, logged: Rarely::default() }
+        Violations { shared, file, logged: RateLimiter::default() }
     }
 
     pub fn report(&self, violation: Violation) {

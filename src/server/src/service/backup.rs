@@ -8,7 +8,7 @@
 
 use super::handle::Handle;
 use super::queues::Queues;
-use crate::data_files::table::to_place;
+use crate::data_files::table::to_position;
 use crate::member::removal::RemovalPin;
 use crate::member::shared::Shared;
 use crate::member::throttle::{Pause, Throttle};
@@ -22,8 +22,8 @@ use detcd_state::apply::buckets::{
 use detcd_state::mvcc::record::{RecordRef, Value};
 use detcd_state::mvcc::revision::{Revision, stored_key};
 use detcd_storage::bbolt::writer::{Payload, Plan, Writer};
-use detcd_storage::run::{Near, Run};
-use detcd_storage::run_writer::RECORD_COST_BYTES;
+use detcd_storage::data_file::{DataFile, Near};
+use detcd_storage::data_file_writer::RECORD_COST_BYTES;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,9 +37,9 @@ const PIECES_MAX: usize = 8;
 /// A chunk ends once its records fill this many pieces, because a value may have megabytes.
 const CHUNK_PIECES: usize = 2;
 /// A reader that takes no piece for this long is disconnected, because compaction waits for it.
-const READER_PATIENCE: Duration = Duration::from_secs(60);
+const READER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the repair of a value in a damaged run.
-const REPAIR_PATIENCE: Duration = Duration::from_secs(10);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One piece of a backup.
 pub struct Piece {
@@ -132,9 +132,9 @@ impl Moment {
 
     /// The next records, starting at `from`, with the runs that hold their values.
     fn chunk(&self, from: Revision) -> Result<Chunk> {
-        let (mut heads, mut items, mut runs) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let (mut heads, mut items, mut files) = (Vec::new(), Vec::new(), BTreeMap::new());
         let (mut value_bytes, mut left_out) = (0, None);
-        let bytes_max = CHUNK_PIECES * self.shared.limits.backup_piece_bytes;
+        let bytes_max = CHUNK_PIECES * self.shared.limits.backup_chunk_bytes;
         let next = self.each(from, |record| {
             if heads.len() + value_bytes >= bytes_max {
                 left_out.get_or_insert(record.revision);
@@ -143,10 +143,10 @@ impl Moment {
             value_bytes += record.value.len();
             put_record_head(&record, &mut heads);
             if let Value::Cold(location) = record.value
-                && !runs.contains_key(&location.run)
+                && !files.contains_key(&location.file)
             {
-                let run = self.shared.runs.get(location.run);
-                runs.insert(location.run, run.expect("a cold value stands in an open run"));
+                let file = self.shared.files.get(location.file);
+                files.insert(location.file, file.expect("a cold value stands in an open run"));
             }
             items.push(Item {
                 revision: record.revision,
@@ -156,7 +156,7 @@ impl Moment {
                 lease: record.lease,
             });
         })?;
-        Ok(Chunk { shared: self.shared.clone(), heads, items, runs, next: left_out.or(next) })
+        Ok(Chunk { shared: self.shared.clone(), heads, items, files, next: left_out.or(next) })
     }
 
     /// The current revision, if a restore has raised it above the last record. etcd stores such a
@@ -186,7 +186,7 @@ struct Chunk {
     /// The encoded bytes before each value, one after the other.
     heads: Vec<u8>,
     items: Vec<Item>,
-    runs: BTreeMap<u64, Arc<Run>>,
+    files: BTreeMap<u64, Arc<DataFile>>,
     /// The revision at which the next chunk begins.
     next: Option<Revision>,
 }
@@ -205,10 +205,10 @@ impl Chunk {
             Value::Resident(value) => return Ok(value.clone()),
             Value::Cold(location) => *location,
         };
-        let value = self.runs[&location.run].value_near(to_place(location), near).await;
+        let value = self.files[&location.file].value_near(to_position(location), near).await;
         value.map_err(|error| {
             tracing::debug!(%error, "cannot read a value for a backup");
-            self.shared.runs.damage.report(location.run);
+            self.shared.files.corruption.report(location.file);
             Error::Unreadable
         })
     }
@@ -250,9 +250,9 @@ impl<'a> Walk<'a> {
     /// The next chunk with its values. If a value is in a damaged run, this waits for its repair.
     async fn read(&mut self) -> Result<(Chunk, Vec<Bytes>)> {
         let shared = &self.moment.shared;
-        let until = shared.env.clock.now() + REPAIR_PATIENCE;
+        let until = shared.env.clock.now() + REPAIR_TIMEOUT;
         loop {
-            let round = shared.runs.damage.round();
+            let round = shared.files.corruption.round();
             let chunk = self.moment.chunk(self.from)?;
             match chunk.values(&mut self.near).await {
                 Ok(values) => return Ok((chunk, values)),
@@ -309,7 +309,7 @@ impl Outlet {
         tokio::select! {
             biased;
             given = self.pieces.send(piece) => given.map_err(|_| Error::Canceled),
-            () = self.shared.env.clock.sleep(READER_PATIENCE) => Err(Error::Canceled),
+            () = self.shared.env.clock.sleep(READER_TIMEOUT) => Err(Error::Canceled),
         }
     }
 }
@@ -318,7 +318,7 @@ async fn run(moment: Moment, outlet: &Outlet) -> Result<()> {
     let plan = plan(&moment).await?;
     let throttle = Throttle::new(&outlet.shared, Pause::UntilApplied);
     let mut stream = Stream { outlet, throttle, left: plan.bytes(), hash: Sha256::new() };
-    let (mut writer, piece) = (Writer::writing(plan), outlet.shared.limits.backup_piece_bytes);
+    let (mut writer, piece) = (Writer::writing(plan), outlet.shared.limits.backup_chunk_bytes);
     for bucket in &moment.small {
         writer.begin(bucket.name);
         for (at, (key, value)) in bucket.items.iter().enumerate() {
@@ -373,7 +373,7 @@ struct Stream<'a> {
 
 impl Stream<'_> {
     async fn send(&mut self, mut bytes: Bytes) -> Result<()> {
-        let most = self.outlet.shared.limits.backup_piece_bytes;
+        let most = self.outlet.shared.limits.backup_chunk_bytes;
         while !bytes.is_empty() {
             let piece = bytes.split_to(most.min(bytes.len()));
             self.throttle.pass(piece.len(), &self.outlet.shared).await;

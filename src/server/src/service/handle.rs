@@ -18,11 +18,11 @@ use detcd_state::apply::admission;
 use detcd_state::apply::machine::StateMachine;
 use detcd_state::apply::operations::{self, Needs};
 use detcd_state::apply::outcome::Response;
-use detcd_state::apply::permission::Judge;
+use detcd_state::apply::permission::Authorizer;
 use detcd_state::apply::request::{self, Op};
 use detcd_state::auth::identity::Identity;
-use detcd_state::mvcc::answer::Answer;
 use detcd_state::mvcc::range::RangeCursor;
+use detcd_state::mvcc::response::PendingResponse;
 use prost::Message;
 use std::sync::Arc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -138,9 +138,9 @@ impl Handle {
     /// was.
     pub async fn linearizable_barrier(&self) -> Result<()> {
         self.shared.check_running()?;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(Event::Read(reply)).await?;
-        answer.await.map_err(|_| Error::Stopped)?.map(|_| ())
+        response.await.map_err(|_| Error::Stopped)?.map(|_| ())
     }
 
     /// Reads a range of keys, in bounded steps at one pinned revision.
@@ -150,13 +150,13 @@ impl Handle {
         request: api::RangeRequest,
     ) -> Result<api::RangeResponse> {
         let begun = self.shared.env.clock.now();
-        let answer = self.read_range(caller, request).await;
-        let success = if answer.is_ok() { "true" } else { "false" };
+        let response = self.read_range(caller, request).await;
+        let success = if response.is_ok() { "true" } else { "false" };
         let took = (self.shared.env.clock.now() - begun).as_secs_f64();
         let durations = &self.shared.metrics.range_duration_seconds;
         durations.with_label_values(&[success]).observe(took);
-        self.observe("Range", begun, answer.is_ok());
-        answer
+        self.observe("Range", begun, response.is_ok());
+        response
     }
 
     /// Counts how long a request has taken.
@@ -175,9 +175,9 @@ impl Handle {
         self.shared.metrics.mvcc_range_total.inc();
         let latest = request.revision <= 0;
         let open = |state: &StateMachine| {
-            state.access.may_read(&caller.who, &request.key, &request.range_end)?;
+            state.auth.may_read(&caller.who, &request.key, &request.range_end)?;
             state.check_readable()?;
-            Answer::to_range(&state.store, request.clone())
+            PendingResponse::to_range(&state.store, request.clone())
         };
         match self.read(&caller.who, open, latest).await? {
             (revision, response_op::Response::ResponseRange(mut response)) => {
@@ -193,27 +193,27 @@ impl Handle {
     async fn read(
         &self,
         who: &Identity,
-        open: impl Fn(&StateMachine) -> Result<Answer>,
+        open: impl Fn(&StateMachine) -> Result<PendingResponse>,
         latest: bool,
     ) -> Result<(i64, response_op::Response)> {
         loop {
-            let (revision, answer) = {
+            let (revision, response) = {
                 let state = self.shared.state();
                 self.shared.check_trusted()?;
-                let mut answer = open(&state)?;
+                let mut response = open(&state)?;
                 let revision = state.store.revision();
-                match answer.read_on(&state.store, &mut CHUNK_KEYS.clone()) {
-                    Ok(true) => return Ok((revision, answer.finish())),
-                    Ok(false) | Err(Error::Unreadable) => answer.pin(&state.store),
+                match response.read_on(&state.store, &mut CHUNK_KEYS.clone()) {
+                    Ok(true) => return Ok((revision, response.finish())),
+                    Ok(false) | Err(Error::Unreadable) => response.pin(&state.store),
                     Err(error) => return Err(error),
                 }
-                (revision, answer)
+                (revision, response)
             };
             // Most reads end above. Without the box, they would all carry the memory for this.
-            match Box::pin(self.read_on(answer, Some(who))).await {
+            match Box::pin(self.read_on(response, Some(who))).await {
                 // A snapshot was installed meanwhile, and its history starts after this revision.
                 Err(Error::Compacted) if latest => {}
-                answer => return answer.map(|answer| (revision, answer)),
+                response => return response.map(|response| (revision, response)),
             }
         }
     }
@@ -225,40 +225,40 @@ impl Handle {
     /// an error the client would believe that its write was not applied.
     async fn read_on(
         &self,
-        mut answer: Answer,
+        mut response: PendingResponse,
         reader: Option<&Identity>,
     ) -> Result<response_op::Response> {
-        let mut share = self.shared.answers.take(0);
+        let mut share = self.shared.responses.take(0);
         let mut counted = 0;
         loop {
             detcd_env::yield_now().await;
             let step = |state: &StateMachine| {
                 self.shared.check_trusted()?;
-                reader.map_or(Ok(()), |who| state.access.is_unchanged(who))?;
-                answer.read_on(&state.store, &mut CHUNK_KEYS.clone())
+                reader.map_or(Ok(()), |who| state.auth.is_unchanged(who))?;
+                response.read_on(&state.store, &mut CHUNK_KEYS.clone())
             };
             let is_done = self.when_readable(step).await?;
-            let found = answer.take_creations();
+            let found = response.take_creations();
             if !found.is_empty() {
                 // A cache: the next query for the first or last key of these is fast.
                 let mut state = self.shared.state_mut();
                 found.into_iter().for_each(|found| state.store.keep_queue(found));
             }
             if is_done {
-                return Ok(answer.finish());
+                return Ok(response.finish());
             }
-            let bytes = answer.bytes();
+            let bytes = response.bytes();
             share.grow(bytes - std::mem::replace(&mut counted, bytes));
             let too_much = match () {
-                () if bytes > self.shared.limits.max_answer_bytes => Error::AnswerTooLarge,
+                () if bytes > self.shared.limits.max_response_bytes => Error::AnswerTooLarge,
                 // A single answer may take the whole memory budget for answers.
-                () if self.shared.answers.is_full_beside(&share) => Error::TooManyRequests,
+                () if self.shared.responses.is_full_beside(&share) => Error::TooManyRequests,
                 () => continue,
             };
             if reader.is_some() {
                 return Err(too_much);
             }
-            answer.cut();
+            response.cut();
         }
     }
 
@@ -271,7 +271,7 @@ impl Handle {
         self.admit_read(caller, request.serializable).await?;
         let state = self.shared.state();
         self.shared.check_trusted()?;
-        state.access.may_read(&caller.who, &request.key, &request.range_end)?;
+        state.auth.may_read(&caller.who, &request.key, &request.range_end)?;
         state.check_readable()?;
         let header = self.shared.header_at(state.store.revision());
         let mut cursor = state.store.open_range(request)?;
@@ -295,7 +295,7 @@ impl Handle {
     ) -> Result<Option<Vec<mvccpb::KeyValue>>> {
         self.when_readable(|state| {
             self.shared.check_trusted()?;
-            state.access.may_read(&caller.who.for_long(), &request.key, &request.range_end)?;
+            state.auth.may_read(&caller.who.for_long(), &request.key, &request.range_end)?;
             state.store.next_chunk(cursor, max_keys, max_bytes)
         })
         .await
@@ -358,22 +358,22 @@ impl Handle {
 
     /// Runs a transaction. One that only reads does not go through the log.
     pub async fn txn(&self, caller: &Caller, request: api::TxnRequest) -> Result<api::TxnResponse> {
-        let answer = match reads_only(&request) {
+        let pending = match reads_only(&request) {
             Some(serializable) => {
                 admission::check_txn(&request, self.shared.limits.max_txn_ops)?;
                 self.admit_read(caller, serializable).await?;
                 let latest = ranges(&request).all(|range| range.revision <= 0);
                 let open = |state: &StateMachine| {
-                    state.judge(&caller.who).check(&Needs::Txn(&request))?;
+                    state.authorizer(&caller.who).check(&Needs::Txn(&request))?;
                     state.check_readable()?;
                     self.check_compares(state, &request)?;
-                    Ok(Answer::to_txn(&state.store, request.clone()))
+                    Ok(PendingResponse::to_txn(&state.store, request.clone()))
                 };
                 self.read(&caller.who, open, latest).await?.1
             }
             None => self.write(caller, Op::Txn(request)).await?,
         };
-        match answer {
+        match pending {
             response_op::Response::ResponseTxn(mut response) => {
                 self.complete(&mut response.header);
                 Ok(response)
@@ -392,13 +392,13 @@ impl Handle {
 
     /// Writes keys, and reads the previous or current values that the answer contains.
     async fn write(&self, caller: &Caller, op: Op) -> Result<response_op::Response> {
-        let Response::Written(answer) = self.propose(caller, op).await? else {
+        let Response::Written(response) = self.propose(caller, op).await? else {
             unreachable!("a write of keys is answered as one")
         };
-        if answer.is_complete() {
-            return Ok(answer.finish());
+        if response.is_complete() {
+            return Ok(response.finish());
         }
-        Box::pin(self.read_on(*answer, None)).await.map_err(|error| match error {
+        Box::pin(self.read_on(*response, None)).await.map_err(|error| match error {
             // The write is applied, but this member can't read its result.
             Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,
             error => error,
@@ -451,10 +451,10 @@ impl Handle {
         }
         // Apply decides. This keeps strangers from the log, and from the checks below: their
         // errors depend on the data, and the quota raises an alarm.
-        let is_permitted = |judge: &Judge| {
-            judge.check(&operation.needs)?;
+        let is_permitted = |authorizer: &Authorizer| {
+            authorizer.check(&operation.needs)?;
             // Apply lets anybody run a transaction that names no key.
-            if is_of_keys { judge.check(&Needs::User) } else { Ok(()) }
+            if is_of_keys { authorizer.check(&Needs::User) } else { Ok(()) }
         };
         self.check(caller, is_permitted).await?;
         self.next_step(&caller.who).await;
@@ -471,11 +471,11 @@ impl Handle {
     pub async fn check(
         &self,
         caller: &Caller,
-        is_permitted: impl Fn(&Judge) -> Result<()>,
+        is_permitted: impl Fn(&Authorizer) -> Result<()>,
     ) -> Result<()> {
         self.next_step(&caller.who).await;
         let check =
-            || is_permitted(&self.shared.known().ok_or(Error::NotServing)?.judge(&caller.who));
+            || is_permitted(&self.shared.known().ok_or(Error::NotServing)?.authorizer(&caller.who));
         if check().is_ok() {
             return Ok(());
         }
@@ -492,12 +492,12 @@ impl Handle {
             let caught_up = Box::pin(self.linearizable_barrier()).await;
             caught_up.or_else(|error| if self.has_leader() { Err(error) } else { Ok(()) })?;
         }
-        self.check(caller, |judge| judge.check(&Needs::Admin)).await
+        self.check(caller, |authorizer| authorizer.check(&Needs::Admin)).await
     }
 
     /// Checks that the caller is a user. Passes if authentication is off.
     pub async fn check_user(&self, caller: &Caller) -> Result<()> {
-        self.check(caller, |judge| judge.check(&Needs::User)).await
+        self.check(caller, |authorizer| authorizer.check(&Needs::User)).await
     }
 
     /// Proposes a request of this member itself, without the checks of `propose` for learners,
@@ -509,30 +509,30 @@ impl Handle {
 
     pub(super) async fn propose_checked(&self, who: &Identity, op: Op) -> Result<Response> {
         let (kind, begun) = (operations::of(&op).name, self.shared.env.clock.now());
-        let answer = self.propose_once(who, op).await;
-        self.observe(kind, begun, answer.is_ok());
-        answer
+        let response = self.propose_once(who, op).await;
+        self.observe(kind, begun, response.is_ok());
+        response
     }
 
     async fn propose_once(&self, who: &Identity, op: Op) -> Result<Response> {
         self.shared.check_running()?;
-        let level = operations::of(&op).level;
+        let feature_version = operations::of(&op).feature_version;
         // Every version knows the operations of level 1.
-        if level > 1 {
-            Box::pin(self.await_level(level)).await?;
+        if feature_version > 1 {
+            Box::pin(self.await_feature_version(feature_version)).await?;
         }
         let bytes = raftpb::Request { id: u64::MAX, op: None, ..Default::default() }.encoded_len()
             + op.encoded_len();
         if bytes > self.shared.limits.max_request_bytes {
             return Err(Error::RequestTooLarge);
         }
-        let (id, answer) = self.enter(bytes)?;
+        let (id, response) = self.enter(bytes)?;
         self.next_step(who).await;
         // A member does not repeat its own requests: what it decided as the leader of one term may
         // be wrong in the next.
         let again = *who != Identity::Server;
         self.send(Event::Propose { id, data: request::encode(id, who, op), again }).await?;
-        answer.await.map_err(|_| Error::Stopped)?
+        response.await.map_err(|_| Error::Stopped)?
     }
 
     /// Transfers leadership to a member. With 0 the leader chooses the member.
@@ -543,9 +543,9 @@ impl Handle {
 
     /// Like `move_leader`, on this member's own behalf.
     pub async fn transfer_leadership(&self, target: NodeId) -> Result<()> {
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         self.send(Event::TransferLeader { target, done }).await?;
-        answer.await.map_err(|_| Error::Stopped)?
+        response.await.map_err(|_| Error::Stopped)?
     }
 
     pub(super) fn admit_write(&self, caller: &Caller) -> Result<()> {

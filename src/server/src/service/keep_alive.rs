@@ -37,9 +37,9 @@ pub async fn run(handle: Handle) {
             let ids: Vec<i64> = batch.iter().map(|(id, _)| *id).collect();
             let renewed = renew(&handle, &ids).await;
             for (n, (_, reply)) in batch.into_iter().enumerate() {
-                let answer = renewed.as_ref().map(|ttls| ttls[n]).map_err(Clone::clone);
+                let response = renewed.as_ref().map(|ttls| ttls[n]).map_err(Clone::clone);
                 // The caller may be gone; then the answer is dropped.
-                let _gone = reply.send(answer);
+                let _gone = reply.send(response);
             }
         }
     }
@@ -54,8 +54,8 @@ async fn renew(handle: &Handle, ids: &[i64]) -> Result<Vec<i64>> {
         }
         let (mut client, header) = leader_client(handle)?;
         let request = LeaseRenewRequest { header: Some(header), ids: ids.to_vec() };
-        let answer = client.lease_renew(request).await.map_err(|_| unlink(handle))?;
-        Ok(answer.into_inner().ttls)
+        let response = client.lease_renew(request).await.map_err(|_| unlink(handle))?;
+        Ok(response.into_inner().ttls)
     };
     let ttls = tokio::select! {
         biased;
@@ -133,14 +133,14 @@ impl Handle {
     /// # Errors
     /// `NoLeader` or `Timeout` when no leader has answered within the request timeout.
     pub async fn lease_renew(&self, caller: &Caller, id: i64) -> Result<i64> {
-        self.check(caller, |judge| judge.check(&Needs::Lease(id))).await?;
+        self.check(caller, |authorizer| authorizer.check(&Needs::Lease(id))).await?;
         let shared = self.shared();
         let deadline = shared.env.clock.now() + shared.request_timeout();
         loop {
             shared.check_running()?;
             shared.check_trusted()?;
-            let answer = self.queues().keep_alives.enter(id)?;
-            match answer.await.map_err(|_| Error::Stopped)? {
+            let response = self.queues().keep_alives.enter(id)?;
+            match response.await.map_err(|_| Error::Stopped)? {
                 // A member that lags behind can't tell whether the lease was revoked or is not
                 // granted here yet, so it catches up first.
                 Ok(EXPIRING) => match self.linearizable_barrier().await {
@@ -183,7 +183,7 @@ impl Handle {
             self.linearizable_barrier().await?;
             shared.check_trusted()?;
             let state = shared.state();
-            state.judge(&caller.who).check_lease_keys(request.id)?;
+            state.authorizer(&caller.who).check_lease_keys(request.id)?;
             match state.lessor.time_to_live(request.id, Duration::ZERO) {
                 Some(found) => response.keys = found.keys,
                 // The lease has ended since the leader answered.
@@ -203,12 +203,12 @@ impl Handle {
         }
         let (mut client, header) = leader_client(self)?;
         let request = PeerLeaseTimeToLiveRequest { header: Some(header), id };
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = client.lease_time_to_live(request) => answer,
+            response = client.lease_time_to_live(request) => response,
             () = shared.env.clock.sleep(2 * shared.election_timeout) => return Err(unlink(self)),
         };
-        let found = answer.map_err(|_| unlink(self))?.into_inner();
+        let found = response.map_err(|_| unlink(self))?.into_inner();
         Ok(found.found.then_some((found.ttl, found.granted_ttl)))
     }
 
@@ -219,11 +219,11 @@ impl Handle {
         let ids = {
             let state = self.shared().state();
             let ids = state.lessor.leases();
-            let judge = state.judge(&caller.who);
-            judge.check(&Needs::User)?;
+            let authorizer = state.authorizer(&caller.who);
+            authorizer.check(&Needs::User)?;
             // Nobody needs to be asked about each lease if permissions are not checked.
-            let asked = if state.access.is_enabled() { &ids[..] } else { &[] };
-            asked.iter().try_for_each(|id| judge.check_lease_keys(*id))?;
+            let asked = if state.auth.is_enabled() { &ids[..] } else { &[] };
+            asked.iter().try_for_each(|id| authorizer.check_lease_keys(*id))?;
             ids
         };
         let leases = ids.into_iter().map(|id| api::LeaseStatus { id }).collect();

@@ -45,14 +45,14 @@ impl KeepAlives {
     }
 
     pub fn enter(&self, id: i64) -> Result<oneshot::Receiver<Result<i64>>> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         match &mut *self.waiting() {
             None => return Err(Error::Stopped),
             Some(waiting) if waiting.len() >= WAITING_MAX => return Err(Error::TooManyRequests),
             Some(waiting) => waiting.push((id, reply)),
         }
         self.wake.notify_one();
-        Ok(answer)
+        Ok(response)
     }
 
     /// The number of waiting keep-alives.

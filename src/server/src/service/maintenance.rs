@@ -37,7 +37,7 @@ impl Handle {
         let shared = self.shared();
         let view = shared.view();
         let state = shared.state();
-        state.judge(&caller.who).check(&Needs::User)?;
+        state.authorizer(&caller.who).check(&Needs::User)?;
         let size = db_size(state.store.live_bytes());
         let mut errors = Vec::new();
         if view.leader == 0 {

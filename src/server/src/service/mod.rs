@@ -3,6 +3,8 @@
 
 /// Makes a backup of the state and sends it.
 pub mod backup;
+/// Asks whether every member knows an operation.
+pub mod feature_versions;
 /// Reads, writes, transactions and compactions.
 pub mod handle;
 /// The lease calls: grant, revoke, keep alive, time to live, list.
@@ -11,14 +13,12 @@ pub mod keep_alive;
 pub mod keep_alive_queue;
 /// The leader's work for leases: it ends them and replicates their remaining time.
 pub mod lease_driver;
-/// Asks whether every member knows an operation.
-pub mod levels;
 /// The current lengths of all queues.
 pub mod load;
 /// Status, alarms, hashes and backups.
 pub mod maintenance;
 /// Places in the queue of a lock or an election.
-pub mod place;
+pub mod queue_key;
 /// Work that waits in this member's memory: lease keep-alives, lock keys to delete.
 pub mod queues;
 /// Locks and elections.

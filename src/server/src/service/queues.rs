@@ -1,7 +1,7 @@
 //! Work of calls that waits in the memory of one member.
 
 use super::keep_alive_queue::KeepAlives;
-use super::place::Abandoned;
+use super::queue_key::Abandoned;
 use detcd_env::signal::Signal;
 
 /// Shared by all handles to one server.

@@ -9,7 +9,7 @@
 use super::handle::{Caller, Handle};
 use super::queues::Queues;
 use super::watch_stream::WatchSession;
-use crate::service::place::{Claim, Place};
+use crate::service::queue_key::{Claim, QueueKey};
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -22,7 +22,7 @@ use detcd_proto::etcdserverpb::{
 use detcd_proto::mvccpb::event::EventType;
 use detcd_proto::mvccpb::{Event, KeyValue};
 use detcd_proto::prefix_end;
-use detcd_state::apply::permission::Judge;
+use detcd_state::apply::permission::Authorizer;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -82,7 +82,7 @@ pub async fn run(handle: Handle) {
 /// The result of entering a queue.
 pub struct Entered {
     pub header: ResponseHeader,
-    pub place: Place,
+    pub queue_key: QueueKey,
     pub claim: Claim,
     /// Another key is first in the queue.
     pub waits: bool,
@@ -116,7 +116,7 @@ impl Handle {
         let claim = Claim { key: key.clone(), revision: header.revision, before };
         Ok(Entered {
             header,
-            place: Place { key, revision },
+            queue_key: QueueKey { key, revision },
             claim,
             waits: first != Some(revision),
         })
@@ -143,7 +143,7 @@ impl Handle {
         value: Bytes,
         on_wait: impl FnOnce(),
     ) -> Result<Option<Entered>> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let (handle, queue) = (self.clone(), prefix.clone());
         let who = caller.clone();
         // This runs in its own task, so that the key does not stay behind if the caller disconnects
@@ -157,18 +157,18 @@ impl Handle {
             });
             let _gone = reply.send(guarded);
         });
-        let (mut entered, guard) = answer.await.map_err(|_| Error::Stopped)??;
+        let (mut entered, guard) = response.await.map_err(|_| Error::Stopped)??;
         if entered.waits {
             on_wait();
-            let (caller, place) = (&caller.for_long(), &entered.place);
-            let may_wait = |judge: &Judge| {
-                judge.access.may_write(judge.who, &place.key, &[])?;
-                judge.access.may_read(judge.who, prefix, &prefix_end(prefix))
+            let (caller, queue_key) = (&caller.for_long(), &entered.queue_key);
+            let may_wait = |authorizer: &Authorizer| {
+                authorizer.auth.may_write(authorizer.who, &queue_key.key, &[])?;
+                authorizer.auth.may_read(authorizer.who, prefix, &prefix_end(prefix))
             };
             let turn = tokio::select! {
                 biased;
                 refusal = self.refused(&caller.who, may_wait) => return Err(refusal),
-                turn = self.wait_turn(caller, prefix, place) => turn.map_err(after_write)?,
+                turn = self.wait_turn(caller, prefix, queue_key) => turn.map_err(after_write)?,
             };
             match turn {
                 Some(header) => entered.header = header,
@@ -185,10 +185,10 @@ impl Handle {
         &self,
         caller: &Caller,
         prefix: &Bytes,
-        place: &Place,
+        queue_key: &QueueKey,
     ) -> Result<Option<ResponseHeader>> {
-        let own = RangeRequest { key: place.key.clone(), ..Default::default() };
-        let before = last_before(prefix, place.revision);
+        let own = RangeRequest { key: queue_key.key.clone(), ..Default::default() };
+        let before = last_before(prefix, queue_key.revision);
         let both = TxnRequest {
             success: [own, before].map(|range| op(Request::RequestRange(range))).into(),
             ..Default::default()
@@ -197,7 +197,7 @@ impl Handle {
             let response = self.txn(caller, both.clone()).await?;
             let header = response.header.expect("the handle fills in the header");
             // Both are read at one revision: the turn needs the caller's own key too.
-            let own = kv_at(&response, 0).filter(|kv| kv.create_revision == place.revision);
+            let own = kv_at(&response, 0).filter(|kv| kv.create_revision == queue_key.revision);
             match (own, kv_at(&response, 1)) {
                 (None, _) => return Ok(None),
                 (Some(_), None) => return Ok(Some(header)),
@@ -234,8 +234,8 @@ impl Handle {
     }
 
     /// Leaves a queue, if the key was not deleted and created again since it was entered.
-    pub async fn leave(&self, caller: &Caller, place: &Place) -> Result<ResponseHeader> {
-        self.delete_if(caller, created_at(&place.key, place.revision)).await
+    pub async fn leave(&self, caller: &Caller, queue_key: &QueueKey) -> Result<ResponseHeader> {
+        self.delete_if(caller, created_at(&queue_key.key, queue_key.revision)).await
     }
 
     /// Leaves a queue, unless the key was written again after the claim.
@@ -264,13 +264,13 @@ impl Handle {
     pub async fn proclaim(
         &self,
         caller: &Caller,
-        place: &Place,
+        queue_key: &QueueKey,
         value: Bytes,
         lease: i64,
     ) -> Result<(bool, ResponseHeader)> {
-        let put = PutRequest { key: place.key.clone(), value, lease, ..Default::default() };
+        let put = PutRequest { key: queue_key.key.clone(), value, lease, ..Default::default() };
         let request = TxnRequest {
-            compare: vec![created_at(&place.key, place.revision)],
+            compare: vec![created_at(&queue_key.key, queue_key.revision)],
             success: vec![op(Request::RequestPut(put))],
             failure: Vec::new(),
         };

@@ -26,10 +26,10 @@ async fn change_here(
     mut change: ConfChange,
     who: Identity,
 ) -> Result<Vec<Member>> {
-    let (id, answer) = handle.enter(prost::Message::encoded_len(&change))?;
+    let (id, response) = handle.enter(prost::Message::encoded_len(&change))?;
     change.id = id;
     handle.send(Event::ProposeConfChange(Box::new(MemberChange { change, who }))).await?;
-    match answer.await.map_err(|_| Error::Stopped)?? {
+    match response.await.map_err(|_| Error::Stopped)?? {
         Response::Members(members) => Ok(members),
         other => unreachable!("a change of membership was answered with {other:?}"),
     }
@@ -146,7 +146,7 @@ async fn ask_leader(
     // sent.
     tokio::select! {
         biased;
-        answer = client.info(hello) => answer.map_err(|_| Error::NotLeader)?,
+        response = client.info(hello) => response.map_err(|_| Error::NotLeader)?,
         () = shared.env.clock.sleep(shared.election_timeout) => return Err(Error::NotLeader),
     };
     let caller = match who {
@@ -161,15 +161,15 @@ async fn ask_leader(
     };
     let (header, change, caller) = (Some(header), Some(change), Some(caller));
     let request = raftpb::ChangeMembersRequest { header, change, caller };
-    let answer = tokio::select! {
+    let response = tokio::select! {
         biased;
-        answer = client.change_members(request) => answer.map_err(|_| Error::Timeout)?,
+        response = client.change_members(request) => response.map_err(|_| Error::Timeout)?,
         () = shared.env.clock.sleep_until(deadline) => return Err(Error::Timeout),
     };
-    let answer = answer.into_inner();
-    match refused(answer.refusal) {
+    let response = response.into_inner();
+    match refused(response.refusal) {
         Some(error) => Err(error),
-        None => Ok(answer.members),
+        None => Ok(response.members),
     }
 }
 
@@ -185,12 +185,12 @@ pub async fn serve_forwarded(
     };
     match change_here(handle, change, who).await {
         // Version 0.2 names no caller, and would take a refusal that it does not know for success.
-        Err(Error::UserEmpty) if caller.is_none() => answer(Err(Error::UnhealthyCluster)),
-        changed => answer(changed),
+        Err(Error::UserEmpty) if caller.is_none() => to_response(Err(Error::UnhealthyCluster)),
+        changed => to_response(changed),
     }
 }
 
-fn answer(changed: Result<Vec<Member>>) -> raftpb::ChangeMembersResponse {
+fn to_response(changed: Result<Vec<Member>>) -> raftpb::ChangeMembersResponse {
     match changed {
         Ok(members) => raftpb::ChangeMembersResponse { members, ..Default::default() },
         Err(error) => {

@@ -6,10 +6,10 @@ use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::raftpb::AuthToken;
 use detcd_state::apply::outcome::Response;
-use detcd_state::apply::permission::Judge;
+use detcd_state::apply::permission::Authorizer;
 use detcd_state::apply::request::Op;
 use detcd_state::auth::identity::{Fingerprint, Identity, Proof, User};
-use detcd_state::auth::users::Access;
+use detcd_state::auth::users::AuthStore;
 use std::time::Duration;
 
 /// How long the answer to a wrong password is held back, so that guessing takes long.
@@ -24,10 +24,10 @@ impl Handle {
     /// index of the log entry that made it; a signed one has the revision of users and roles.
     pub async fn await_token(&self, proof: &Proof) {
         let (shared, Some(token)) = (self.shared(), &proof.token) else { return };
-        let is_ahead = match &shared.sign_in.signer {
+        let is_ahead = match &shared.authenticator.signer {
             Some(signer) => {
                 let signed_at = signer.claimed_revision(token);
-                signed_at.is_some_and(|signed_at| signed_at > shared.state().access.revision())
+                signed_at.is_some_and(|signed_at| signed_at > shared.state().auth.revision())
             }
             None => {
                 let made_at = token.rsplit_once('.').and_then(|(_, index)| index.parse().ok());
@@ -35,7 +35,7 @@ impl Handle {
             }
         };
         // The number may be invented, so only what is committed is waited for.
-        let is_awaited = is_ahead && shared.state().access.is_enabled();
+        let is_awaited = is_ahead && shared.state().auth.is_enabled();
         if is_awaited && self.linearizable_barrier().await.is_ok() {
             tracing::debug!("waited for the entry of a token");
         }
@@ -45,20 +45,20 @@ impl Handle {
     pub fn identify(&self, proof: &Proof) -> Identity {
         let shared = self.shared();
         // A signature takes too long to be checked while the state is locked.
-        let signed = shared.sign_in.signer.as_ref().zip(proof.token.as_ref());
+        let signed = shared.authenticator.signer.as_ref().zip(proof.token.as_ref());
         let signed = signed.map(|(signer, token)| signer.user(token, shared.env.clock.wall()));
         let state = shared.state();
-        let (access, revision) = (&state.access, state.access.revision());
-        if !access.is_enabled() {
+        let (auth, revision) = (&state.auth, state.auth.revision());
+        if !auth.is_enabled() {
             let name = proof.certificate.as_ref().map(|names| &names.common_name[..]);
             let name = name.filter(|name| !name.is_empty());
             return name.map_or(Identity::Anonymous, |name| Identity::Unchecked(name.into()));
         }
         let user = match (signed, &proof.token, &proof.certificate) {
-            (Some(user), ..) => user.and_then(|user| with_password(user, access)),
+            (Some(user), ..) => user.and_then(|user| with_password(user, auth)),
             (None, Some(token), _) => {
-                let name = shared.sign_in.tokens.user(token, shared.env.clock.now());
-                name.map(|name| User { password: access.fingerprint_of(&name), name, revision })
+                let name = shared.authenticator.tokens.user(token, shared.env.clock.now());
+                name.map(|name| User { password: auth.fingerprint_of(&name), name, revision })
             }
             (None, None, Some(names)) if !names.common_name.is_empty() => {
                 return Identity::user(&names.common_name, revision);
@@ -70,11 +70,15 @@ impl Handle {
 
     /// Completes with the refusal as soon as a long call is no longer permitted. `who` comes from
     /// `Identity::for_long`.
-    pub async fn refused(&self, who: &Identity, check: impl Fn(&Judge) -> Result<()>) -> Error {
-        let changes = &self.shared().sign_in.changes;
+    pub async fn refused(
+        &self,
+        who: &Identity,
+        check: impl Fn(&Authorizer) -> Result<()>,
+    ) -> Error {
+        let changes = &self.shared().authenticator.changes;
         loop {
             let seen = changes.get();
-            let checked = check(&self.shared().state().judge(who));
+            let checked = check(&self.shared().state().authorizer(who));
             if let Err(refusal) = checked {
                 return refusal;
             }
@@ -94,7 +98,7 @@ impl Handle {
         loop {
             let (hash, revision) = {
                 let state = shared.state();
-                (state.access.password_of(name), state.access.revision())
+                (state.auth.password_of(name), state.auth.revision())
             };
             // An unknown user waits for bcrypt too, which takes longer than the pause under load.
             let compared = match &hash {
@@ -102,13 +106,13 @@ impl Handle {
                 Err(Error::AuthFailed | Error::NoPasswordUser) => &[],
                 Err(error) => return Err(error.clone()),
             };
-            if !shared.sign_in.passwords.is_right(password.clone(), compared).await {
+            if !shared.authenticator.passwords.is_right(password.clone(), compared).await {
                 let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
                 tracing::warn!(user, "a wrong password was given");
                 shared.env.clock.sleep_until(refuse_at).await;
                 return Err(hash.err().unwrap_or(Error::AuthFailed));
             }
-            if let Some(signer) = &shared.sign_in.signer {
+            if let Some(signer) = &shared.authenticator.signer {
                 let password = Some(Fingerprint::of(&hash?));
                 let user = User { name: name.into(), revision, password };
                 let token = signer.sign(&user, shared.env.clock.wall());
@@ -124,7 +128,7 @@ impl Handle {
                 other => unreachable!("a request for a token was answered with {other:?}"),
             };
             // The password may have changed while it was checked.
-            if shared.state().access.revision() == revision {
+            if shared.state().auth.revision() == revision {
                 return Ok(token);
             }
         }
@@ -150,11 +154,11 @@ impl Handle {
         let shared = self.shared();
         let mut salt = [0; 16];
         shared.env.secrets.fill(&mut salt);
-        Ok(shared.sign_in.passwords.hash(password, salt).await)
+        Ok(shared.authenticator.passwords.hash(password, salt).await)
     }
 
     /// Changes users, roles or permissions.
-    pub async fn change_access(&self, caller: &Caller, op: Op) -> Result<ResponseHeader> {
+    pub async fn change_auth(&self, caller: &Caller, op: Op) -> Result<ResponseHeader> {
         match self.propose(caller, op).await? {
             Response::Done => Ok(self.header()),
             other => unreachable!("a change of users was answered with {other:?}"),
@@ -162,19 +166,19 @@ impl Handle {
     }
 
     /// Reads users and roles, as they are after everything that was committed before.
-    pub async fn read_access<T>(&self, read: impl FnOnce(&Access) -> Result<T>) -> Result<T> {
+    pub async fn read_auth<T>(&self, read: impl FnOnce(&AuthStore) -> Result<T>) -> Result<T> {
         self.linearizable_barrier().await?;
-        read(&self.shared().state().access)
+        read(&self.shared().state().auth)
     }
 }
 
 /// The user of a signed token, with the password that it stands for. `None` if its revision is
 /// yet to come: the token is of another cluster, or of the time before a restore.
-fn with_password(user: User, access: &Access) -> Option<User> {
+fn with_password(user: User, auth: &AuthStore) -> Option<User> {
     let password = match user.password {
-        _ if user.revision > access.revision() => return None,
+        _ if user.revision > auth.revision() => return None,
         Some(password) => Some(password),
-        None if user.revision == access.revision() => access.fingerprint_of(&user.name),
+        None if user.revision == auth.revision() => auth.fingerprint_of(&user.name),
         // Any of the changes since may have been one of this password.
         None => Some(Fingerprint::UNKNOWN),
     };

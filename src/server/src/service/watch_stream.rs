@@ -81,7 +81,7 @@ impl WatchSession {
             let state = self.shared.state();
             let Some(mut hub) = self.hub() else { return Some(Error::NotServing) };
             let before = hub.watchers();
-            let owner = Owner::of(who, request, &state.access);
+            let owner = Owner::of(who, request, &state.auth);
             let refused = owner.as_ref().err().cloned();
             match owner {
                 Ok(owner) => hub.create_for(self.stream, Some(Box::new(owner)), request, now),
@@ -234,7 +234,7 @@ fn measure(shared: &Shared, events: &mut u64) {
 /// One step. If it needs history from the disk, this waits for it.
 async fn next_step(shared: &Shared, needs: &mut NeededBlocks) -> bool {
     loop {
-        let more = shared.runs.attempt(needs, || step(shared));
+        let more = shared.files.attempt(needs, || step(shared));
         if more {
             // This attempt got further, so the blocks that it read are no longer needed.
             needs.release();
@@ -242,7 +242,7 @@ async fn next_step(shared: &Shared, needs: &mut NeededBlocks) -> bool {
         if !needs.lacks_some() {
             return more;
         }
-        shared.runs.fetch(needs).await;
+        shared.files.fetch(needs).await;
     }
 }
 

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The subdirectory for the new files, in the data directory and in that of the log.
-const ASIDE: &str = "from-etcd";
+const STAGING: &str = "from-etcd";
 /// The new name of the directory with etcd's files.
 const BEFORE: &str = "member.etcd";
 
@@ -34,7 +34,7 @@ const BEFORE: &str = "member.etcd";
 pub async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), StartError> {
     let root = &config.data_dir;
     let failed = |error: io::Error| refuse(format!("looking into {}: {error}", root.display()));
-    let (member, aside, before) = (root.join("member"), root.join(ASIDE), root.join(BEFORE));
+    let (member, staging, before) = (root.join("member"), root.join(STAGING), root.join(BEFORE));
     let database = member.join("snap/db");
     let wal_dir = config.wal_dir.as_deref();
     let is_etcds = disk.exists(&database).map_err(failed)?;
@@ -51,23 +51,23 @@ pub async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), St
                 )));
             }
             // An interrupted start may have left unfinished files.
-            for dir in wal_dir.map(|dir| dir.join(ASIDE)).iter().chain([&aside]) {
+            for dir in wal_dir.map(|dir| dir.join(STAGING)).iter().chain([&staging]) {
                 remove_files(&**disk, dir).map_err(failed)?;
             }
-            make_aside(disk, config, &database, log, aside.clone()).await?;
+            make_staging(disk, config, &database, log, staging.clone()).await?;
             disk.rename(&member, &before).map_err(failed)?;
             disk.sync_dir(root).await.map_err(failed)?;
         }
         // This also continues after a crash between or after the two renames.
         if !disk.exists(&member).map_err(failed)? {
-            if !disk.exists(&aside.join("member")).map_err(failed)? {
+            if !disk.exists(&staging.join("member")).map_err(failed)? {
                 return Err(refuse(format!(
                     "{} has etcd's old files ({BEFORE}) and no member: finish the import, or move \
                      {BEFORE} away to start without data",
                     root.display()
                 )));
             }
-            disk.rename(&aside.join("member"), &member).map_err(failed)?;
+            disk.rename(&staging.join("member"), &member).map_err(failed)?;
             disk.sync_dir(root).await.map_err(failed)?;
             let from = database.display();
             tracing::info!(%from, "converted a data directory that etcd's tools had restored");
@@ -125,21 +125,21 @@ fn fresh_log(
 
 /// Replaces etcd's log by the new one.
 async fn move_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    let aside = dir.join(ASIDE);
-    if !disk.exists(&aside)? {
+    let staging = dir.join(STAGING);
+    if !disk.exists(&staging)? {
         return Ok(());
     }
     for name in etcd_wal::segments(disk, dir)? {
         disk.rename(&dir.join(&name), &dir.join(format!("{name}.etcd")))?;
     }
-    for name in disk.list(&aside)?.iter().filter(|name| name.ends_with(".wal")) {
-        disk.rename(&aside.join(name), &dir.join(name))?;
+    for name in disk.list(&staging)?.iter().filter(|name| name.ends_with(".wal")) {
+        disk.rename(&staging.join(name), &dir.join(name))?;
     }
     disk.sync_dir(dir).await?;
-    disk.sync_dir(&aside).await
+    disk.sync_dir(&staging).await
 }
 
-async fn make_aside(
+async fn make_staging(
     disk: &Arc<dyn Disk>,
     config: &ServerConfig,
     database: &Path,
@@ -148,14 +148,14 @@ async fn make_aside(
 ) -> Result<(), StartError> {
     let backup = BackupFile::open(&**disk, database, true).map_err(refuse)?;
     let decoded = backup.decode().map_err(refuse)?;
-    if decoded.consistent_index != log.founders.len() as u64 {
+    if decoded.consistent_index != log.initial_members.len() as u64 {
         return Err(refuse(has_run(&**disk, config, database)));
     }
     // The members were given to the restore. The flags of this start do not count, as in etcd.
-    let founders = log.founders.into_iter().map(|founder| Member {
-        id: founder.id,
-        name: founder.name,
-        peer_urls: founder.peer_urls,
+    let initial_members = log.initial_members.into_iter().map(|initial_member| Member {
+        id: initial_member.id,
+        name: initial_member.name,
+        peer_urls: initial_member.peer_urls,
         ..Default::default()
     });
     let options = RestoreOptions {
@@ -164,11 +164,11 @@ async fn make_aside(
         initial_cluster_token: config.initial_cluster_token.clone(),
         initial_advertise_peer_urls: Vec::new(),
         data_dir,
-        wal_dir: config.wal_dir.as_ref().map(|dir| dir.join(ASIDE)),
+        wal_dir: config.wal_dir.as_ref().map(|dir| dir.join(STAGING)),
         skip_hash_check: true,
         bump_revision: None,
     };
-    let members = Members::of(founders);
+    let members = Members::of(initial_members);
     // etcd's id depends on the members alone. That of the restored cluster will differ from it.
     let of_members = cluster_id(members.iter().map(|member| member.id));
     if of_members != log.cluster_id {
@@ -241,25 +241,25 @@ mod tests {
     #[test]
     fn what_a_start_that_was_cut_short_has_made_is_removed() {
         let disk = MemDisk::new();
-        let aside = Path::new("/data/from-etcd");
-        remove_files(&disk, aside).expect("there is none yet");
-        disk.create_dir_all(&aside.join("member/runs")).expect("in memory");
+        let staging = Path::new("/data/from-etcd");
+        remove_files(&disk, staging).expect("there is none yet");
+        disk.create_dir_all(&staging.join("member/runs")).expect("in memory");
         for name in ["lock", "member/reserve", "member/runs/1.run.tmp"] {
-            disk.create(&aside.join(name)).expect("in memory");
+            disk.create(&staging.join(name)).expect("in memory");
         }
-        remove_files(&disk, aside).expect("in memory");
-        assert_eq!(disk.list(aside).expect("it stays"), ["member"]);
-        assert_eq!(disk.list(&aside.join("member")).expect("it stays"), ["runs"]);
-        assert!(disk.list(&aside.join("member/runs")).expect("it stays").is_empty());
+        remove_files(&disk, staging).expect("in memory");
+        assert_eq!(disk.list(staging).expect("it stays"), ["member"]);
+        assert_eq!(disk.list(&staging.join("member")).expect("it stays"), ["runs"]);
+        assert!(disk.list(&staging.join("member/runs")).expect("it stays").is_empty());
     }
 
     #[test]
     fn a_log_elsewhere_moves_once_and_as_often_as_it_takes() {
         let mem = MemDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(mem.clone());
-        let (dir, aside) = (Path::new("/log"), Path::new("/log/from-etcd"));
+        let (dir, staging) = (Path::new("/log"), Path::new("/log/from-etcd"));
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
-        let made = Wal::create(disk.clone(), aside, metadata, WalOptions::default());
+        let made = Wal::create(disk.clone(), staging, metadata, WalOptions::default());
         block_on(made).map(drop).expect("in memory");
         disk.create(&dir.join(FIRST)).expect("etcd made it");
         mem.set_contents(&dir.join(FIRST), ETCDS.to_vec());

@@ -3,20 +3,20 @@
 use super::recovery::Recovery;
 use super::server_config::ServerConfig;
 use crate::member::state::Lifecycle;
-use detcd_env::recorder::{self, Recorder, Standing};
+use detcd_env::recorder::{self, Integrity, Recorder};
 use detcd_raft::message::{Entry, EntryKind};
 use detcd_state::apply::request;
 
 /// The first state of a member. It is recorded if the data is not trusted.
 pub fn first_state(found: &Recovery, config: &ServerConfig, recorder: &dyn Recorder) -> Lifecycle {
-    let standing = match (found.is_damaged, config.initial_corrupt_check) {
-        (true, _) => Standing::Quarantined,
-        (false, true) => Standing::Unverified,
-        (false, false) => Standing::Trusted,
+    let integrity = match (found.is_corrupt, config.initial_corrupt_check) {
+        (true, _) => Integrity::Quarantined,
+        (false, true) => Integrity::Unverified,
+        (false, false) => Integrity::Trusted,
     };
-    if standing != Standing::Trusted {
+    if integrity != Integrity::Trusted {
         let index = found.state.applied().index;
-        recorder.record(&recorder::Event::Standing { standing, index });
+        recorder.record(&recorder::Event::Integrity { integrity, index });
     }
     // Before its first checkpoint, only the log of a member says that it was added.
     let names_me = |entry: &Entry| {
@@ -25,5 +25,5 @@ pub fn first_state(found: &Recovery, config: &ServerConfig, recorder: &dyn Recor
         change.and_then(|change| change.member).is_some_and(|added| added.id == found.member_id)
     };
     let is_listed = found.state.members.get(found.member_id).is_some();
-    Lifecycle::new(is_listed || found.core.entries.iter().any(names_me), standing)
+    Lifecycle::new(is_listed || found.core.entries.iter().any(names_me), integrity)
 }

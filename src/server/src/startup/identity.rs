@@ -19,7 +19,7 @@ pub fn check(config: &ServerConfig, me: u64, members: &Members) -> Result<(), St
         Some(member) if member.name == config.name => return Ok(()),
         Some(member) => Some(member.name.as_str()),
         // The member has not published its name yet. The id of a founder tells it.
-        None => founder(config, me).filter(|name| *name != config.name),
+        None => initial_member(config, me).filter(|name| *name != config.name),
     };
     let Some(owner) = owner else { return Ok(()) };
     let entry = |wanted: &str| config.initial_cluster.iter().find(|(name, _)| name == wanted);
@@ -44,10 +44,12 @@ pub fn check(config: &ServerConfig, me: u64, members: &Members) -> Result<(), St
 }
 
 /// The name of the founder with this id, if the settings still name it.
-fn founder(config: &ServerConfig, id: u64) -> Option<&str> {
+fn initial_member(config: &ServerConfig, id: u64) -> Option<&str> {
     let token = &config.initial_cluster_token;
-    let mut founders = config.initial_cluster.iter();
-    founders.find(|(_, urls)| member_id(urls, token, None) == id).map(|(name, _)| name.as_str())
+    let mut initial_members = config.initial_cluster.iter();
+    initial_members
+        .find(|(_, urls)| member_id(urls, token, None) == id)
+        .map(|(name, _)| name.as_str())
 }
 
 #[cfg(test)]

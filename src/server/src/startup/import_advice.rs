@@ -6,7 +6,7 @@
 
 use super::server_config::ServerConfig;
 use detcd_env::disk::Disk;
-use detcd_storage::etcd_wal::Founder;
+use detcd_storage::etcd_wal::InitialMember;
 use detcd_storage::restore::{BackupFile, initial_cluster};
 use std::path::Path;
 
@@ -16,10 +16,11 @@ pub fn import_advice(disk: &dyn Disk, config: &ServerConfig, database: &Path) ->
     advice(config, database, &voters.unwrap_or_default())
 }
 
-fn advice(config: &ServerConfig, database: &Path, voters: &[Founder]) -> String {
+fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> String {
     let root = config.data_dir.display();
-    let has_own_url =
-        |voter: &&Founder| voter.peer_urls.iter().any(|u| config.advertise_peer_urls.contains(u));
+    let has_own_url = |voter: &&InitialMember| {
+        voter.peer_urls.iter().any(|u| config.advertise_peer_urls.contains(u))
+    };
     let own = voters.iter().find(|voter| voter.name == config.name);
     let own = own.or_else(|| voters.iter().find(has_own_url));
     let (name, urls, cluster) = match own {
@@ -79,7 +80,8 @@ mod tests {
 
     fn advice_for(name: &str, voters: &[&str]) -> String {
         let urls = |name: &str| vec![format!("https://{name}:2380")];
-        let voter = |name: &&str| Founder { id: 1, name: name.to_string(), peer_urls: urls(name) };
+        let voter =
+            |name: &&str| InitialMember { id: 1, name: name.to_string(), peer_urls: urls(name) };
         let config = ServerConfig {
             name: name.to_string(),
             data_dir: "/d".into(),
@@ -87,7 +89,7 @@ mod tests {
             advertise_peer_urls: urls(name),
             ..ServerConfig::default()
         };
-        let voters: Vec<Founder> = voters.iter().map(voter).collect();
+        let voters: Vec<InitialMember> = voters.iter().map(voter).collect();
         advice(&config, Path::new("/d/member/snap/db"), &voters)
     }
 

@@ -23,7 +23,7 @@ pub struct Joined {
 /// Refuses to found a cluster that already knows this member. Without its data this member could
 /// vote twice in a term, and would lack entries that it has acknowledged. Also refuses to found
 /// one in the place of another cluster.
-pub async fn check_founding(
+pub async fn check_bootstrap(
     config: &ServerConfig,
     env: &Env,
     metadata: WalMetadata,
@@ -51,8 +51,8 @@ pub async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError
     let own = own_urls(config)?;
     let neighbors = Neighbors::of_settings(config, env, None).await;
     neighbors.check_no_etcd()?;
-    let answers: Vec<_> = neighbors.members.into_iter().map(|(_, info)| info).collect();
-    let clusters: BTreeSet<u64> = answers.iter().map(|info| info.cluster_id).collect();
+    let responses: Vec<_> = neighbors.members.into_iter().map(|(_, info)| info).collect();
+    let clusters: BTreeSet<u64> = responses.iter().map(|info| info.cluster_id).collect();
     if clusters.len() > 1 {
         let ids: Vec<String> = clusters.iter().map(|id| format!("{id:x}")).collect();
         let ids = ids.join(", ");
@@ -60,19 +60,19 @@ pub async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError
     }
     // The member that has applied the most entries is asked, because this member may have been
     // added recently. One that is joining itself knows no members yet.
-    let answers = answers.into_iter().filter(|info| !info.members.is_empty());
-    let Some(info) = answers.max_by_key(|info| info.applied) else {
+    let responses = responses.into_iter().filter(|info| !info.members.is_empty());
+    let Some(info) = responses.max_by_key(|info| info.applied) else {
         return refuse(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information \
              from the given URLs"
                 .to_string(),
         );
     };
-    if info.needed_level > config.level {
+    if info.needed_feature_version > config.feature_version {
         return refuse(format!(
             "this version of detcd is too old for the cluster (it knows level {}, and needs {}): \
              install the version of the other members",
-            config.level, info.needed_level
+            config.feature_version, info.needed_feature_version
         ));
     }
     check_members(config, &info.members)?;
@@ -96,8 +96,9 @@ pub async fn ask_about_members(
     me: WalMetadata,
 ) -> Result<Option<Members>, StartError> {
     let neighbors = Neighbors::of_settings(config, env, Some(me)).await;
-    let answers = neighbors.members.into_iter().map(|(_, info)| info);
-    let ours = answers.filter(|info| info.cluster_id == me.cluster_id && !info.members.is_empty());
+    let responses = neighbors.members.into_iter().map(|(_, info)| info);
+    let ours =
+        responses.filter(|info| info.cluster_id == me.cluster_id && !info.members.is_empty());
     let Some(info) = ours.max_by_key(|info| info.applied) else { return Ok(None) };
     if info.removed.contains(&me.member_id) {
         return Err(removed(me.member_id));
@@ -148,7 +149,7 @@ fn sorted(urls: &[String]) -> Vec<String> {
 }
 
 /// The id of this member if it is a founder.
-pub fn founder_id(config: &ServerConfig) -> Result<u64, StartError> {
+pub fn initial_member_id(config: &ServerConfig) -> Result<u64, StartError> {
     Ok(member_id(&own_urls(config)?, &config.initial_cluster_token, None))
 }
 

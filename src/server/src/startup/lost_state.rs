@@ -24,7 +24,7 @@ use detcd_storage::wal::{Wal, WalOptions, WalState};
 
 /// Run ids that are skipped if no manifest says which were used. Other members may still hold runs
 /// of this member that it no longer has.
-pub const RUN_IDS_LEFT_OUT: u64 = 1 << 16;
+pub const FILE_IDS_SKIPPED: u64 = 1 << 16;
 
 /// The result of opening a member without a usable checkpoint.
 pub struct LostState {
@@ -44,7 +44,7 @@ pub async fn open(
     options: WalOptions,
     config: &ServerConfig,
     env: &Env,
-    damage: StorageError,
+    corruption: StorageError,
 ) -> Result<LostState, StartError> {
     let opened = Wal::open_rest(env.disk.clone(), &data_dir.wal_dir(), options).await;
     let (wal, log, base) = opened?;
@@ -53,14 +53,14 @@ pub async fn open(
     let own: Vec<Position> =
         readable.iter().filter(|found| !found.installed).map(reached).collect();
     check_end(&wal, &own, data_dir)?;
-    let Some(position) = position(base, &log, &own) else { return Err(damage.into()) };
+    let Some(position) = position(base, &log, &own) else { return Err(corruption.into()) };
     let members = members(&readable, &log, config, env).await?;
     let me = log.metadata.member_id;
     if !members.iter().any(|member| member.id != me) {
-        return Err(alone(damage).into());
+        return Err(alone(corruption).into());
     }
     tracing::error!(
-        %damage,
+        %corruption,
         index = position.index,
         "no checkpoint can be loaded: the state will come from another member"
     );
@@ -70,12 +70,12 @@ pub async fn open(
 
 /// The undamaged manifests, newest first. Only their runs are damaged.
 async fn readable_manifests(data_dir: &DataDir) -> Result<Vec<Manifest>, StorageError> {
-    let (disk, dir) = (&**data_dir.disk(), data_dir.run_dir());
+    let (disk, dir) = (&**data_dir.disk(), data_dir.checkpoint_dir());
     let mut readable = Vec::new();
     for sequence in Manifest::sequences(disk, &dir)? {
         match Manifest::load(disk, &dir, sequence).await {
             Ok(manifest) => readable.push(manifest),
-            Err(StorageError::Damaged { .. }) => {}
+            Err(StorageError::Corrupt { .. }) => {}
             Err(error) => return Err(error),
         }
     }
@@ -129,7 +129,7 @@ async fn members(
         Some(members) => members,
         None => match ask_about_members(config, env, ours).await? {
             Some(members) => return Ok(members),
-            None => founders(config, ours),
+            None => initial_members(config, ours),
         },
     };
     for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
@@ -144,18 +144,23 @@ async fn members(
 
 /// The founders of this member's cluster, if the settings still name them. The id of a restored
 /// cluster does not tell that, but the id of a founder depends on its URLs and the token.
-fn founders(config: &ServerConfig, ours: WalMetadata) -> Members {
-    let founders = Members::bootstrap(&config.initial_cluster, &config.initial_cluster_token);
-    let is_ours = cluster_id(founders.iter().map(|member| member.id)) == ours.cluster_id;
-    if is_ours || founders.get(ours.member_id).is_some() { founders } else { Members::default() }
+fn initial_members(config: &ServerConfig, ours: WalMetadata) -> Members {
+    let initial_members =
+        Members::bootstrap(&config.initial_cluster, &config.initial_cluster_token);
+    let is_ours = cluster_id(initial_members.iter().map(|member| member.id)) == ours.cluster_id;
+    if is_ours || initial_members.get(ours.member_id).is_some() {
+        initial_members
+    } else {
+        Members::default()
+    }
 }
 
 /// The error for damage that no other member can repair.
-pub fn alone(damage: StorageError) -> StorageError {
-    match damage {
-        StorageError::Damaged { path, offset, what } => {
+pub fn alone(corruption: StorageError) -> StorageError {
+    match corruption {
+        StorageError::Corrupt { path, offset, what } => {
             let what = format!("{what}, and there is no other member to get the data from");
-            StorageError::damaged(&path, offset, what)
+            StorageError::corrupt(&path, offset, what)
         }
         other => other,
     }

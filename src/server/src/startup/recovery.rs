@@ -1,14 +1,14 @@
 //! Recovers a server from its data directory: loads the newest checkpoint and the log after it.
 
 use super::identity;
-use super::join::{check_founding, founder_id, join, removed};
+use super::join::{check_bootstrap, initial_member_id, join, removed};
 use super::lost_state::{self, LostState};
 use super::neighbors::{check_forced, check_restored};
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
-use crate::data_files::outline::Outlines;
+use crate::data_files::hint_file::HintFiles;
 use crate::data_files::restore::restore;
-use crate::data_files::table::RunTable;
+use crate::data_files::table::DataFileTable;
 use crate::member::halt_file::HaltFile;
 use detcd_env::Env;
 use detcd_env::recorder::{self, Recorder};
@@ -41,12 +41,12 @@ pub struct Recovery {
     pub member_id: u64,
     pub state: StateMachine,
     /// The state differs from the one that the checkpoint was taken of, or there is no state.
-    pub is_damaged: bool,
+    pub is_corrupt: bool,
     /// If the state is lost, this has no configuration, so that this member never stands for
     /// election.
     pub core: Recovered,
     /// The runs of the checkpoint that the state was loaded from.
-    pub runs: Arc<RunTable>,
+    pub files: Arc<DataFileTable>,
     pub next: NextNumbers,
     /// The members that a joining member knows before it has applied its own addition.
     pub remotes: Vec<raftpb::Member>,
@@ -87,8 +87,8 @@ pub async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, Start
                 (joined.metadata, Vec::new())
             }
             false => {
-                let (metadata, batch) = founding(config)?;
-                check_founding(config, env, metadata).await?;
+                let (metadata, batch) = bootstrap(config)?;
+                check_bootstrap(config, env, metadata).await?;
                 (metadata, vec![batch])
             }
         };
@@ -96,25 +96,28 @@ pub async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, Start
     }
     let found = match newest_state(&data_dir, options, config, env).await {
         // A member can be forced into a new cluster only with its own state.
-        Err(StartError::Storage(damage @ StorageError::Damaged { .. }))
+        Err(StartError::Storage(corruption @ StorageError::Corrupt { .. }))
             if !config.force_new_cluster =>
         {
-            Found::without_state(lost_state::open(&data_dir, options, config, env, damage).await?)
+            Found::without_state(
+                lost_state::open(&data_dir, options, config, env, corruption).await?,
+            )
         }
         found => found?,
     };
-    let Found { manifest, runs, state, mut wal, mut log } = found;
+    let Found { manifest, files, state, mut wal, mut log } = found;
     let WalMetadata { cluster_id, member_id } = log.metadata;
     identity::check(config, member_id, &state.members)?;
-    let mut next = next_numbers(&*env.disk, &data_dir.run_dir(), member_id, manifest.as_ref())?;
+    let mut next =
+        next_numbers(&*env.disk, &data_dir.checkpoint_dir(), member_id, manifest.as_ref())?;
     if state.is_lost() {
-        next.run += lost_state::RUN_IDS_LEFT_OUT;
+        next.file += lost_state::FILE_IDS_SKIPPED;
     }
     // A removed member may still start, because others may need its vote (see `leave`).
     if state.members.is_removed(member_id) && config.force_new_cluster {
         return Err(removed(member_id));
     }
-    let is_damaged = state.is_lost() || is_damaged(&state, manifest.as_ref(), &data_dir)?;
+    let is_corrupt = state.is_lost() || is_corrupt(&state, manifest.as_ref(), &data_dir)?;
     check_neighbors(config, env, manifest.as_ref(), &state, &log).await?;
     let applied = state.applied();
     if config.force_new_cluster {
@@ -140,9 +143,9 @@ pub async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, Start
         cluster_id,
         member_id,
         state,
-        is_damaged,
+        is_corrupt,
         core,
-        runs,
+        files,
         next,
         remotes,
     })
@@ -193,7 +196,7 @@ async fn check_neighbors(
 /// The newest state on the disk, with the log after it.
 struct Found {
     manifest: Option<Manifest>,
-    runs: Arc<RunTable>,
+    files: Arc<DataFileTable>,
     state: StateMachine,
     wal: Wal,
     log: WalState,
@@ -202,9 +205,9 @@ struct Found {
 impl Found {
     fn without_state(lost: LostState) -> Found {
         let LostState { mut state, wal, log } = lost;
-        let runs = Arc::new(RunTable::new(Vec::new()));
-        state.store.set_cold(runs.clone());
-        Found { manifest: None, runs, state, wal, log }
+        let files = Arc::new(DataFileTable::new(Vec::new()));
+        state.store.set_cold(files.clone());
+        Found { manifest: None, files, state, wal, log }
     }
 }
 
@@ -217,39 +220,39 @@ async fn newest_state(
     env: &Env,
 ) -> Result<Found, StartError> {
     let mut before = u64::MAX;
-    let mut damaged: Option<StorageError> = None;
+    let mut corrupt: Option<StorageError> = None;
     loop {
         let found = checkpoint::recover_before(data_dir, options, before).await;
-        let checkpoint::Recovery { checkpoint, wal, log, notes } = match (found, damaged.take()) {
+        let checkpoint::Recovery { checkpoint, wal, log, notes } = match (found, corrupt.take()) {
             // The log does not reach back to the older checkpoint, so the first damage is reported.
             (Err(StorageError::Missing { .. }), Some(first)) => return Err(first.into()),
             (found, first) => {
-                damaged = first;
+                corrupt = first;
                 found?
             }
         };
         for note in notes {
             tracing::warn!("at the start: {note}");
         }
-        if damaged.is_some() {
+        if corrupt.is_some() {
             env.recorder.record(&recorder::Event::FellBack);
         }
-        let Some(Checkpoint { manifest, runs }) = checkpoint else {
-            let (runs, min_ttl) =
-                (Arc::new(RunTable::new(Vec::new())), config.lease_ttl_secs_min());
+        let Some(Checkpoint { manifest, files }) = checkpoint else {
+            let (files, min_ttl) =
+                (Arc::new(DataFileTable::new(Vec::new())), config.lease_ttl_secs_min());
             let (store, lessor) = (Store::new(), Lessor::new(min_ttl));
             let mut state = StateMachine::new(store, lessor, Members::default(), Alarms::default());
-            state.store.set_cold(runs.clone());
-            return Ok(Found { manifest: None, runs, state, wal, log });
+            state.store.set_cold(files.clone());
+            return Ok(Found { manifest: None, files, state, wal, log });
         };
-        let runs = Arc::new(RunTable::new(runs));
-        let outlines = outlines(&manifest, data_dir).await?;
-        match load(&manifest, &runs, config, &outlines).await {
-            Ok(state) => return Ok(Found { manifest: Some(manifest), runs, state, wal, log }),
-            Err(StartError::Storage(error @ StorageError::Damaged { .. })) => {
+        let files = Arc::new(DataFileTable::new(files));
+        let hint_files = hint_files(&manifest, data_dir).await?;
+        match load(&manifest, &files, config, &hint_files).await {
+            Ok(state) => return Ok(Found { manifest: Some(manifest), files, state, wal, log }),
+            Err(StartError::Storage(error @ StorageError::Corrupt { .. })) => {
                 tracing::error!(%error, "cannot load the newest checkpoint; trying an older one");
                 before = manifest.sequence;
-                damaged.get_or_insert(error);
+                corrupt.get_or_insert(error);
             }
             Err(error) => return Err(error),
         }
@@ -257,34 +260,34 @@ async fn newest_state(
 }
 
 /// The outlines of the runs that the checkpoint before this one also has.
-async fn outlines(manifest: &Manifest, data_dir: &DataDir) -> Result<Outlines, StorageError> {
-    let (disk, run_dir) = (data_dir.disk().clone(), data_dir.run_dir());
-    let mut runs = BTreeSet::new();
-    let sequences = Manifest::sequences(&*disk, &run_dir)?;
+async fn hint_files(manifest: &Manifest, data_dir: &DataDir) -> Result<HintFiles, StorageError> {
+    let (disk, checkpoint_dir) = (data_dir.disk().clone(), data_dir.checkpoint_dir());
+    let mut files = BTreeSet::new();
+    let sequences = Manifest::sequences(&*disk, &checkpoint_dir)?;
     if let Some(before) = sequences.into_iter().find(|number| *number < manifest.sequence)
-        && let Ok(before) = Manifest::load(&*disk, &run_dir, before).await
+        && let Ok(before) = Manifest::load(&*disk, &checkpoint_dir, before).await
     {
-        runs.extend(before.runs.iter().map(|run| run.id));
+        files.extend(before.files.iter().map(|file| file.id));
     }
-    Ok(Outlines { disk, run_dir, runs })
+    Ok(HintFiles { disk, checkpoint_dir, files })
 }
 
 /// The state machine from a checkpoint.
 async fn load(
     manifest: &Manifest,
-    runs: &Arc<RunTable>,
+    files: &Arc<DataFileTable>,
     config: &ServerConfig,
-    outlines: &Outlines,
+    hint_files: &HintFiles,
 ) -> Result<StateMachine, StartError> {
     let Manifest { revision, compact_revision, .. } = *manifest;
     let restored = Restored { revision, compact_revision };
     let budget = config.checkpoints.resident_bytes;
-    let store = restore(runs, &manifest.runs, restored, budget, Some(outlines)).await?;
+    let store = restore(files, &manifest.files, restored, budget, Some(hint_files)).await?;
     let applied = Position { index: manifest.applied_index, term: manifest.applied_term };
     let min_ttl = config.lease_ttl_secs_min();
     let state = StateMachine::from_image(store, applied, &manifest.sections, min_ttl);
     let state = state.map_err(|bad| StartError::Config(bad.to_string()))?;
-    let (needed, known) = (state.members.level(), config.level);
+    let (needed, known) = (state.members.feature_version(), config.feature_version);
     if needed > known {
         return Err(StartError::Config(format!(
             "the data directory was used by a later version of detcd (level {needed}; this one \
@@ -300,7 +303,7 @@ async fn load(
 ///
 /// # Errors
 /// When there are no other members.
-fn is_damaged(
+fn is_corrupt(
     state: &StateMachine,
     manifest: Option<&Manifest>,
     data_dir: &DataDir,
@@ -314,19 +317,19 @@ fn is_damaged(
         tracing::error!("{what}");
         return Ok(true);
     }
-    let path = data_dir.run_dir().join(manifest::file_name(manifest.sequence));
+    let path = data_dir.checkpoint_dir().join(manifest::file_name(manifest.sequence));
     let what = format!("{what}, and there is no other member; restore a backup");
-    Err(StorageError::damaged(&path, 0, what).into())
+    Err(StorageError::corrupt(&path, 0, what).into())
 }
 
 /// The first records in the log of a founding member: its ids, and the founders as committed
 /// entries of term 1. They are the same on every founder, as in etcd (`etcdserver/bootstrap.go`).
-fn founding(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartError> {
+fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartError> {
     let token = &config.initial_cluster_token;
     let members = Members::bootstrap(&config.initial_cluster, token);
     let metadata = WalMetadata {
         cluster_id: cluster_id(members.iter().map(|member| member.id)),
-        member_id: founder_id(config)?,
+        member_id: initial_member_id(config)?,
     };
     let mut entries = Vec::new();
     for (position, member) in members.iter().enumerate() {

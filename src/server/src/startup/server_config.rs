@@ -52,7 +52,7 @@ pub struct ServerConfig {
     pub checkpoints: CheckpointOptions,
     pub membership: MembershipOptions,
     /// The operations that this member knows (`apply/operations.rs`). Tests of upgrades set less.
-    pub level: u32,
+    pub feature_version: u32,
     /// How long members can go back to their earlier version after the last one was upgraded.
     pub rollback_time: Duration,
     /// How long the token of a user is valid after its last use.
@@ -113,7 +113,7 @@ impl Default for ServerConfig {
             limits: Limits::default(),
             checkpoints: CheckpointOptions::default(),
             membership: MembershipOptions::default(),
-            level: operations::LEVEL,
+            feature_version: operations::FEATURE_VERSION,
             rollback_time: Duration::from_secs(24 * 3600),
             token_ttl: Duration::from_secs(300),
             signer: None,

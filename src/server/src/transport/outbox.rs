@@ -42,17 +42,17 @@ pub struct Ends {
 /// The transport may keep a stream alive for a while after its call was dropped. Once the queue is
 /// taken back, the old stream can't read from it, and ends at its next poll.
 pub struct Outbox {
-    lent: Arc<Mutex<Lent>>,
+    borrowed: Arc<Mutex<BorrowedQueue>>,
 }
 
-struct Lent {
+struct BorrowedQueue {
     /// `None` once the queue was taken back.
     queue: Option<mpsc::Receiver<Message>>,
     /// A message that is sent before those in the queue.
     first: Option<Message>,
     /// An empty batch is due, as a sign of life.
-    greets: bool,
-    /// Nothing was sent since the last call of `greet_if_quiet`.
+    pings: bool,
+    /// Nothing was sent since the last call of `ping_if_idle`.
     is_quiet: bool,
     /// Wakes the transport when there is something to send.
     transport: Option<Waker>,
@@ -63,44 +63,47 @@ struct Lent {
 
 /// The batches of one stream, each built when the transport asks for it.
 pub struct Batches {
-    opening: Option<PeerBatch>,
-    lent: Arc<Mutex<Lent>>,
+    first_batch: Option<PeerBatch>,
+    borrowed: Arc<Mutex<BorrowedQueue>>,
 }
 
-fn lock(lent: &Mutex<Lent>) -> MutexGuard<'_, Lent> {
-    lent.lock().expect("no holder of an outbox panics and goes on")
+fn lock(borrowed: &Mutex<BorrowedQueue>) -> MutexGuard<'_, BorrowedQueue> {
+    borrowed.lock().expect("no holder of an outbox panics and goes on")
 }
 
 impl Outbox {
     /// Lends a queue to a stream that starts with `opening`, followed by `first` if there is one.
-    pub fn lend(
+    pub fn open(
         queue: mpsc::Receiver<Message>,
-        opening: PeerBatch,
+        first_batch: PeerBatch,
         first: Option<Message>,
         ends: Ends,
     ) -> (Outbox, Batches) {
-        let lent = Lent {
+        let borrowed = BorrowedQueue {
             queue: Some(queue),
             first,
-            greets: false,
+            pings: false,
             is_quiet: true,
             transport: None,
             pause: None,
             ends,
         };
-        let lent = Arc::new(Mutex::new(lent));
-        (Outbox { lent: lent.clone() }, Batches { opening: Some(opening), lent })
+        let borrowed = Arc::new(Mutex::new(borrowed));
+        (
+            Outbox { borrowed: borrowed.clone() },
+            Batches { first_batch: Some(first_batch), borrowed },
+        )
     }
 
     /// Sends an empty batch if nothing was sent since the last call.
-    pub fn greet_if_quiet(&self) {
+    pub fn ping_if_idle(&self) {
         let transport = {
-            let mut lent = lock(&self.lent);
-            if !std::mem::replace(&mut lent.is_quiet, true) {
+            let mut borrowed = lock(&self.borrowed);
+            if !std::mem::replace(&mut borrowed.is_quiet, true) {
                 return;
             }
-            lent.greets = true;
-            lent.transport.take()
+            borrowed.pings = true;
+            borrowed.transport.take()
         };
         if let Some(transport) = transport {
             transport.wake();
@@ -109,7 +112,7 @@ impl Outbox {
 
     /// Ends the stream and returns the queue.
     pub fn take_back(self) -> mpsc::Receiver<Message> {
-        lock(&self.lent).queue.take().expect("only this takes it, once")
+        lock(&self.borrowed).queue.take().expect("only this takes it, once")
     }
 }
 
@@ -117,14 +120,14 @@ impl Stream for Batches {
     type Item = PeerBatch;
 
     fn poll_next(mut self: Pin<&mut Batches>, cx: &mut Context<'_>) -> Poll<Option<PeerBatch>> {
-        if let Some(opening) = self.opening.take() {
-            return Poll::Ready(Some(opening));
+        if let Some(first_batch) = self.first_batch.take() {
+            return Poll::Ready(Some(first_batch));
         }
-        lock(&self.lent).poll_batch(cx)
+        lock(&self.borrowed).poll_batch(cx)
     }
 }
 
-impl Lent {
+impl BorrowedQueue {
     fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Option<PeerBatch>> {
         let Some(queue) = &mut self.queue else { return Poll::Ready(None) };
         let mut messages = Vec::new();
@@ -133,7 +136,7 @@ impl Lent {
             None => match queue.poll_recv(cx) {
                 Poll::Ready(Some(first)) => messages.push(first),
                 Poll::Ready(None) => return Poll::Ready(None),
-                Poll::Pending if std::mem::take(&mut self.greets) => {}
+                Poll::Pending if std::mem::take(&mut self.pings) => {}
                 Poll::Pending => return self.wait(cx),
             },
         }
@@ -150,7 +153,7 @@ impl Lent {
         }
         self.pause = None;
         if !messages.is_empty() {
-            (self.is_quiet, self.greets) = (false, false);
+            (self.is_quiet, self.pings) = (false, false);
         }
         Poll::Ready(Some(self.batch(messages)))
     }
@@ -202,7 +205,7 @@ mod tests {
     }
 
     /// A stream, and the hands that a test moves it with.
-    struct Bench {
+    struct Harness {
         queue: mpsc::Sender<Message>,
         outbox: Outbox,
         batches: Batches,
@@ -212,7 +215,7 @@ mod tests {
         sent: IntCounter,
     }
 
-    fn bench(first: Option<Message>) -> Bench {
+    fn bench(first: Option<Message>) -> Harness {
         let sent = IntCounter::new("sent", "for this test").expect("a good name");
         let (queue, waiting) = mpsc::channel(8);
         let (clock, peer_awaits) = (ManualClock::default(), Arc::new(AtomicBool::new(false)));
@@ -224,9 +227,9 @@ mod tests {
             we_await: Box::new(move || asked.load(Ordering::Relaxed)),
             sent: sent.clone(),
         };
-        let (outbox, mut batches) = Outbox::lend(waiting, PeerBatch::default(), first, ends);
+        let (outbox, mut batches) = Outbox::open(waiting, PeerBatch::default(), first, ends);
         assert_eq!(next(&mut batches), Some(Some(0)), "the opening");
-        Bench { queue, outbox, batches, clock, peer_awaits, we_await, sent }
+        Harness { queue, outbox, batches, clock, peer_awaits, we_await, sent }
     }
 
     #[test]
@@ -235,9 +238,9 @@ mod tests {
         bench.queue.try_send(message(2)).expect("there is room");
         assert_eq!(next(&mut bench.batches), Some(Some(2)));
         assert!(bench.sent.get() > 0);
-        bench.outbox.greet_if_quiet();
+        bench.outbox.ping_if_idle();
         assert_eq!(next(&mut bench.batches), None, "it has just spoken");
-        bench.outbox.greet_if_quiet();
+        bench.outbox.ping_if_idle();
         assert_eq!(next(&mut bench.batches), Some(Some(0)));
         assert_eq!(next(&mut bench.batches), None);
     }

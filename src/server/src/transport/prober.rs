@@ -52,13 +52,13 @@ pub async fn run(shared: Arc<Shared>, peers: Arc<Peers>) {
 /// Sends one request. Returns whether the member answered within an election timeout.
 async fn ask(shared: &Shared, peers: &Peers, id: NodeId, probe: &mut Probe) -> bool {
     let begin = shared.env.clock.now();
-    let question = probe.client.info(InfoRequest { header: Some(peers.header(id)) });
+    let request = probe.client.info(InfoRequest { header: Some(peers.header(id)) });
     let answered = tokio::select! {
         biased;
-        answer = question => match answer {
+        response = request => match response {
             Ok(info) => {
                 let info = info.into_inner();
-                peers.set_version(id, info.version, info.level);
+                peers.set_version(id, info.version, info.feature_version);
                 true
             }
             Err(_) => false,

@@ -12,7 +12,7 @@ use crate::member::shared::Shared;
 use crate::metrics::hex;
 use detcd_env::clock::Mono;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::rarely::Rarely;
+use detcd_env::rate_limiter::RateLimiter;
 use detcd_env::recorder;
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{InfoRequest, Member, PeerBatch, PeerClosed, PeerHeader};
@@ -39,7 +39,7 @@ pub const NO_STATE: &str = "this member has no state yet";
 /// The most messages that wait for one peer. The core's in-flight limits keep it far below this.
 const QUEUE_MESSAGES: usize = 4096;
 /// How often a peer whose stream broke is asked for its status before this member gives up.
-const QUESTIONS_MAX: u32 = 5;
+const REQUESTS_MAX: u32 = 5;
 
 struct Peer {
     urls: Vec<String>,
@@ -84,9 +84,9 @@ impl Peers {
         self.versions.lock().expect("no holder of the versions panics").get(&id).cloned()
     }
 
-    pub fn set_version(&self, id: NodeId, version: String, level: u32) {
+    pub fn set_version(&self, id: NodeId, version: String, feature_version: u32) {
         let mut versions = self.versions.lock().expect("no holder of the versions panics");
-        versions.insert(id, (version, level));
+        versions.insert(id, (version, feature_version));
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
@@ -114,8 +114,8 @@ impl Peers {
             sent,
             peer_awaits: awaits.clone(),
             peers: self.clone(),
-            question: None,
-            refusals: Rarely::every(REFUSALS_LOG_INTERVAL),
+            request: None,
+            refusals: RateLimiter::every(REFUSALS_LOG_INTERVAL),
         };
         let task = tokio::spawn(link.run(waiting));
         let now = self.shared.env.clock.now();
@@ -201,7 +201,7 @@ impl Peers {
     /// next commit. Returns false if there is no such peer.
     pub fn heard(&self, id: NodeId, messages: &[Message], awaits: bool) -> bool {
         let now = self.shared.env.clock.now();
-        let answers = |m: &Message| matches!(m.payload, Payload::HeartbeatResponse { .. });
+        let responses = |m: &Message| matches!(m.payload, Payload::HeartbeatResponse { .. });
         let (was_lost, asked, round_trip) = {
             let mut peers = self.lock();
             let Some(peer) = peers.get_mut(&id) else { return false };
@@ -212,7 +212,7 @@ impl Peers {
             peer.heard = now;
             peer.gone = false;
             peer.awaits.store(awaits, Ordering::Relaxed);
-            let asked = messages.iter().any(answers).then(|| peer.asked.take()).flatten();
+            let asked = messages.iter().any(responses).then(|| peer.asked.take()).flatten();
             (std::mem::replace(&mut peer.lost, false), asked, peer.round_trip.clone())
         };
         if was_lost {
@@ -317,15 +317,15 @@ struct Link {
     peer_awaits: Arc<AtomicBool>,
     peers: Arc<Peers>,
     /// The task that asks for the peer's status after its stream ended; there is at most one.
-    question: Option<JoinHandle<()>>,
+    request: Option<JoinHandle<()>>,
     /// Limits the log lines about refusals of the peer.
-    refusals: Rarely,
+    refusals: RateLimiter,
 }
 
 impl Drop for Link {
     fn drop(&mut self) {
-        if let Some(question) = self.question.take() {
-            question.abort();
+        if let Some(request) = self.request.take() {
+            request.abort();
         }
     }
 }
@@ -365,15 +365,15 @@ impl Link {
     ) -> mpsc::Receiver<Message> {
         let Some(mut client) = self.connect() else { return queue };
         let header = Some(self.peers.header(self.id));
-        let opening = PeerBatch { header, ..PeerBatch::default() };
-        let (outbox, batches) = Outbox::lend(queue, opening, first, self.ends());
+        let first_batch = PeerBatch { header, ..PeerBatch::default() };
+        let (outbox, batches) = Outbox::open(queue, first_batch, first, self.ends());
         {
             let call = client.messages(batches);
             let mut call = std::pin::pin!(call);
             let opened = self.peers.shared.env.clock.now();
-            let mut greets_at = opened + self.pause();
+            let mut pings_at = opened + self.pause();
             loop {
-                let look_at = greets_at.min(self.silent_at(opened));
+                let look_at = pings_at.min(self.silent_at(opened));
                 tokio::select! {
                     biased;
                     ended = &mut call => {
@@ -386,9 +386,9 @@ impl Link {
                 if now >= self.silent_at(opened) {
                     break;
                 }
-                if now >= greets_at {
-                    outbox.greet_if_quiet();
-                    greets_at = now + self.pause();
+                if now >= pings_at {
+                    outbox.ping_if_idle();
+                    pings_at = now + self.pause();
                 }
             }
         }
@@ -408,20 +408,20 @@ impl Link {
     /// Asks why a stream ended. This member may have been removed, and the answer that says so may
     /// be lost. Or the peer's process has ended, and then a new connection is refused.
     fn ask_after_it(&mut self) {
-        if self.question.as_ref().is_some_and(|question| !question.is_finished()) {
+        if self.request.as_ref().is_some_and(|request| !request.is_finished()) {
             return;
         }
         let Some(mut client) = self.connect() else { return };
         let (id, peers, shared) = (self.id, self.peers.clone(), self.peers.shared.clone());
         let header = Some(self.peers.header(id));
-        self.question = Some(tokio::spawn(async move {
-            for _ in 0..QUESTIONS_MAX {
-                let answer = tokio::select! {
+        self.request = Some(tokio::spawn(async move {
+            for _ in 0..REQUESTS_MAX {
+                let response = tokio::select! {
                     biased;
-                    answer = client.info(InfoRequest { header: header.clone() }) => answer,
+                    response = client.info(InfoRequest { header: header.clone() }) => response,
                     () = shared.env.clock.sleep(shared.election_timeout) => return,
                 };
-                match answer.map(|info| info.into_inner()) {
+                match response.map(|info| info.into_inner()) {
                     Ok(info) => {
                         let ours = info.cluster_id == shared.cluster_id;
                         if ours && info.removed.contains(&shared.member_id) {

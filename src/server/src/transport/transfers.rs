@@ -5,7 +5,7 @@
 //! useless. But the log keeps growing, in memory too, and a receiver may hang or disappear. So a
 //! transfer is given up when its receiver has
 //!
-//! - taken nothing for `PATIENCE_ELECTIONS`, or
+//! - taken nothing for `TIMEOUT_ELECTIONS`, or
 //! - taken fewer bytes than were written to the log since the transfer began, beyond a margin: such
 //!   a receiver can't catch up.
 //!
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A receiver must take a piece within this many election timeouts.
-pub const PATIENCE_ELECTIONS: u32 = 15;
+pub const TIMEOUT_ELECTIONS: u32 = 15;
 /// After the last piece, the receiver gets this much more time for each record. It has to remove
 /// the compacted ones, and to free its old state.
 const MICROS_PER_RECORD: u64 = 5;
@@ -49,7 +49,7 @@ impl Transfer {
         if !self.is_whole {
             return Duration::ZERO;
         }
-        let records: u64 = self.checkpoint.manifest.runs.iter().map(|run| run.records).sum();
+        let records: u64 = self.checkpoint.manifest.files.iter().map(|file| file.records).sum();
         Duration::from_micros(records * MICROS_PER_RECORD)
     }
 }
@@ -59,7 +59,7 @@ pub struct Moment {
     pub now: Mono,
     /// Bytes of all entries that this member has applied.
     pub applied_bytes: u64,
-    pub patience: Duration,
+    pub timeout: Duration,
     pub margin_bytes: u64,
 }
 
@@ -69,10 +69,10 @@ impl Transfers {
     }
 
     /// The runs of these checkpoints, which must not be deleted.
-    pub fn runs(&self) -> BTreeSet<u64> {
+    pub fn files(&self) -> BTreeSet<u64> {
         let inner = self.lock();
-        let runs = inner.values().flat_map(|transfer| &transfer.checkpoint.manifest.runs);
-        runs.map(|run| run.id).collect()
+        let files = inner.values().flat_map(|transfer| &transfer.checkpoint.manifest.files);
+        files.map(|file| file.id).collect()
     }
 
     /// The oldest checkpoint in transfer. The log after its index must be kept.
@@ -135,8 +135,7 @@ impl Transfers {
                 return false;
             }
             let written = moment.applied_bytes.saturating_sub(transfer.applied_bytes);
-            let is_stuck =
-                moment.now - transfer.taken_at >= moment.patience + transfer.extra_time();
+            let is_stuck = moment.now - transfer.taken_at >= moment.timeout + transfer.extra_time();
             let is_behind = written > transfer.taken_bytes + moment.margin_bytes;
             if is_stuck {
                 given_up.push((*to, "it has taken nothing for too long"));
@@ -157,12 +156,12 @@ impl Transfers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use detcd_storage::data_file::DataFileMeta;
     use detcd_storage::manifest::Manifest;
-    use detcd_storage::run::RunMeta;
 
     fn checkpoint(applied_index: Index) -> Arc<Checkpoint> {
         let manifest = Manifest { applied_index, ..Manifest::default() };
-        Arc::new(Checkpoint { manifest, runs: Vec::new() })
+        Arc::new(Checkpoint { manifest, files: Vec::new() })
     }
 
     fn at(secs: u64) -> Mono {
@@ -170,8 +169,8 @@ mod tests {
     }
 
     fn moment(secs: u64, applied_bytes: u64) -> Moment {
-        let patience = Duration::from_secs(15);
-        Moment { now: at(secs), applied_bytes, patience, margin_bytes: 100 }
+        let timeout = Duration::from_secs(15);
+        Moment { now: at(secs), applied_bytes, timeout, margin_bytes: 100 }
     }
 
     #[test]
@@ -200,9 +199,10 @@ mod tests {
     #[test]
     fn a_large_state_gets_more_time_after_its_last_piece() {
         let ((first, last), records) = (Default::default(), 10_000_000);
-        let run = RunMeta { id: 1, first, last, records, bytes: 0, live_bytes: 0, fingerprint: 0 };
-        let manifest = Manifest { runs: vec![run], ..Manifest::default() };
-        let large = Arc::new(Checkpoint { manifest, runs: Vec::new() });
+        let file =
+            DataFileMeta { id: 1, first, last, records, bytes: 0, live_bytes: 0, fingerprint: 0 };
+        let manifest = Manifest { files: vec![file], ..Manifest::default() };
+        let large = Arc::new(Checkpoint { manifest, files: Vec::new() });
         let transfers = Transfers::default();
         transfers.enter(1, large.clone(), at(0), 0);
         transfers.finish(2, transfers.enter(2, large, at(0), 0));

@@ -26,11 +26,11 @@ fn encode_payload(payload: Payload) -> Wire {
         Payload::PreVote { last_index, last_term } => {
             Wire::PreVote(pb::LogPosition { last_index, last_term })
         }
-        Payload::PreVoteResponse { granted } => Wire::PreVoteResponse(pb::VoteAnswer { granted }),
+        Payload::PreVoteResponse { granted } => Wire::PreVoteResponse(pb::VoteResponse { granted }),
         Payload::Vote { last_index, last_term, transfer } => {
             Wire::Vote(pb::VoteRequest { last_index, last_term, transfer })
         }
-        Payload::VoteResponse { granted } => Wire::VoteResponse(pb::VoteAnswer { granted }),
+        Payload::VoteResponse { granted } => Wire::VoteResponse(pb::VoteResponse { granted }),
         Payload::Committed { index, term } => {
             Wire::Committed(pb::LogPosition { last_index: index, last_term: term })
         }

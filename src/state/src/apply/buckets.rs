@@ -6,7 +6,7 @@
 
 use super::machine::StateMachine;
 use crate::alarm::Alarms;
-use crate::auth::kept::{KeptAuth, KeptItem};
+use crate::auth::stored::{StoredAuth, StoredItem};
 use crate::lease::{Grant, Lessor};
 use crate::membership::Members;
 use crate::mvcc::record::{Record, RecordRef, Value};
@@ -67,13 +67,13 @@ struct ConfStateJson {
 
 /// All buckets except `key`, in the order of their names.
 pub fn small_buckets(state: &StateMachine) -> Vec<SmallBucket> {
-    let kept = |items: &[KeptItem]| {
+    let kept = |items: &[StoredItem]| {
         items.iter().map(|item| (item.key.clone(), item.value.clone())).collect::<Vec<_>>()
     };
     let alarms = state.alarms.list(AlarmType::None).into_iter();
     let alarms = alarms.map(|alarm| (Bytes::from(alarm.encode_to_vec()), Bytes::new()));
     let version = (text("clusterVersion"), text(CLUSTER_VERSION));
-    let KeptAuth { auth, users, roles } = state.access.to_kept();
+    let StoredAuth { auth, users, roles } = state.auth.to_stored();
     let mut auth = kept(&auth);
     if auth.is_empty() {
         auth.push((text("authRevision"), Bytes::copy_from_slice(&1u64.to_be_bytes())));
@@ -264,7 +264,7 @@ pub struct Decoded {
     /// The compact revision, or -1. If a compaction was not complete, it is the scheduled one.
     pub compact_revision: i64,
     pub alarms: Alarms,
-    pub auth: KeptAuth,
+    pub auth: StoredAuth,
     /// Id, granted TTL and remaining time of each lease.
     pub leases: Vec<Lease>,
     /// The last log entry that the database contains.
@@ -289,9 +289,9 @@ impl Decoded {
                 let kind = kind.map_err(|_| format!("there is no alarm {}", alarm.alarm))?;
                 self.alarms.activate(alarm.member_id, kind);
             }
-            b"auth" => self.auth.auth.push(KeptItem { key, value }),
-            b"authUsers" => self.auth.users.push(KeptItem { key, value }),
-            b"authRoles" => self.auth.roles.push(KeptItem { key, value }),
+            b"auth" => self.auth.auth.push(StoredItem { key, value }),
+            b"authUsers" => self.auth.users.push(StoredItem { key, value }),
+            b"authRoles" => self.auth.roles.push(StoredItem { key, value }),
             b"meta" if key == "consistent_index" => self.consistent_index = number(&value)?,
             b"meta" if key == "scheduledCompactRev" || key == "finishedCompactRev" => {
                 let main = value.get(..8).map(|main| number(main).expect("eight bytes"));

@@ -1,12 +1,12 @@
 //! `StateMachine`: the replicated state, and how it applies log entries.
 
 use super::operations;
-use super::outcome::{AccessFact, LeaseFact, Outcome, Response, RevisionChanges};
-use super::permission::Judge;
+use super::outcome::{AuthFact, LeaseFact, Outcome, Response, RevisionChanges};
+use super::permission::Authorizer;
 use super::request::{self, Op};
 use crate::alarm::Alarms;
 use crate::auth::identity::Identity;
-use crate::auth::users::Access;
+use crate::auth::users::AuthStore;
 use crate::lease::{Grant, Lessor};
 use crate::membership::Members;
 use crate::mvcc::store::Store;
@@ -32,7 +32,7 @@ pub struct Position {
 /// An entry that is being applied.
 pub struct Applying {
     /// The level of its operation (see `operations`).
-    pub level: u32,
+    pub feature_version: u32,
     position: Position,
     now: Duration,
     outcome: Outcome,
@@ -67,7 +67,7 @@ pub struct StateMachine {
     pub members: Members,
     pub alarms: Alarms,
     /// Users, roles and permissions.
-    pub access: Access,
+    pub auth: AuthStore,
     applied: Position,
     is_lost: bool,
     /// An entry is applied partly.
@@ -89,13 +89,13 @@ impl StateMachine {
         members: Members,
         alarms: Alarms,
     ) -> StateMachine {
-        let (access, cluster_hash) = (Access::default(), 0);
+        let (auth, cluster_hash) = (AuthStore::default(), 0);
         let mut machine = StateMachine {
             store,
             lessor,
             members,
             alarms,
-            access,
+            auth,
             applied,
             is_lost: false,
             is_within_entry: false,
@@ -142,7 +142,7 @@ impl StateMachine {
             hash.update(alarm.member_id.to_be_bytes());
             hash.update(alarm.alarm.to_be_bytes());
         }
-        hash.update(self.access.to_kept().encode_to_vec());
+        hash.update(self.auth.to_stored().encode_to_vec());
         let digest = hash.finalize();
         self.cluster_hash =
             u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 has twenty bytes"));
@@ -196,14 +196,14 @@ impl StateMachine {
                 (change.id, Identity::Server, Work::ConfChange(change))
             }
         };
-        let (mut outcome, mut level) = (Outcome::of(id), 1);
+        let (mut outcome, mut feature_version) = (Outcome::of(id), 1);
         if let Work::Op(op) = &work {
             let operation = operations::of(op);
             (outcome.op, outcome.touches_data) = (operation.name, operation.touches_data);
-            level = operation.level;
+            feature_version = operation.feature_version;
         }
         let position = Position { index: entry.index, term: entry.term };
-        Ok(Applying { level, position, now, outcome, who, work })
+        Ok(Applying { feature_version, position, now, outcome, who, work })
     }
 
     /// Continues to apply an entry. Subtracts the keys that it looks at or changes from `budget`,
@@ -256,12 +256,12 @@ impl StateMachine {
         if self.alarms.is_raised(AlarmType::Nospace) && operation.cost.bytes() > 0 {
             return Err(Error::NoSpace);
         }
-        self.judge(who).check(&operation.needs)
+        self.authorizer(who).check(&operation.needs)
     }
 
     /// Decides what a caller may do now.
-    pub fn judge<'a>(&'a self, who: &'a Identity) -> Judge<'a> {
-        Judge { access: &self.access, lessor: &self.lessor, who }
+    pub fn authorizer<'a>(&'a self, who: &'a Identity) -> Authorizer<'a> {
+        Authorizer { auth: &self.auth, lessor: &self.lessor, who }
     }
 
     /// Refuses reads while the alarm CORRUPT is raised.
@@ -336,7 +336,7 @@ impl StateMachine {
                 if !version.version.is_empty() {
                     self.members.set_cluster_version(&version.version);
                 }
-                self.members.raise_level(version.level);
+                self.members.raise_feature_version(version.feature_version);
                 self.hash_cluster();
                 Ok(Response::Done)
             }
@@ -347,55 +347,59 @@ impl StateMachine {
                 Ok(Response::Done)
             }
             Op::MemberUpdate(change) => self.apply_conf_change(change, outcome),
-            Op::AuthToken(asked) => self.sign_in(asked, outcome),
-            op => self.change_access(op, outcome),
+            Op::AuthToken(asked) => self.authenticate(asked, outcome),
+            op => self.change_auth(op, outcome),
         }
     }
 
     /// Gives a user a token. It ends with the index of its entry, so that a member which lags
     /// behind knows that the token may be valid.
-    fn sign_in(&mut self, asked: raftpb::AuthToken, outcome: &mut Outcome) -> Result<Response> {
-        self.access.password_of(&asked.username)?;
+    fn authenticate(
+        &mut self,
+        asked: raftpb::AuthToken,
+        outcome: &mut Outcome,
+    ) -> Result<Response> {
+        self.auth.password_of(&asked.username)?;
         let token = format!("{}.{}", asked.token, self.applied.index);
         let (user, issued_at_ms) = (asked.username, asked.issued_at_ms);
-        outcome.access = Some(AccessFact::SignedIn { user, token: token.clone(), issued_at_ms });
+        outcome.auth = Some(AuthFact::SignedIn { user, token: token.clone(), issued_at_ms });
         Ok(Response::Token(token))
     }
 
     /// Changes users, roles or permissions.
-    fn change_access(&mut self, op: Op, outcome: &mut Outcome) -> Result<Response> {
-        let access = &mut self.access;
-        let mut fact = AccessFact::Changed;
+    fn change_auth(&mut self, op: Op, outcome: &mut Outcome) -> Result<Response> {
+        let auth = &mut self.auth;
+        let mut fact = AuthFact::Changed;
         match op {
-            Op::AuthEnable(_) => access.enable()?,
+            Op::AuthEnable(_) => auth.enable()?,
             Op::AuthDisable(_) => {
-                access.disable();
-                fact = AccessFact::Disabled;
+                auth.disable();
+                fact = AuthFact::Disabled;
             }
             Op::AuthUserAdd(user) => {
-                access.add_user(&user.name, user.hashed_password.into(), user.options)?;
+                auth.add_user(&user.name, user.hashed_password.into(), user.options)?;
             }
             Op::AuthUserDelete(user) => {
-                access.delete_user(&user.name)?;
-                fact = AccessFact::SignedOut(user.name);
+                auth.delete_user(&user.name)?;
+                fact = AuthFact::SignedOut(user.name);
             }
             Op::AuthUserChangePassword(user) => {
-                access.change_password(&user.name, user.hashed_password.into())?;
-                fact = AccessFact::SignedOut(user.name);
+                auth.change_password(&user.name, user.hashed_password.into())?;
+                fact = AuthFact::SignedOut(user.name);
             }
-            Op::AuthUserGrantRole(grant) => access.grant_role(&grant.user, &grant.role)?,
-            Op::AuthUserRevokeRole(revoke) => access.revoke_role(&revoke.name, &revoke.role)?,
-            Op::AuthRoleAdd(role) => access.add_role(&role.name)?,
-            Op::AuthRoleDelete(role) => access.delete_role(&role.role)?,
+            Op::AuthUserGrantRole(grant) => auth.grant_role(&grant.user, &grant.role)?,
+            Op::AuthUserRevokeRole(revoke) => auth.revoke_role(&revoke.name, &revoke.role)?,
+            Op::AuthRoleAdd(role) => auth.add_role(&role.name)?,
+            Op::AuthRoleDelete(role) => auth.delete_role(&role.role)?,
             Op::AuthRoleGrantPermission(grant) => {
-                access.grant_permission(&grant.name, grant.perm.as_ref())?;
+                auth.grant_permission(&grant.name, grant.perm.as_ref())?;
             }
             Op::AuthRoleRevokePermission(revoke) => {
-                access.revoke_permission(&revoke.role, &revoke.key, &revoke.range_end)?;
+                auth.revoke_permission(&revoke.role, &revoke.key, &revoke.range_end)?;
             }
             op => unreachable!("{} changes no users", operations::of(&op).name),
         }
-        outcome.access = Some(fact);
+        outcome.auth = Some(fact);
         self.hash_cluster();
         Ok(Response::Done)
     }
@@ -407,7 +411,7 @@ impl StateMachine {
 
     /// Handles changed keys: updates the keys of leases, and keeps the changes for watchers.
     fn written(&mut self, written: Written, outcome: &mut Outcome) -> Response {
-        let Written { changes, concerns_leases, answer } = written;
+        let Written { changes, concerns_leases, response } = written;
         for change in changes.iter().filter(|_| concerns_leases) {
             let before = change.prev.as_ref().map_or(0, |kv| kv.lease);
             let after = if change.deleted { 0 } else { change.kv.lease };
@@ -420,7 +424,7 @@ impl StateMachine {
             let revision = self.store.revision();
             outcome.revisions.push(RevisionChanges { revision, changes });
         }
-        Response::Written(Box::new(answer))
+        Response::Written(Box::new(response))
     }
 
     /// Ends a lease. Returns the deletion of its keys.
@@ -533,8 +537,8 @@ mod tests {
 
     impl Log {
         fn new() -> Log {
-            let founders = [("a".to_string(), vec!["http://a:1".to_string()])];
-            let members = Members::bootstrap(&founders, "t");
+            let initial_members = [("a".to_string(), vec!["http://a:1".to_string()])];
+            let members = Members::bootstrap(&initial_members, "t");
             let (store, lessor) = (Store::new(), Lessor::new(1));
             Log { machine: StateMachine::new(store, lessor, members, Alarms::default()) }
         }

@@ -11,7 +11,7 @@ use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 /// The newest level that this build knows. It grows when operations are added, when an old one gets
 /// another effect, or when members treat each other's messages or files in a new way. Nothing of a
 /// level is used before every member has it.
-pub const LEVEL: u32 = 4;
+pub const FEATURE_VERSION: u32 = 4;
 /// The level at which checkpoints may be compressed.
 pub const COMPRESSED_CHECKPOINTS: u32 = 3;
 /// The level at which a leader ignores a proposal that was sent to it in an earlier term.
@@ -26,7 +26,7 @@ pub struct Operation<'a> {
     pub touches_data: bool,
     pub cost: Cost<'a>,
     pub needs: Needs<'a>,
-    pub level: u32,
+    pub feature_version: u32,
 }
 
 /// What an operation counts against the quota. One that costs nothing is still allowed while
@@ -85,32 +85,32 @@ pub fn of(op: &Op) -> Operation<'_> {
         Op::ClusterVersion(_) => cluster("ClusterVersionSet", Needs::Server),
         Op::Downgrade(_) => cluster("DowngradeInfoSet", Needs::Admin),
         Op::MemberUpdate(_) => cluster("MemberUpdate", Needs::Admin),
-        Op::AuthEnable(_) => access("AuthEnable", Needs::Admin),
-        Op::AuthDisable(_) => access("AuthDisable", Needs::Admin),
-        Op::AuthUserAdd(_) => access("AuthUserAdd", Needs::Admin),
-        Op::AuthUserDelete(_) => access("AuthUserDelete", Needs::Admin),
-        Op::AuthUserChangePassword(_) => access("AuthUserChangePassword", Needs::Admin),
-        Op::AuthUserGrantRole(_) => access("AuthUserGrantRole", Needs::Admin),
-        Op::AuthUserRevokeRole(_) => access("AuthUserRevokeRole", Needs::Admin),
-        Op::AuthRoleAdd(_) => access("AuthRoleAdd", Needs::Admin),
-        Op::AuthRoleDelete(_) => access("AuthRoleDelete", Needs::Admin),
-        Op::AuthRoleGrantPermission(_) => access("AuthRoleGrantPermission", Needs::Admin),
-        Op::AuthRoleRevokePermission(_) => access("AuthRoleRevokePermission", Needs::Admin),
+        Op::AuthEnable(_) => auth_op("AuthEnable", Needs::Admin),
+        Op::AuthDisable(_) => auth_op("AuthDisable", Needs::Admin),
+        Op::AuthUserAdd(_) => auth_op("AuthUserAdd", Needs::Admin),
+        Op::AuthUserDelete(_) => auth_op("AuthUserDelete", Needs::Admin),
+        Op::AuthUserChangePassword(_) => auth_op("AuthUserChangePassword", Needs::Admin),
+        Op::AuthUserGrantRole(_) => auth_op("AuthUserGrantRole", Needs::Admin),
+        Op::AuthUserRevokeRole(_) => auth_op("AuthUserRevokeRole", Needs::Admin),
+        Op::AuthRoleAdd(_) => auth_op("AuthRoleAdd", Needs::Admin),
+        Op::AuthRoleDelete(_) => auth_op("AuthRoleDelete", Needs::Admin),
+        Op::AuthRoleGrantPermission(_) => auth_op("AuthRoleGrantPermission", Needs::Admin),
+        Op::AuthRoleRevokePermission(_) => auth_op("AuthRoleRevokePermission", Needs::Admin),
         // The member that proposes it has checked the password.
-        Op::AuthToken(_) => access("Authenticate", Needs::Nothing),
+        Op::AuthToken(_) => auth_op("Authenticate", Needs::Nothing),
     }
 }
 
 fn data<'a>(name: &'static str, cost: Cost<'a>, needs: Needs<'a>) -> Operation<'a> {
-    Operation { name, touches_data: true, cost, needs, level: 1 }
+    Operation { name, touches_data: true, cost, needs, feature_version: 1 }
 }
 
 /// An operation on the cluster itself.
 fn cluster<'a>(name: &'static str, needs: Needs<'a>) -> Operation<'a> {
-    Operation { name, touches_data: false, cost: Cost::Nothing, needs, level: 1 }
+    Operation { name, touches_data: false, cost: Cost::Nothing, needs, feature_version: 1 }
 }
 
 /// An operation on users and roles.
-fn access<'a>(name: &'static str, needs: Needs<'a>) -> Operation<'a> {
-    Operation { level: 2, ..cluster(name, needs) }
+fn auth_op<'a>(name: &'static str, needs: Needs<'a>) -> Operation<'a> {
+    Operation { feature_version: 2, ..cluster(name, needs) }
 }

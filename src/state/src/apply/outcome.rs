@@ -1,7 +1,7 @@
 //! `Outcome`: the result of applying one entry.
 
-use crate::mvcc::answer::Answer;
 use crate::mvcc::change::Change;
+use crate::mvcc::response::PendingResponse;
 use detcd_proto::error::Result;
 use detcd_proto::{etcdserverpb as api, raftpb};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub enum Response {
     /// Keys were put or deleted. The member that the client asked reads the rest of the answer.
-    Written(Box<Answer>),
+    Written(Box<PendingResponse>),
     Compaction(api::CompactionResponse),
     LeaseGrant(api::LeaseGrantResponse),
     LeaseRevoke(api::LeaseRevokeResponse),
@@ -48,7 +48,7 @@ pub enum LeaseFact {
 
 /// A change of what callers may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AccessFact {
+pub enum AuthFact {
     /// Users, roles or permissions have changed.
     Changed,
     /// Permissions are no longer checked, and all tokens end.
@@ -77,7 +77,7 @@ pub struct Outcome {
     pub revisions: Vec<RevisionChanges>,
     /// The leases that were granted or ended, in order.
     pub leases: Vec<LeaseFact>,
-    pub access: Option<AccessFact>,
+    pub auth: Option<AuthFact>,
     /// The compact revision has changed, so physical removal has work to do.
     pub compacted: bool,
     /// An accepted change of membership, for the consensus core and the transport.
@@ -94,7 +94,7 @@ impl Outcome {
             result: Ok(Response::Done),
             revisions: Vec::new(),
             leases: Vec::new(),
-            access: None,
+            auth: None,
             compacted: false,
             conf_change: None,
         }

@@ -3,24 +3,24 @@
 
 use super::operations::Needs;
 use crate::auth::identity::Identity;
-use crate::auth::users::Access;
+use crate::auth::users::AuthStore;
 use crate::lease::Lessor;
 use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 /// What the decision depends on.
-pub struct Judge<'a> {
-    pub access: &'a Access,
+pub struct Authorizer<'a> {
+    pub auth: &'a AuthStore,
     pub lessor: &'a Lessor,
     pub who: &'a Identity,
 }
 
-impl Judge<'_> {
+impl Authorizer<'_> {
     /// # Errors
     /// Why the caller may not do it.
     pub fn check(&self, needs: &Needs) -> Result<()> {
-        if !self.access.is_enabled() {
+        if !self.auth.is_enabled() {
             return Ok(());
         }
         // A wrong token is never taken for none.
@@ -33,8 +33,8 @@ impl Judge<'_> {
                 Identity::Server => Ok(()),
                 _ => Err(Error::PermissionDenied),
             },
-            Needs::User => self.access.is_user(self.who),
-            Needs::Admin => self.access.is_admin(self.who),
+            Needs::User => self.auth.is_user(self.who),
+            Needs::Admin => self.auth.is_admin(self.who),
             Needs::Put(put) => self.check_put(put),
             Needs::Delete(delete) => self.check_delete(delete),
             Needs::Txn(txn) => self.check_txn(txn),
@@ -43,25 +43,25 @@ impl Judge<'_> {
     }
 
     fn check_put(&self, put: &PutRequest) -> Result<()> {
-        self.access.may_write(self.who, &put.key, &[])?;
+        self.auth.may_write(self.who, &put.key, &[])?;
         // Whoever can't revoke a lease may not attach a key to it either.
         if put.lease != 0 {
             self.check_lease(put.lease)?;
         }
-        if put.prev_kv { self.access.may_read(self.who, &put.key, &[]) } else { Ok(()) }
+        if put.prev_kv { self.auth.may_read(self.who, &put.key, &[]) } else { Ok(()) }
     }
 
     fn check_delete(&self, delete: &DeleteRangeRequest) -> Result<()> {
         if delete.prev_kv {
-            self.access.may_read(self.who, &delete.key, &delete.range_end)?;
+            self.auth.may_read(self.who, &delete.key, &delete.range_end)?;
         }
-        self.access.may_write(self.who, &delete.key, &delete.range_end)
+        self.auth.may_write(self.who, &delete.key, &delete.range_end)
     }
 
     /// A transaction needs what each of its compares and operations needs, in both branches.
     fn check_txn(&self, txn: &TxnRequest) -> Result<()> {
         for compare in &txn.compare {
-            self.access.may_read(self.who, &compare.key, &compare.range_end)?;
+            self.auth.may_read(self.who, &compare.key, &compare.range_end)?;
         }
         txn.success.iter().chain(&txn.failure).try_for_each(|op| self.check_op(op))
     }
@@ -69,7 +69,7 @@ impl Judge<'_> {
     fn check_op(&self, op: &RequestOp) -> Result<()> {
         match &op.request {
             Some(Request::RequestRange(range)) => {
-                self.access.may_read(self.who, &range.key, &range.range_end)
+                self.auth.may_read(self.who, &range.key, &range.range_end)
             }
             Some(Request::RequestPut(put)) => self.check_put(put),
             Some(Request::RequestDeleteRange(delete)) => self.check_delete(delete),
@@ -80,18 +80,18 @@ impl Judge<'_> {
 
     /// Whether the caller may write all keys that are attached to a lease.
     fn check_lease(&self, id: i64) -> Result<()> {
-        self.access.is_user(self.who)?;
-        self.each_key(id, |key| self.access.may_write(self.who, key, &[]))
+        self.auth.is_user(self.who)?;
+        self.each_key(id, |key| self.auth.may_write(self.who, key, &[]))
     }
 
     /// Whether the caller may read all keys that are attached to a lease.
     pub fn check_lease_keys(&self, id: i64) -> Result<()> {
-        self.access.is_user(self.who)?;
-        self.each_key(id, |key| self.access.may_read(self.who, key, &[]))
+        self.auth.is_user(self.who)?;
+        self.each_key(id, |key| self.auth.may_read(self.who, key, &[]))
     }
 
     fn each_key(&self, id: i64, check: impl Fn(&[u8]) -> Result<()>) -> Result<()> {
-        if self.access.is_admin(self.who).is_ok() {
+        if self.auth.is_admin(self.who).is_ok() {
             return Ok(());
         }
         self.lessor.keys(id).try_for_each(|key| check(key))
@@ -113,30 +113,30 @@ mod tests {
     const OTHER: Bytes = Bytes::from_static(b"other");
 
     /// `ann` may read and write `mine`, and read nothing else. Lease 1 holds both keys.
-    fn world() -> (Access, Lessor) {
-        let mut access = Access::default();
+    fn world() -> (AuthStore, Lessor) {
+        let mut auth = AuthStore::default();
         for name in [ROOT, "ann"] {
-            access.add_user(name, Bytes::new(), None).expect("a new user");
+            auth.add_user(name, Bytes::new(), None).expect("a new user");
         }
-        access.grant_role(ROOT, ROOT).expect("root exists");
-        access.add_role("own").expect("a new role");
+        auth.grant_role(ROOT, ROOT).expect("root exists");
+        auth.add_role("own").expect("a new role");
         let all = Permission { perm_type: Type::Readwrite.into(), key: MINE, ..Default::default() };
-        access.grant_permission("own", Some(&all)).expect("a range");
-        access.grant_role("ann", "own").expect("both exist");
-        access.enable().expect("root is there");
+        auth.grant_permission("own", Some(&all)).expect("a range");
+        auth.grant_role("ann", "own").expect("both exist");
+        auth.enable().expect("root is there");
         let mut lessor = Lessor::new(1);
         for id in [1, 2] {
             lessor.grant(Grant { id, index: 1 }, 60, Duration::ZERO).expect("a new lease");
         }
         lessor.attach(&MINE, 1);
         lessor.attach(&OTHER, 1);
-        (access, lessor)
+        (auth, lessor)
     }
 
     fn refused(needs: &Needs) -> bool {
-        let (access, lessor) = world();
-        let user = |name| Identity::user(name, access.revision());
-        let check = |who| Judge { access: &access, lessor: &lessor, who: &who }.check(needs);
+        let (auth, lessor) = world();
+        let user = |name| Identity::user(name, auth.revision());
+        let check = |who| Authorizer { auth: &auth, lessor: &lessor, who: &who }.check(needs);
         assert_eq!(check(user(ROOT)), Ok(()));
         assert_eq!(check(Identity::Anonymous), Err(Error::UserEmpty));
         assert_eq!(check(Identity::BadToken), Err(Error::InvalidAuthToken));

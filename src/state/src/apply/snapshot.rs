@@ -3,8 +3,8 @@
 
 use super::machine::{Position, StateMachine};
 use crate::alarm::Alarms;
-use crate::auth::kept::KeptAuth;
-use crate::auth::users::Access;
+use crate::auth::stored::StoredAuth;
+use crate::auth::users::AuthStore;
 use crate::lease::Lessor;
 use crate::membership::Members;
 use crate::mvcc::store::{STATE_HASH_VERSION, Store};
@@ -58,7 +58,7 @@ impl StateMachine {
     pub fn image(&self) -> Image {
         let alarms = AlarmResponse { header: None, alarms: self.alarms.to_checkpoint() };
         let mut sections =
-            encode_sections(&self.lessor, &self.members, &alarms, &self.access.to_kept());
+            encode_sections(&self.lessor, &self.members, &alarms, &self.auth.to_stored());
         let hash = [&STATE_HASH_VERSION.to_le_bytes()[..], &self.state_hash().to_le_bytes()];
         sections.push((HASH.to_string(), Bytes::from(hash.concat())));
         Image {
@@ -92,8 +92,8 @@ impl StateMachine {
         let alarms = Alarms::restore(&alarms.alarms);
         let mut machine = StateMachine::at(applied, store, lessor, members, alarms);
         if let Ok(auth) = section(sections, AUTH) {
-            let kept = KeptAuth::decode(auth.clone()).map_err(|error| bad(AUTH, error))?;
-            machine.access = Access::from_kept(&kept).map_err(|error| bad(AUTH, error))?;
+            let kept = StoredAuth::decode(auth.clone()).map_err(|error| bad(AUTH, error))?;
+            machine.auth = AuthStore::from_stored(&kept).map_err(|error| bad(AUTH, error))?;
             machine.hash_cluster();
         }
         Ok(machine)
@@ -106,7 +106,7 @@ pub fn encode_sections(
     lessor: &Lessor,
     members: &Members,
     alarms: &AlarmResponse,
-    auth: &KeptAuth,
+    auth: &StoredAuth,
 ) -> Vec<(String, Bytes)> {
     let mut sections = vec![
         (LEASES.to_string(), Bytes::from(lessor.encode())),
@@ -151,15 +151,19 @@ mod tests {
     use std::time::Duration;
 
     fn machine() -> StateMachine {
-        let founders = [("a".to_string(), vec!["http://a:1".to_string()])];
+        let initial_members = [("a".to_string(), vec!["http://a:1".to_string()])];
         let mut lessor = Lessor::new(1);
         let grant = Grant { id: 7, index: 3 };
         lessor.grant(grant, 60, Duration::ZERO).expect("a fresh id");
         lessor.checkpoint(grant, 20);
         let mut alarms = Alarms::default();
         alarms.activate(3, AlarmType::Nospace);
-        let mut machine =
-            StateMachine::new(Store::new(), lessor, Members::bootstrap(&founders, "t"), alarms);
+        let mut machine = StateMachine::new(
+            Store::new(),
+            lessor,
+            Members::bootstrap(&initial_members, "t"),
+            alarms,
+        );
         for n in 0..5 {
             let request = PutRequest {
                 key: Bytes::from(format!("k{}", n % 3)),

@@ -106,14 +106,14 @@ mod tests {
             for (begin, end) in &ranges {
                 merged.insert(&bytes(begin), &bytes(end));
             }
-            let twin = ranges.iter().any(|(begin, end)| {
+            let model = ranges.iter().any(|(begin, end)| {
                 match end.as_str() {
                     "" => *begin == probe,
                     "\0" => *begin <= probe,
                     end => *begin <= probe && probe.as_str() < end,
                 }
             });
-            prop_assert_eq!(merged.contains(probe.as_bytes()), twin);
+            prop_assert_eq!(merged.contains(probe.as_bytes()), model);
             let list: Vec<_> = merged.0.iter().collect();
             for pair in list.windows(2) {
                 let end = pair[0].1.as_ref().expect("only the last range has no end");

@@ -3,8 +3,8 @@
 //! The rules, the order of the checks and the errors are those of etcd (`server/auth/store.go`).
 
 use super::identity::{ANY_REVISION, Fingerprint, Identity, User as Asker};
-use super::kept::{KeptAuth, KeptItem};
 use super::ranges::Ranges;
+use super::stored::{StoredAuth, StoredItem};
 use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::authpb::{Permission, Role, User, UserAddOptions};
@@ -27,7 +27,7 @@ const REVISION: &[u8] = b"authRevision";
 /// - `allowed` has exactly the users, each with what their roles permit now;
 /// - the revision grows with every change.
 #[derive(Clone, Debug, Default)]
-pub struct Access {
+pub struct AuthStore {
     /// Not set until it is changed for the first time.
     enabled: Option<bool>,
     revision: Option<u64>,
@@ -40,10 +40,10 @@ pub struct Access {
     password_since: BTreeMap<String, u64>,
 }
 
-impl PartialEq for Access {
+impl PartialEq for AuthStore {
     /// Compares what all members agree on.
-    fn eq(&self, other: &Access) -> bool {
-        let Access { enabled, revision, users, roles, allowed, password_since: _ } = self;
+    fn eq(&self, other: &AuthStore) -> bool {
+        let AuthStore { enabled, revision, users, roles, allowed, password_since: _ } = self;
         (enabled, revision, users, roles, allowed)
             == (&other.enabled, &other.revision, &other.users, &other.roles, &other.allowed)
     }
@@ -58,7 +58,7 @@ struct Allowed {
     write: Ranges,
 }
 
-impl Access {
+impl AuthStore {
     pub fn is_enabled(&self) -> bool {
         self.enabled == Some(true)
     }
@@ -397,14 +397,14 @@ impl Access {
     // --- the form of etcd's database ---
 
     /// All of it, as etcd's database has it. Checkpoints and backups contain this form.
-    pub fn to_kept(&self) -> KeptAuth {
-        let item = |key: &[u8], value: Vec<u8>| KeptItem {
+    pub fn to_stored(&self) -> StoredAuth {
+        let item = |key: &[u8], value: Vec<u8>| StoredItem {
             key: Bytes::copy_from_slice(key),
             value: value.into(),
         };
         let enabled = self.enabled.map(|enabled| item(ENABLED, vec![u8::from(enabled)]));
         let revision = self.revision.map(|n| item(REVISION, n.to_be_bytes().to_vec()));
-        KeptAuth {
+        StoredAuth {
             auth: enabled.into_iter().chain(revision).collect(),
             users: self.users.values().map(|u| item(&u.name, u.encode_to_vec())).collect(),
             roles: self.roles.values().map(|r| item(&r.name, r.encode_to_vec())).collect(),
@@ -413,20 +413,20 @@ impl Access {
 
     /// # Errors
     /// A description of the item that can't be read.
-    pub fn from_kept(kept: &KeptAuth) -> std::result::Result<Access, String> {
-        let mut access = Access::default();
+    pub fn from_stored(kept: &StoredAuth) -> std::result::Result<AuthStore, String> {
+        let mut auth = AuthStore::default();
         for item in &kept.auth {
             match &item.key[..] {
-                ENABLED => access.enabled = Some(item.value[..] == [1]),
+                ENABLED => auth.enabled = Some(item.value[..] == [1]),
                 REVISION => {
                     let value = item.value[..].try_into();
                     let value = value.map_err(|_| "the auth revision has not eight bytes")?;
-                    access.revision = Some(u64::from_be_bytes(value));
+                    auth.revision = Some(u64::from_be_bytes(value));
                 }
                 _ => {}
             }
         }
-        let name = |item: &KeptItem| {
+        let name = |item: &StoredItem| {
             String::from_utf8(item.key.to_vec()).map_err(|_| format!("{:?} is no name", item.key))
         };
         for item in &kept.roles {
@@ -435,17 +435,17 @@ impl Access {
                 .map_err(|error| format!("role {name}: {error}"))?;
             // etcd sorts by the first key alone.
             role.key_permission.sort_by(|a, b| (&a.key, &a.range_end).cmp(&(&b.key, &b.range_end)));
-            access.roles.insert(name, role);
+            auth.roles.insert(name, role);
         }
         for item in &kept.users {
             let name = name(item)?;
             let user = User::decode(item.value.clone())
                 .map_err(|error| format!("user {name}: {error}"))?;
-            access.password_since.insert(name.clone(), access.revision());
-            access.users.insert(name, user);
+            auth.password_since.insert(name.clone(), auth.revision());
+            auth.users.insert(name, user);
         }
-        access.allow_all();
-        Ok(access)
+        auth.allow_all();
+        Ok(auth)
     }
 }
 
@@ -472,130 +472,128 @@ mod tests {
 
     /// Users `root` and `ann`; `ann` has the role `reader`, which may read `a` to `c` and write
     /// `b`.
-    fn enabled() -> Access {
-        let mut access = Access::default();
+    fn enabled() -> AuthStore {
+        let mut auth = AuthStore::default();
         let password = || Bytes::from_static(b"hash");
-        access.add_user(ROOT, password(), None).expect("a new user");
-        assert_eq!(access.enable(), Err(Error::RootRoleNotExist));
-        access.grant_role(ROOT, ROOT).expect("this role needs not exist");
-        access.add_user("ann", password(), None).expect("a new user");
-        access.add_role("reader").expect("a new role");
-        access.grant_permission("reader", Some(&permission(Type::Read, "a", "c"))).expect("given");
-        access.grant_permission("reader", Some(&permission(Type::Write, "b", ""))).expect("given");
-        access.grant_role("ann", "reader").expect("both exist");
-        access.enable().expect("root has the role root");
-        access
+        auth.add_user(ROOT, password(), None).expect("a new user");
+        assert_eq!(auth.enable(), Err(Error::RootRoleNotExist));
+        auth.grant_role(ROOT, ROOT).expect("this role needs not exist");
+        auth.add_user("ann", password(), None).expect("a new user");
+        auth.add_role("reader").expect("a new role");
+        auth.grant_permission("reader", Some(&permission(Type::Read, "a", "c"))).expect("given");
+        auth.grant_permission("reader", Some(&permission(Type::Write, "b", ""))).expect("given");
+        auth.grant_role("ann", "reader").expect("both exist");
+        auth.enable().expect("root has the role root");
+        auth
     }
 
     #[test]
     fn a_user_may_do_what_their_roles_permit_and_root_everything() {
-        let access = enabled();
-        let now = access.revision();
+        let auth = enabled();
+        let now = auth.revision();
         let (ann, root) = (Identity::user("ann", now), Identity::user(ROOT, now));
-        assert_eq!(access.may_read(&ann, b"a", b""), Ok(()));
-        assert_eq!(access.may_read(&ann, b"a", b"c"), Ok(()));
-        assert_eq!(access.may_read(&ann, b"a", b"d"), Err(Error::PermissionDenied));
-        assert_eq!(access.may_read(&ann, b"a", &[0]), Err(Error::PermissionDenied));
-        assert_eq!(access.may_write(&ann, b"a", b""), Err(Error::PermissionDenied));
-        assert_eq!(access.may_write(&ann, b"b", b""), Ok(()));
-        assert_eq!(access.may_write(&ann, b"b", &[0]), Err(Error::PermissionDenied));
-        assert_eq!(access.may_write(&root, b"a", &[0]), Ok(()));
-        assert_eq!(access.is_admin(&ann), Err(Error::PermissionDenied));
-        assert_eq!(access.is_admin(&root), Ok(()));
-        assert_eq!(access.may_read(&Identity::Anonymous, b"a", b""), Err(Error::UserEmpty));
-        assert_eq!(access.may_read(&Identity::BadToken, b"a", b""), Err(Error::InvalidAuthToken));
-        assert_eq!(access.may_read(&Identity::Server, b"a", b""), Ok(()));
+        assert_eq!(auth.may_read(&ann, b"a", b""), Ok(()));
+        assert_eq!(auth.may_read(&ann, b"a", b"c"), Ok(()));
+        assert_eq!(auth.may_read(&ann, b"a", b"d"), Err(Error::PermissionDenied));
+        assert_eq!(auth.may_read(&ann, b"a", &[0]), Err(Error::PermissionDenied));
+        assert_eq!(auth.may_write(&ann, b"a", b""), Err(Error::PermissionDenied));
+        assert_eq!(auth.may_write(&ann, b"b", b""), Ok(()));
+        assert_eq!(auth.may_write(&ann, b"b", &[0]), Err(Error::PermissionDenied));
+        assert_eq!(auth.may_write(&root, b"a", &[0]), Ok(()));
+        assert_eq!(auth.is_admin(&ann), Err(Error::PermissionDenied));
+        assert_eq!(auth.is_admin(&root), Ok(()));
+        assert_eq!(auth.may_read(&Identity::Anonymous, b"a", b""), Err(Error::UserEmpty));
+        assert_eq!(auth.may_read(&Identity::BadToken, b"a", b""), Err(Error::InvalidAuthToken));
+        assert_eq!(auth.may_read(&Identity::Server, b"a", b""), Ok(()));
         let nobody = Identity::user("bob", now);
-        assert_eq!(access.may_read(&nobody, b"a", b""), Err(Error::PermissionDenied));
-        assert_eq!(access.is_admin(&nobody), Err(Error::UserNotFound));
+        assert_eq!(auth.may_read(&nobody, b"a", b""), Err(Error::PermissionDenied));
+        assert_eq!(auth.is_admin(&nobody), Err(Error::UserNotFound));
     }
 
     #[test]
     fn what_is_taken_away_is_gone_for_those_who_were_identified_before() {
-        let mut access = enabled();
-        let ann = Identity::user("ann", access.revision());
-        access.revoke_permission("reader", b"a", b"c").expect("it was given");
-        assert_eq!(access.may_read(&ann, b"a", b""), Err(Error::AuthOldRevision));
-        assert_eq!(access.is_unchanged(&ann), Err(Error::AuthOldRevision));
-        assert_eq!(access.may_read(&ann.for_long(), b"a", b""), Err(Error::PermissionDenied));
-        assert_eq!(access.may_write(&ann.for_long(), b"b", b""), Ok(()));
-        access.delete_role("reader").expect("it exists");
-        assert_eq!(access.may_write(&ann.for_long(), b"b", b""), Err(Error::PermissionDenied));
+        let mut auth = enabled();
+        let ann = Identity::user("ann", auth.revision());
+        auth.revoke_permission("reader", b"a", b"c").expect("it was given");
+        assert_eq!(auth.may_read(&ann, b"a", b""), Err(Error::AuthOldRevision));
+        assert_eq!(auth.is_unchanged(&ann), Err(Error::AuthOldRevision));
+        assert_eq!(auth.may_read(&ann.for_long(), b"a", b""), Err(Error::PermissionDenied));
+        assert_eq!(auth.may_write(&ann.for_long(), b"b", b""), Ok(()));
+        auth.delete_role("reader").expect("it exists");
+        assert_eq!(auth.may_write(&ann.for_long(), b"b", b""), Err(Error::PermissionDenied));
     }
 
     #[test]
     fn a_token_stays_ended_when_the_same_hash_is_set_again() {
         let hash = || Bytes::from_static(b"hash");
-        let token = |access: &Access| {
-            let (revision, password) = (access.revision(), access.fingerprint_of("ann"));
+        let token = |auth: &AuthStore| {
+            let (revision, password) = (auth.revision(), auth.fingerprint_of("ann"));
             Identity::User(Asker { name: "ann".into(), revision, password })
         };
         for is_deleted in [false, true] {
-            let mut access = enabled();
-            let old = token(&access);
-            access.grant_role("ann", ROOT).expect("she exists");
-            assert_eq!(access.is_admin(&old), Ok(()), "other changes do not end it");
+            let mut auth = enabled();
+            let old = token(&auth);
+            auth.grant_role("ann", ROOT).expect("she exists");
+            assert_eq!(auth.is_admin(&old), Ok(()), "other changes do not end it");
             if is_deleted {
-                access.delete_user("ann").expect("she exists");
-                access.add_user("ann", hash(), None).expect("a new user");
-                access.grant_role("ann", ROOT).expect("she exists");
+                auth.delete_user("ann").expect("she exists");
+                auth.add_user("ann", hash(), None).expect("a new user");
+                auth.grant_role("ann", ROOT).expect("she exists");
             } else {
-                access.change_password("ann", hash()).expect("she exists");
+                auth.change_password("ann", hash()).expect("she exists");
             }
-            for access in [Access::from_kept(&access.to_kept()).expect("it is read"), access] {
-                assert_eq!(access.is_admin(&old), Err(Error::AuthOldRevision));
-                assert_eq!(access.is_user(&old), Err(Error::AuthOldRevision));
-                assert_eq!(access.is_admin(&token(&access)), Ok(()));
+            for auth in [AuthStore::from_stored(&auth.to_stored()).expect("it is read"), auth] {
+                assert_eq!(auth.is_admin(&old), Err(Error::AuthOldRevision));
+                assert_eq!(auth.is_user(&old), Err(Error::AuthOldRevision));
+                assert_eq!(auth.is_admin(&token(&auth)), Ok(()));
             }
         }
     }
 
     #[test]
     fn two_permissions_with_one_first_key_are_two() {
-        let mut access = enabled();
-        access.grant_permission("reader", Some(&permission(Type::Read, "b", "c"))).expect("given");
-        access
-            .grant_permission("reader", Some(&permission(Type::Readwrite, "b", "d")))
-            .expect("it");
+        let mut auth = enabled();
+        auth.grant_permission("reader", Some(&permission(Type::Read, "b", "c"))).expect("given");
+        auth.grant_permission("reader", Some(&permission(Type::Readwrite, "b", "d"))).expect("it");
         // A change of one must not change the other.
-        access.grant_permission("reader", Some(&permission(Type::Read, "b", "d"))).expect("given");
-        let ann = Identity::user("ann", access.revision());
-        assert_eq!(access.may_write(&ann, b"b", b""), Ok(()), "this one was not changed");
-        assert_eq!(access.may_write(&ann, b"b", b"d"), Err(Error::PermissionDenied));
-        assert_eq!(access.may_read(&ann, b"a", b"d"), Ok(()));
+        auth.grant_permission("reader", Some(&permission(Type::Read, "b", "d"))).expect("given");
+        let ann = Identity::user("ann", auth.revision());
+        assert_eq!(auth.may_write(&ann, b"b", b""), Ok(()), "this one was not changed");
+        assert_eq!(auth.may_write(&ann, b"b", b"d"), Err(Error::PermissionDenied));
+        assert_eq!(auth.may_read(&ann, b"a", b"d"), Ok(()));
     }
 
     #[test]
     fn root_cannot_be_taken_away_while_permissions_are_checked() {
-        let mut access = enabled();
-        assert_eq!(access.delete_user(ROOT), Err(Error::InvalidAuthManagement));
-        assert_eq!(access.delete_role(ROOT), Err(Error::InvalidAuthManagement));
-        assert_eq!(access.revoke_role(ROOT, ROOT), Err(Error::InvalidAuthManagement));
-        access.disable();
-        assert_eq!(access.may_read(&Identity::Anonymous, b"a", &[0]), Ok(()));
-        assert_eq!(access.delete_user(ROOT), Ok(()));
-        assert_eq!(access.enable(), Err(Error::RootUserNotExist));
+        let mut auth = enabled();
+        assert_eq!(auth.delete_user(ROOT), Err(Error::InvalidAuthManagement));
+        assert_eq!(auth.delete_role(ROOT), Err(Error::InvalidAuthManagement));
+        assert_eq!(auth.revoke_role(ROOT, ROOT), Err(Error::InvalidAuthManagement));
+        auth.disable();
+        assert_eq!(auth.may_read(&Identity::Anonymous, b"a", &[0]), Ok(()));
+        assert_eq!(auth.delete_user(ROOT), Ok(()));
+        assert_eq!(auth.enable(), Err(Error::RootUserNotExist));
     }
 
     #[test]
     fn users_see_themselves_and_their_roles() {
-        let access = enabled();
-        let ann = Identity::user("ann", access.revision());
-        assert_eq!(access.roles_of(&ann, "ann"), Ok(vec!["reader".to_string()]));
-        assert_eq!(access.roles_of(&ann, ROOT), Err(Error::PermissionDenied));
-        assert_eq!(access.permissions_of(&ann, "reader").map(|found| found.len()), Ok(2));
-        assert_eq!(access.permissions_of(&ann, ROOT), Err(Error::PermissionDenied));
+        let auth = enabled();
+        let ann = Identity::user("ann", auth.revision());
+        assert_eq!(auth.roles_of(&ann, "ann"), Ok(vec!["reader".to_string()]));
+        assert_eq!(auth.roles_of(&ann, ROOT), Err(Error::PermissionDenied));
+        assert_eq!(auth.permissions_of(&ann, "reader").map(|found| found.len()), Ok(2));
+        assert_eq!(auth.permissions_of(&ann, ROOT), Err(Error::PermissionDenied));
     }
 
     #[test]
     fn the_form_of_etcd_comes_back_unchanged() {
-        let access = enabled();
-        let kept = access.to_kept();
-        assert_eq!(Access::from_kept(&kept), Ok(access));
-        assert_eq!(Access::from_kept(&KeptAuth::default()), Ok(Access::default()));
-        assert!(Access::default().to_kept().is_empty());
-        let broken = KeptItem { key: Bytes::from_static(b"x"), value: Bytes::from_static(&[7]) };
-        let broken = KeptAuth { users: vec![broken], ..KeptAuth::default() };
-        assert!(Access::from_kept(&broken).is_err_and(|text| text.starts_with("user x")));
+        let auth = enabled();
+        let kept = auth.to_stored();
+        assert_eq!(AuthStore::from_stored(&kept), Ok(auth));
+        assert_eq!(AuthStore::from_stored(&StoredAuth::default()), Ok(AuthStore::default()));
+        assert!(AuthStore::default().to_stored().is_empty());
+        let broken = StoredItem { key: Bytes::from_static(b"x"), value: Bytes::from_static(&[7]) };
+        let broken = StoredAuth { users: vec![broken], ..StoredAuth::default() };
+        assert!(AuthStore::from_stored(&broken).is_err_and(|text| text.starts_with("user x")));
     }
 }

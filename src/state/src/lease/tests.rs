@@ -204,7 +204,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// A lease in the simple model.
 #[derive(Clone, Default)]
-struct Twin {
+struct Model {
     ttl: i64,
     remaining: i64,
     keys: BTreeSet<Bytes>,
@@ -216,37 +216,37 @@ proptest! {
     #[test]
     fn agrees_with_a_dumb_twin(steps in prop::collection::vec(step(), 1..80)) {
         let mut lessor = Lessor::new(1);
-        let mut twin: BTreeMap<i64, Twin> = BTreeMap::new();
+        let mut model: BTreeMap<i64, Model> = BTreeMap::new();
         let (mut now, mut primary) = (0u64, false);
         for step in steps {
             let key = |k: u8| Bytes::from(vec![b'a' + k]);
             match step {
                 Step::Grant(id, ttl) => {
                     let got = lessor.grant(nth(id), ttl, secs(now));
-                    prop_assert_eq!(got.is_ok(), !twin.contains_key(&id));
+                    prop_assert_eq!(got.is_ok(), !model.contains_key(&id));
                     let deadline = now + ttl as u64;
-                    twin.entry(id).or_insert(Twin { ttl, deadline, ..Twin::default() });
+                    model.entry(id).or_insert(Model { ttl, deadline, ..Model::default() });
                 }
                 Step::Revoke(id) => {
-                    let keys = twin.remove(&id).map(|t| t.keys.into_iter().collect());
+                    let keys = model.remove(&id).map(|t| t.keys.into_iter().collect());
                     prop_assert_eq!(lessor.revoke(id).ok(), keys);
                 }
-                Step::Attach(k, id) => if let Some(lease) = twin.get_mut(&id) {
+                Step::Attach(k, id) => if let Some(lease) = model.get_mut(&id) {
                     lease.keys.insert(key(k));
                     lessor.attach(&key(k), id);
                 },
                 Step::Detach(k, id) => {
                     lessor.detach(&key(k), id);
-                    if let Some(lease) = twin.get_mut(&id) { lease.keys.remove(&key(k)); }
+                    if let Some(lease) = model.get_mut(&id) { lease.keys.remove(&key(k)); }
                 }
                 Step::Checkpoint(id, left) => {
                     lessor.checkpoint(nth(id), left);
-                    if let Some(lease) = twin.get_mut(&id) {
+                    if let Some(lease) = model.get_mut(&id) {
                         lease.remaining = left.min(lease.ttl);
                     }
                 }
                 Step::Renew(id) => {
-                    let expected = match twin.get_mut(&id) {
+                    let expected = match model.get_mut(&id) {
                         _ if !primary => Err(RenewError::NotPrimary),
                         None => Err(RenewError::NotFound),
                         Some(l) if l.in_flight || l.deadline <= now => {
@@ -264,25 +264,25 @@ proptest! {
                     prop_assert_eq!(lessor.renew(id, secs(now)), expected);
                 }
                 Step::Expire(max) => {
-                    let mut due: Vec<(u64, i64)> = twin.iter()
+                    let mut due: Vec<(u64, i64)> = model.iter()
                         .filter(|(_, l)| primary && !l.in_flight && l.deadline <= now)
                         .map(|(&id, l)| (l.deadline, id)).collect();
                     due.sort_unstable();
                     due.truncate(max);
                     let due: Vec<Grant> = due.into_iter().map(|(_, id)| nth(id)).collect();
-                    due.iter().for_each(|g| twin.get_mut(&g.id).unwrap().in_flight = true);
+                    due.iter().for_each(|g| model.get_mut(&g.id).unwrap().in_flight = true);
                     prop_assert_eq!(lessor.expired(secs(now), max), due);
                 }
                 Step::Refuse => {
-                    let grants: Vec<Grant> = twin.keys().map(|id| nth(*id)).collect();
+                    let grants: Vec<Grant> = model.keys().map(|id| nth(*id)).collect();
                     lessor.not_expired(&grants);
-                    twin.values_mut().for_each(|l| l.in_flight = false);
+                    model.values_mut().for_each(|l| l.in_flight = false);
                 }
                 Step::Wait(more) => now += more,
                 Step::Promote => {
                     primary = true;
                     lessor.promote(secs(now), extended(1));
-                    for l in twin.values_mut() {
+                    for l in model.values_mut() {
                         let left = if l.remaining > 0 { l.remaining } else { l.ttl };
                         (l.deadline, l.in_flight) = (now + 1 + left as u64, false);
                     }
@@ -290,15 +290,15 @@ proptest! {
                 Step::Demote => {
                     primary = false;
                     lessor.demote();
-                    twin.values_mut().for_each(|l| l.in_flight = false);
+                    model.values_mut().for_each(|l| l.in_flight = false);
                 }
             }
             let encoded = Bytes::from(lessor.encode());
             let again = Lessor::restore(1, &encoded).expect("it was encoded just above");
             prop_assert_eq!(again.encode(), lessor.encode());
             prop_assert_eq!(again.state_hash(), lessor.state_hash());
-            prop_assert_eq!(lessor.leases(), twin.keys().copied().collect::<Vec<_>>());
-            for (&id, l) in &twin {
+            prop_assert_eq!(lessor.leases(), model.keys().copied().collect::<Vec<_>>());
+            for (&id, l) in &model {
                 let got = lessor.time_to_live(id, secs(now)).expect("both have it");
                 prop_assert_eq!(got.granted, l.ttl);
                 let left = l.deadline as i64 - now as i64;

@@ -38,8 +38,8 @@ impl Branch {
         self.children.len()
     }
 
-    pub(super) fn child(&self, place: usize) -> NodeId {
-        self.children[place]
+    pub(super) fn child(&self, slot: usize) -> NodeId {
+        self.children[slot]
     }
 
     pub(super) fn live(&self) -> u64 {
@@ -52,12 +52,12 @@ impl Branch {
     }
 
     /// The number of live keys in one child.
-    pub(super) fn live_of(&self, place: usize) -> u64 {
-        self.live[place]
+    pub(super) fn live_of(&self, slot: usize) -> u64 {
+        self.live[slot]
     }
 
-    pub(super) fn live_mut(&mut self, place: usize) -> &mut u64 {
-        &mut self.live[place]
+    pub(super) fn live_mut(&mut self, slot: usize) -> &mut u64 {
+        &mut self.live[slot]
     }
 
     /// The position of the child that `key` belongs to: the number of separators not above `key`.
@@ -69,11 +69,11 @@ impl Branch {
             Ordering::Greater => return self.separators.len(),
         }
         let wanted = head(key, self.prefix);
-        let mut place = self.heads.partition_point(|&head| head < wanted);
-        while self.heads.get(place) == Some(&wanted) && self.separators[place] <= key {
-            place += 1;
+        let mut slot = self.heads.partition_point(|&head| head < wanted);
+        while self.heads.get(slot) == Some(&wanted) && self.separators[slot] <= key {
+            slot += 1;
         }
-        place
+        slot
     }
 
     fn rehead(&mut self) {
@@ -88,45 +88,45 @@ impl Branch {
 
     /// Inserts a node after child `place`. The node has taken that child's keys from `separator`
     /// on.
-    pub(super) fn insert(&mut self, place: usize, separator: Bytes, node: NodeId, live: u64) {
-        self.live[place] -= live;
-        self.separators.insert(place, separator);
-        self.children.insert(place + 1, node);
-        self.live.insert(place + 1, live);
+    pub(super) fn insert(&mut self, slot: usize, separator: Bytes, node: NodeId, live: u64) {
+        self.live[slot] -= live;
+        self.separators.insert(slot, separator);
+        self.children.insert(slot + 1, node);
+        self.live.insert(slot + 1, live);
         self.rehead();
     }
 
     /// Removes child `place`, which has no keys.
-    pub(super) fn remove(&mut self, place: usize) {
-        assert_eq!(self.live[place], 0, "live keys in a node that is removed");
-        self.children.remove(place);
-        self.live.remove(place);
+    pub(super) fn remove(&mut self, slot: usize) {
+        assert_eq!(self.live[slot], 0, "live keys in a node that is removed");
+        self.children.remove(slot);
+        self.live.remove(slot);
         if !self.separators.is_empty() {
-            self.separators.remove(place.saturating_sub(1));
+            self.separators.remove(slot.saturating_sub(1));
             self.rehead();
         }
     }
 
     /// Removes child `place` + 1, after its keys were moved to child `place`.
-    pub(super) fn merged(&mut self, place: usize) {
-        let live = self.live.remove(place + 1);
-        self.live[place] += live;
-        self.children.remove(place + 1);
-        self.separators.remove(place);
+    pub(super) fn merged(&mut self, slot: usize) {
+        let live = self.live.remove(slot + 1);
+        self.live[slot] += live;
+        self.children.remove(slot + 1);
+        self.separators.remove(slot);
         self.rehead();
     }
 
-    pub(super) fn separator(&self, place: usize) -> &Bytes {
-        &self.separators[place]
+    pub(super) fn separator(&self, slot: usize) -> &Bytes {
+        &self.separators[slot]
     }
 
     /// Moves the children from `place` on into a new branch. Returns it with the separator between
     /// the two, which moves to the parent.
-    pub(super) fn split(&mut self, place: usize) -> (Bytes, Branch) {
+    pub(super) fn split(&mut self, slot: usize) -> (Bytes, Branch) {
         let mut right = Branch {
-            separators: self.separators.split_off(place),
-            children: self.children.split_off(place),
-            live: self.live.split_off(place),
+            separators: self.separators.split_off(slot),
+            children: self.children.split_off(slot),
+            live: self.live.split_off(slot),
             ..Branch::default()
         };
         let separator = self.separators.pop().expect("a branch that splits has many children");

@@ -77,7 +77,7 @@ impl Index {
 
     pub(super) fn get(&self, keys: &Keys, key: &[u8]) -> Option<KeyId> {
         let leaf = self.leaf_of(key);
-        leaf.search(keys, key).ok().map(|place| leaf.ids()[place])
+        leaf.search(keys, key).ok().map(|slot| leaf.ids()[slot])
     }
 
     /// The number of live keys.
@@ -95,14 +95,14 @@ impl Index {
         let mut node = self.root;
         for _ in 0..self.height {
             let branch = &mut self.branches[node as usize];
-            let place = branch.search(key);
-            let count = branch.live_mut(place);
+            let slot = branch.search(key);
+            let count = branch.live_mut(slot);
             *count = if live { *count + 1 } else { *count - 1 };
-            node = branch.child(place);
+            node = branch.child(slot);
         }
         let leaf = &mut self.leaves[node as usize];
-        let place = leaf.search(keys, key).expect("the key is in the index");
-        leaf.set_live(place, live);
+        let slot = leaf.search(keys, key).expect("the key is in the index");
+        leaf.set_live(slot, live);
     }
 
     /// Counts the live keys within `bounds`.
@@ -125,16 +125,16 @@ impl Index {
         let mut count = 0;
         for _ in 0..self.height {
             let branch = self.branch(node);
-            let place = branch.search(key);
-            count += branch.live_among(place);
-            node = branch.child(place);
+            let slot = branch.search(key);
+            count += branch.live_among(slot);
+            node = branch.child(slot);
         }
         let leaf = self.leaf(node);
-        let place = match leaf.search(keys, key) {
-            Ok(place) => place + usize::from(inclusive),
-            Err(place) => place,
+        let slot = match leaf.search(keys, key) {
+            Ok(slot) => slot + usize::from(inclusive),
+            Err(slot) => slot,
         };
-        count + leaf.live_among(place)
+        count + leaf.live_among(slot)
     }
 
     /// Adds the key with number `id`, which must be in `keys` and not yet in the index.
@@ -160,18 +160,18 @@ impl Index {
             return self.insert_into_leaf(keys, node, id, live);
         }
         let branch = &mut self.branches[node as usize];
-        let place = branch.search(keys.key(id));
-        *branch.live_mut(place) += u64::from(live);
-        let child = branch.child(place);
+        let slot = branch.search(keys.key(id));
+        *branch.live_mut(slot) += u64::from(live);
+        let child = branch.child(slot);
         let split = self.insert_below(keys, child, height - 1, id, live)?;
         let branch = &mut self.branches[node as usize];
-        branch.insert(place, split.separator, split.right, split.live);
+        branch.insert(slot, split.separator, split.right, split.live);
         if branch.len() <= BRANCH_CHILDREN {
             return None;
         }
         // The split child was the last one, so keys are probably inserted in ascending order. Then
         // the left node stays full.
-        let ascending = place + 2 == branch.len();
+        let ascending = slot + 2 == branch.len();
         let at = if ascending { branch.len() - 2 } else { branch.len() / 2 };
         let (separator, right) = branch.split(at);
         let live = right.live();
@@ -186,17 +186,17 @@ impl Index {
         live: bool,
     ) -> Option<Split> {
         let leaf = &mut self.leaves[node as usize];
-        let place = leaf.search(keys, keys.key(id)).expect_err("the key is not in the index");
+        let slot = leaf.search(keys, keys.key(id)).expect_err("the key is not in the index");
         if leaf.len() < LEAF_KEYS {
-            leaf.insert(keys, place, id, live);
+            leaf.insert(keys, slot, id, live);
             return None;
         }
-        let at = if place == LEAF_KEYS { LEAF_KEYS } else { LEAF_KEYS / 2 };
+        let at = if slot == LEAF_KEYS { LEAF_KEYS } else { LEAF_KEYS / 2 };
         let mut right = leaf.split(keys, at);
-        if place >= at {
-            right.insert(keys, place - at, id, live);
+        if slot >= at {
+            right.insert(keys, slot - at, id, live);
         } else {
-            leaf.insert(keys, place, id, live);
+            leaf.insert(keys, slot, id, live);
         }
         let separator = keys.bytes(right.ids()[0]);
         let live = right.live();
@@ -237,18 +237,18 @@ impl Index {
     fn remove_below(&mut self, keys: &Keys, node: NodeId, height: usize, key: &[u8]) -> usize {
         if height == 0 {
             let leaf = &mut self.leaves[node as usize];
-            let place = leaf.search(keys, key).expect("the key is in the index");
-            leaf.remove(place);
+            let slot = leaf.search(keys, key).expect("the key is in the index");
+            leaf.remove(slot);
             return leaf.len();
         }
-        let place = self.branch(node).search(key);
-        let child = self.branch(node).child(place);
+        let slot = self.branch(node).search(key);
+        let child = self.branch(node).child(slot);
         let left = self.remove_below(keys, child, height - 1, key);
         if left == 0 {
-            self.branches[node as usize].remove(place);
+            self.branches[node as usize].remove(slot);
             self.release(child, height - 1);
         } else if left <= SMALL {
-            self.merge_child(keys, node, height, place);
+            self.merge_child(keys, node, height, slot);
         }
         self.branch(node).len()
     }
@@ -268,7 +268,7 @@ impl Index {
     }
 
     /// Merges child `place` with a neighbour, if the merged node has room for growth.
-    fn merge_child(&mut self, keys: &Keys, node: NodeId, height: usize, place: usize) {
+    fn merge_child(&mut self, keys: &Keys, node: NodeId, height: usize, slot: usize) {
         let branch = self.branch(node);
         let below = height - 1;
         let fits = |left: usize| {
@@ -276,7 +276,7 @@ impl Index {
                 && self.size(branch.child(left), below) + self.size(branch.child(left + 1), below)
                     <= MERGED_MAX
         };
-        let candidates = [Some(place), place.checked_sub(1)];
+        let candidates = [Some(slot), slot.checked_sub(1)];
         let Some(left) = candidates.into_iter().flatten().find(|&left| fits(left)) else { return };
         let (into, from) = (branch.child(left), branch.child(left + 1));
         if below == 0 {
@@ -319,11 +319,11 @@ impl Index {
             return self.visit_leaf(keys, self.leaf(node), (lower, upper), walk, f);
         }
         let branch = self.branch(node);
-        let place = |bound: Bound<&[u8]>, open: usize| match bound {
+        let slot = |bound: Bound<&[u8]>, open: usize| match bound {
             Bound::Included(key) | Bound::Excluded(key) => branch.search(key),
             Bound::Unbounded => open,
         };
-        let (first, last) = (place(lower, 0), place(upper, branch.len() - 1));
+        let (first, last) = (slot(lower, 0), slot(upper, branch.len() - 1));
         let mut visit = |child: usize| {
             // The bounds only matter for the first and the last child.
             let lower = if child == first { lower } else { Bound::Unbounded };
@@ -346,29 +346,29 @@ impl Index {
         walk: Walk,
         f: &mut dyn FnMut(KeyId) -> bool,
     ) -> bool {
-        let place = |key: &[u8], behind: bool| match leaf.search(keys, key) {
-            Ok(place) => place + usize::from(behind),
-            Err(place) => place,
+        let slot = |key: &[u8], behind: bool| match leaf.search(keys, key) {
+            Ok(slot) => slot + usize::from(behind),
+            Err(slot) => slot,
         };
         let first = match lower {
             Bound::Unbounded => 0,
-            Bound::Included(key) => place(key, false),
-            Bound::Excluded(key) => place(key, true),
+            Bound::Included(key) => slot(key, false),
+            Bound::Excluded(key) => slot(key, true),
         };
         let end = match upper {
             Bound::Unbounded => leaf.len(),
-            Bound::Included(key) => place(key, true),
-            Bound::Excluded(key) => place(key, false),
+            Bound::Included(key) => slot(key, true),
+            Bound::Excluded(key) => slot(key, false),
         };
         let ids = leaf.ids();
         match walk {
-            Walk::Ascending => (first..end).all(|place| f(ids[place])),
-            Walk::Descending => (first..end).rev().all(|place| f(ids[place])),
-            Walk::Live => (first..end).all(|place| !leaf.is_live(place) || f(ids[place])),
+            Walk::Ascending => (first..end).all(|slot| f(ids[slot])),
+            Walk::Descending => (first..end).rev().all(|slot| f(ids[slot])),
+            Walk::Live => (first..end).all(|slot| !leaf.is_live(slot) || f(ids[slot])),
         }
     }
 }
 
-pub(super) mod finger;
+pub(super) mod cursor;
 #[cfg(test)]
 mod tests;

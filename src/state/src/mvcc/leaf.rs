@@ -60,8 +60,8 @@ impl Leaf {
         u64::from(self.live.count_ones())
     }
 
-    pub(super) fn is_live(&self, place: usize) -> bool {
-        self.live >> place & 1 == 1
+    pub(super) fn is_live(&self, slot: usize) -> bool {
+        self.live >> slot & 1 == 1
     }
 
     /// The number of live keys among the first `count`.
@@ -76,20 +76,20 @@ impl Leaf {
         let first = heads.partition_point(|&head| head < wanted);
         let equal = heads[first..].iter().take_while(|&&head| head == wanted).count();
         // If the key is here, it has this head. Keys with the same head are compared in full.
-        let mut place = first;
+        let mut slot = first;
         for &id in &self.ids[first..first + equal] {
             match keys.key(id).cmp(key) {
-                Ordering::Less => place += 1,
-                Ordering::Equal => return Ok(place),
+                Ordering::Less => slot += 1,
+                Ordering::Equal => return Ok(slot),
                 Ordering::Greater => break,
             }
         }
         if self.len == 0 || self.prefix == 0 {
-            return Err(place);
+            return Err(slot);
         }
         match beside(key, &keys.key(self.ids[0])[..self.prefix]) {
             Ordering::Less => Err(0),
-            Ordering::Equal => Err(place),
+            Ordering::Equal => Err(slot),
             Ordering::Greater => Err(self.len),
         }
     }
@@ -99,56 +99,56 @@ impl Leaf {
     fn rehead(&mut self, keys: &Keys) {
         let Some((first, last)) = self.ids().first().zip(self.ids().last()) else { return };
         self.prefix = shared_prefix(keys.key(*first), keys.key(*last));
-        for place in 0..self.len {
-            self.heads[place] = head(keys.key(self.ids[place]), self.prefix);
+        for slot in 0..self.len {
+            self.heads[slot] = head(keys.key(self.ids[slot]), self.prefix);
         }
     }
 
     /// Inserts a key at a position. The leaf must have room.
-    pub(super) fn insert(&mut self, keys: &Keys, place: usize, id: KeyId, live: bool) {
-        assert!(self.len < LEAF_KEYS && place <= self.len, "no room at {place} of {}", self.len);
-        self.heads.copy_within(place..self.len, place + 1);
-        self.ids.copy_within(place..self.len, place + 1);
-        let low = low_bits(place);
-        self.live = (self.live & low) | (self.live & !low) << 1 | u64::from(live) << place;
-        self.ids[place] = id;
+    pub(super) fn insert(&mut self, keys: &Keys, slot: usize, id: KeyId, live: bool) {
+        assert!(self.len < LEAF_KEYS && slot <= self.len, "no room at {slot} of {}", self.len);
+        self.heads.copy_within(slot..self.len, slot + 1);
+        self.ids.copy_within(slot..self.len, slot + 1);
+        let low = low_bits(slot);
+        self.live = (self.live & low) | (self.live & !low) << 1 | u64::from(live) << slot;
+        self.ids[slot] = id;
         self.len += 1;
         let key = keys.key(id);
-        let other = keys.key(self.ids[usize::from(place == 0 && self.len > 1)]);
+        let other = keys.key(self.ids[usize::from(slot == 0 && self.len > 1)]);
         // The prefix of a single key is the whole key. Otherwise a leaf that is filled in ascending
         // order would never have a shared prefix.
         if self.len == 1 || shared_prefix(key, other) < self.prefix {
             self.rehead(keys);
         } else {
-            self.heads[place] = head(key, self.prefix);
+            self.heads[slot] = head(key, self.prefix);
         }
     }
 
-    pub(super) fn remove(&mut self, place: usize) {
-        assert!(place < self.len, "no key at {place} of {}", self.len);
-        self.heads.copy_within(place + 1..self.len, place);
-        self.ids.copy_within(place + 1..self.len, place);
-        let low = low_bits(place);
+    pub(super) fn remove(&mut self, slot: usize) {
+        assert!(slot < self.len, "no key at {slot} of {}", self.len);
+        self.heads.copy_within(slot + 1..self.len, slot);
+        self.ids.copy_within(slot + 1..self.len, slot);
+        let low = low_bits(slot);
         self.live = (self.live & low) | (self.live >> 1 & !low);
         self.len -= 1;
     }
 
-    pub(super) fn set_live(&mut self, place: usize, live: bool) {
-        let bit = 1 << place;
-        assert!((self.live & bit != 0) != live, "liveness of key {place} must change");
+    pub(super) fn set_live(&mut self, slot: usize, live: bool) {
+        let bit = 1 << slot;
+        assert!((self.live & bit != 0) != live, "liveness of key {slot} must change");
         self.live ^= bit;
     }
 
     /// Moves the keys from `place` on into a new leaf.
-    pub(super) fn split(&mut self, keys: &Keys, place: usize) -> Box<Leaf> {
+    pub(super) fn split(&mut self, keys: &Keys, slot: usize) -> Box<Leaf> {
         let mut right = Leaf::new();
-        right.len = self.len - place;
-        right.ids[..right.len].copy_from_slice(&self.ids[place..self.len]);
-        if place < LEAF_KEYS {
-            right.live = self.live >> place;
+        right.len = self.len - slot;
+        right.ids[..right.len].copy_from_slice(&self.ids[slot..self.len]);
+        if slot < LEAF_KEYS {
+            right.live = self.live >> slot;
         }
-        self.len = place;
-        self.live &= low_bits(place);
+        self.len = slot;
+        self.live &= low_bits(slot);
         self.rehead(keys);
         right.rehead(keys);
         right
@@ -176,8 +176,8 @@ impl Leaf {
     pub(super) fn check(&self, keys: &Keys) {
         assert!(self.ids().is_sorted_by(|a, b| keys.key(*a) < keys.key(*b)));
         assert_eq!(self.live & !low_bits(self.len), 0);
-        for (place, id) in self.ids().iter().enumerate() {
-            assert_eq!(self.heads[place], head(keys.key(*id), self.prefix));
+        for (slot, id) in self.ids().iter().enumerate() {
+            assert_eq!(self.heads[slot], head(keys.key(*id), self.prefix));
             assert!(shared_prefix(keys.key(*id), keys.key(self.ids[0])) >= self.prefix);
         }
     }

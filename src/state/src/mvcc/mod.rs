@@ -19,7 +19,6 @@
 //!
 //! The semantics are those of etcd 3.5.30, to the revision and to the bit of HashKV.
 
-pub mod answer;
 mod branch;
 pub mod change;
 mod compact;
@@ -42,6 +41,9 @@ pub mod queue;
 pub mod range;
 mod recheck;
 pub mod record;
+#[cfg(test)]
+mod reference_model;
+pub mod response;
 pub mod restore;
 pub mod revision;
 #[cfg(test)]
@@ -51,7 +53,5 @@ pub mod store;
 mod sums;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod twin;
 pub mod txn;
 mod work;

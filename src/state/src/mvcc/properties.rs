@@ -2,10 +2,10 @@
 
 use crate::mvcc::change::{Change, RangeResult};
 use crate::mvcc::record::{ColdValues, Location, Value};
+use crate::mvcc::reference_model::{Model, OpResult};
 use crate::mvcc::restore::{Restore, Restored};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{RECORD_OVERHEAD_BYTES, Store};
-use crate::mvcc::twin::{Answer, Twin};
 use crate::mvcc::txn::Transaction;
 use bytes::Bytes;
 use detcd_proto::error::Result;
@@ -39,20 +39,20 @@ enum Step {
 
 /// A disk for values: the offset of a location is an index into the list.
 #[derive(Default)]
-struct Shelf(Mutex<Vec<Bytes>>);
+struct TestDisk(Mutex<Vec<Bytes>>);
 
-impl ColdValues for Shelf {
+impl ColdValues for TestDisk {
     fn read(&self, location: Location) -> Result<Bytes> {
         Ok(self.0.lock().unwrap()[location.offset as usize].clone())
     }
 }
 
-impl Shelf {
+impl TestDisk {
     fn keep(&self, value: Bytes) -> Location {
         let mut values = self.0.lock().unwrap();
         let (len, crc) = (value.len() as u32, crc32c::crc32c(&value));
         values.push(value);
-        Location { run: 1, offset: values.len() as u64 - 1, len, crc }
+        Location { file: 1, offset: values.len() as u64 - 1, len, crc }
     }
 }
 
@@ -212,41 +212,45 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn answer(response: &Response) -> Answer {
+fn op_result(response: &Response) -> OpResult {
     match response {
         Response::ResponseRange(r) => {
-            Answer::Range(RangeResult { kvs: r.kvs.clone(), more: r.more, count: r.count })
+            OpResult::Range(RangeResult { kvs: r.kvs.clone(), more: r.more, count: r.count })
         }
-        Response::ResponsePut(r) => Answer::Put(r.prev_kv.clone()),
-        Response::ResponseDeleteRange(r) => Answer::Delete(r.deleted, r.prev_kvs.clone()),
+        Response::ResponsePut(r) => OpResult::Put(r.prev_kv.clone()),
+        Response::ResponseDeleteRange(r) => OpResult::Delete(r.deleted, r.prev_kvs.clone()),
         Response::ResponseTxn(r) => {
-            let answers = r.responses.iter().map(|op| answer(op.response.as_ref().unwrap()));
-            Answer::Txn(r.succeeded, answers.collect())
+            let responses = r.responses.iter().map(|op| op_result(op.response.as_ref().unwrap()));
+            OpResult::Txn(r.succeeded, responses.collect())
         }
     }
 }
 
 /// The store, a second one that never sweeps or moves values to disk, and the model.
-struct Run {
+struct Harness {
     store: Store,
     lazy: Store,
-    twin: Twin,
-    shelf: Arc<Shelf>,
+    model: Model,
+    disk: Arc<TestDisk>,
     /// HashKV and the compact revision before the compaction at each revision.
     hashes: BTreeMap<i64, (u32, i64)>,
 }
 
-impl Run {
-    fn new() -> Run {
-        let shelf = Arc::new(Shelf::default());
+impl Harness {
+    fn new() -> Harness {
+        let disk = Arc::new(TestDisk::default());
         let mut store = Store::new();
-        store.set_cold(shelf.clone());
-        Run { store, lazy: Store::new(), twin: Twin::new(), shelf, hashes: BTreeMap::new() }
+        store.set_cold(disk.clone());
+        Harness { store, lazy: Store::new(), model: Model::new(), disk, hashes: BTreeMap::new() }
     }
 
     /// Writes in steps of at most `budget` keys, and checks that readers in between see the state
     /// before. Then reads the answer in such steps while compactions go on.
-    fn write(&mut self, transaction: Transaction, budget: usize) -> Result<(Vec<Change>, Answer)> {
+    fn write(
+        &mut self,
+        transaction: Transaction,
+        budget: usize,
+    ) -> Result<(Vec<Change>, OpResult)> {
         let mut transaction = transaction;
         let all = RangeRequest { range_end: Bytes::from_static(b"\0"), ..RangeRequest::default() };
         let all = RangeRequest { key: Bytes::from_static(b"\0"), ..all };
@@ -263,13 +267,13 @@ impl Run {
             let history = self.store.history(since, 1, 1).expect("it can be read");
             assert_eq!((history.revisions.len(), history.done), (0, true), "between two steps");
         };
-        let mut response = written.answer;
+        let mut response = written.response;
         while !response.read_on(&self.store, &mut budget.clone()).expect("it can be read") {
             response.pin(&self.store);
             self.store.compact_step(1);
         }
         response.take_creations().into_iter().for_each(|found| self.store.keep_queue(found));
-        Ok((self.filled(written.changes.to_vec()), answer(&response.finish())))
+        Ok((self.filled(written.changes.to_vec()), op_result(&response.finish())))
     }
 
     fn filled(&self, mut changes: Vec<Change>) -> Vec<Change> {
@@ -279,7 +283,7 @@ impl Run {
     }
 
     fn range(&mut self, request: &RangeRequest, max_keys: usize, max_bytes: usize) {
-        let expected = self.twin.range(request, self.twin.revision);
+        let expected = self.model.range(request, self.model.revision);
         assert_eq!(self.store.range(request), expected, "{request:?}");
         assert_eq!(self.lazy.range(request), expected, "{request:?}");
         let mut cursor = match self.store.open_range(request) {
@@ -302,14 +306,14 @@ impl Run {
         match step {
             Step::Put(request) => {
                 let mut changes = Vec::new();
-                let expected = self.twin.put(request, &mut changes, &lease_exists);
-                self.twin.end(&changes);
+                let expected = self.model.put(request, &mut changes, &lease_exists);
+                self.model.end(&changes);
                 let outcome = self.store.put(request, &lease_exists);
                 let _ = self.lazy.put(request, &lease_exists);
                 match outcome {
                     Ok(mut outcome) => {
-                        assert_eq!(outcome.answer.read_on(&self.store, &mut 1), Ok(true));
-                        assert_eq!(Ok(answer(&outcome.answer.finish())), expected);
+                        assert_eq!(outcome.response.read_on(&self.store, &mut 1), Ok(true));
+                        assert_eq!(Ok(op_result(&outcome.response.finish())), expected);
                         assert_eq!(self.filled(outcome.changes.to_vec()), changes);
                     }
                     Err(error) => assert_eq!(Err(error), expected),
@@ -317,8 +321,8 @@ impl Run {
             }
             Step::Delete(request, budget) => {
                 let mut changes = Vec::new();
-                let expected = self.twin.delete(request, &mut changes);
-                self.twin.end(&changes);
+                let expected = self.model.delete(request, &mut changes);
+                self.model.end(&changes);
                 let found = self.write(Transaction::deletion(request.clone()), *budget);
                 assert_eq!(found, Ok((changes, expected)));
                 let whole = Transaction::deletion(request.clone());
@@ -330,27 +334,27 @@ impl Run {
                 let mut changes = Vec::new();
                 for key in sorted {
                     let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-                    self.twin.delete(&request, &mut changes);
+                    self.model.delete(&request, &mut changes);
                 }
-                self.twin.end(&changes);
+                self.model.end(&changes);
                 let found = self.write(Transaction::deletion_of(keys.clone()), *budget);
                 assert_eq!(found.expect("it is never refused").0, changes);
                 let whole = Transaction::deletion_of(keys.clone());
                 self.lazy.write_whole(whole, &lease_exists).expect("it is never refused");
             }
             Step::Txn(request, budget) => {
-                let expected = self.twin.txn(request, &lease_exists);
+                let expected = self.model.txn(request, &lease_exists);
                 let found = self.write(Transaction::new(request.clone()), *budget);
-                assert_eq!(found.map(|(changes, answer)| (answer, changes)), expected);
+                assert_eq!(found.map(|(changes, response)| (response, changes)), expected);
                 let _ = self.lazy.write_whole(Transaction::new(request.clone()), &lease_exists);
             }
             Step::Range(request, max_keys, max_bytes) => {
                 self.range(request, *max_keys, *max_bytes);
             }
             Step::Compact(distance) => {
-                let revision = self.twin.revision - distance;
-                let hash = (self.twin.hash(revision), self.twin.compacted);
-                let expected = self.twin.compact(revision);
+                let revision = self.model.revision - distance;
+                let hash = (self.model.hash(revision), self.model.compacted);
+                let expected = self.model.compact(revision);
                 if expected.is_ok() {
                     self.hashes.insert(revision, hash);
                 }
@@ -361,7 +365,7 @@ impl Run {
                 self.store.compact_step(*max);
             }
             Step::History(from, max) => self.history(*from, *max),
-            Step::Hash(distance) => self.hash(self.twin.revision - distance),
+            Step::Hash(distance) => self.hash(self.model.revision - distance),
             Step::Evict(distance, budget, max) => self.evict(*distance, *budget, *max),
             Step::Restore => self.restore(),
         }
@@ -382,8 +386,8 @@ impl Run {
             for (_, changes) in &mut revisions {
                 *changes = self.filled(std::mem::take(changes));
             }
-            assert_eq!(revisions, self.twin.history(from));
-            assert_eq!(next, from.max(self.twin.compacted).max(self.twin.revision + 1));
+            assert_eq!(revisions, self.model.history(from));
+            assert_eq!(next, from.max(self.model.compacted).max(self.model.revision + 1));
         }
     }
 
@@ -391,8 +395,8 @@ impl Run {
         let found = self.store.hash_kv(revision);
         assert_eq!(self.lazy.hash_kv(revision), found);
         if let Ok((hash, compacted, revision)) = found {
-            assert_eq!(hash, self.twin.hash(revision), "HashKV at {revision}");
-            assert_eq!(compacted, self.twin.compacted);
+            assert_eq!(hash, self.model.hash(revision), "HashKV at {revision}");
+            assert_eq!(compacted, self.model.compacted);
         }
     }
 
@@ -407,13 +411,13 @@ impl Run {
         self.step(&Step::Put(PutRequest { key: "last".into(), ..PutRequest::default() }));
         self.step(&Step::Compact(0));
         while self.store.compact_step(1) {}
-        let last = self.twin.revision;
+        let last = self.model.revision;
         let kept = self.store.hash_before_compaction(last).expect("it is kept");
         assert_eq!((kept.hash, kept.compact_revision), self.hashes[&last]);
     }
 
     fn evict(&mut self, distance: i64, budget: u64, max: usize) {
-        let up_to = self.twin.revision - distance;
+        let up_to = self.model.revision - distance;
         let records = self.store.records(Revision::default());
         let early = records.take_while(|record| record.revision.main <= up_to);
         let resident = early.filter(|record| record.value.resident_bytes() > 0);
@@ -421,7 +425,7 @@ impl Run {
         for revision in oldest {
             if self.store.resident_bytes() > budget {
                 let value = self.lazy.value_of(revision).expect("the lazy store keeps all");
-                self.store.relocate(revision, self.shelf.keep(value.unwrap()));
+                self.store.relocate(revision, self.disk.keep(value.unwrap()));
             }
         }
     }
@@ -431,17 +435,17 @@ impl Run {
             revision: self.store.revision(),
             compact_revision: self.store.compact_revision(),
         };
-        let mut restore = Restore::new(Some(self.shelf.clone()));
+        let mut restore = Restore::new(Some(self.disk.clone()));
         let mut restored_lazy = Restore::new(None);
         for record in self.store.records(Revision::default()) {
             let value = self.store.value_of(record.revision).unwrap().unwrap();
-            let cold = (record.revision.main % 2 == 0).then(|| self.shelf.keep(value.clone()));
+            let cold = (record.revision.main % 2 == 0).then(|| self.disk.keep(value.clone()));
             restore.push(record.clone(), cold);
             let value = Value::Resident(value);
             restored_lazy.push(crate::mvcc::record::Record { value, ..record }, None);
         }
         let store = restore.finish(options);
-        assert_eq!(store.record_count(), self.twin.entries.len());
+        assert_eq!(store.record_count(), self.model.entries.len());
         self.lazy = restored_lazy.finish(options);
         assert_eq!(store.state_hash(), self.store.state_hash());
         self.store = store;
@@ -449,18 +453,18 @@ impl Run {
 
     fn check(&self) {
         for store in [&self.store, &self.lazy] {
-            assert_eq!(store.revision(), self.twin.revision);
-            assert_eq!(store.compact_revision(), self.twin.compacted);
-            assert_eq!(store.live_bytes(), self.twin.live_bytes(RECORD_OVERHEAD_BYTES));
-            let live = self.twin.live(b"", b"\0", i64::MAX).len() as u64;
+            assert_eq!(store.revision(), self.model.revision);
+            assert_eq!(store.compact_revision(), self.model.compacted);
+            assert_eq!(store.live_bytes(), self.model.live_bytes(RECORD_OVERHEAD_BYTES));
+            let live = self.model.live(b"", b"\0", i64::MAX).len() as u64;
             assert_eq!(store.key_count(), live);
-            assert!(store.record_count() >= self.twin.entries.len());
+            assert!(store.record_count() >= self.model.entries.len());
         }
         assert_eq!(self.store.state_hash(), self.lazy.state_hash());
         let listed: Vec<_> =
             self.store.records(Revision::default()).map(|record| record.revision).collect();
         let expected: Vec<_> = self
-            .twin
+            .model
             .entries
             .iter()
             .map(|entry| Revision::new(entry.kv.mod_revision, entry.sub))
@@ -475,16 +479,16 @@ proptest! {
     })]
     #[test]
     fn the_store_is_its_twin(steps in prop::collection::vec(step(), 1..60)) {
-        let mut run = Run::new();
+        let mut file = Harness::new();
         for step in &steps {
-            run.step(step);
-            run.check();
+            file.step(step);
+            file.check();
         }
-        while run.store.compact_step(1) {}
-        run.check_compaction_hashes();
-        prop_assert_eq!(run.store.record_count(), run.twin.entries.len());
-        let resident = run.store.resident_bytes();
-        let values = run.twin.entries.iter().map(|entry| Value::Resident(entry.kv.value.clone()));
+        while file.store.compact_step(1) {}
+        file.check_compaction_hashes();
+        prop_assert_eq!(file.store.record_count(), file.model.entries.len());
+        let resident = file.store.resident_bytes();
+        let values = file.model.entries.iter().map(|entry| Value::Resident(entry.kv.value.clone()));
         prop_assert!(resident <= values.map(|value| value.resident_bytes()).sum());
     }
 }

@@ -105,7 +105,7 @@ impl Queue {
         let found = if end.last { within.next_back() } else { within.next() };
         let Some(&(created, _)) = found else { return (None, false) };
         let more = within.next().is_some();
-        let twins = self.keys.range((created, KeyId::MIN)..=(created, KeyId::MAX));
-        (twins.map(|&(_, id)| id).min_by_key(|id| keys.key(*id)), more)
+        let models = self.keys.range((created, KeyId::MIN)..=(created, KeyId::MAX));
+        (models.map(|&(_, id)| id).min_by_key(|id| keys.key(*id)), more)
     }
 }

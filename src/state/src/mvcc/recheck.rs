@@ -16,29 +16,30 @@ pub struct Rechecked {
     pub next: Option<Revision>,
     /// The difference between the state hash and the hash of these records; 0 if they are
     /// undamaged.
-    pub damage: u64,
+    pub corruption: u64,
 }
 
 impl Store {
     /// Hashes up to `max_records` records from `from` on again. Values that are not in memory are
     /// skipped.
     pub fn recheck(&self, from: Revision, max_records: usize) -> Rechecked {
-        let mut damage = 0_u64;
+        let mut corruption = 0_u64;
         let next = self.step(from, i64::MAX, max_records, |record| {
-            damage = damage.wrapping_add(self.damage_of(record));
+            corruption = corruption.wrapping_add(self.corruption_of(record));
         });
-        Rechecked { next, damage }
+        Rechecked { next, corruption }
     }
 
     /// Whether the records from `from` to `last` are as they were written.
     pub fn is_intact(&self, from: Revision, last: Revision) -> bool {
         let sub = u32::try_from(from.sub.max(0)).unwrap_or(u32::MAX);
-        let place = |record: &Version| Revision::new(record.main, i64::from(record.sub));
-        let mut records = self.log.from(from.main, sub).take_while(|record| place(record) <= last);
-        records.all(|record| self.damage_of(record) == 0)
+        let location = |record: &Version| Revision::new(record.main, i64::from(record.sub));
+        let mut records =
+            self.log.from(from.main, sub).take_while(|record| location(record) <= last);
+        records.all(|record| self.corruption_of(record) == 0)
     }
 
-    fn damage_of(&self, record: &Version) -> u64 {
+    fn corruption_of(&self, record: &Version) -> u64 {
         match &record.value {
             Value::Resident(value) if self.survives(record) => {
                 self.digest(record, value).wrapping_sub(record.digest)
@@ -50,26 +51,26 @@ impl Store {
     /// The first value on disk that differs from the value that was written, although its block
     /// verifies: it was already damaged when the run was written. Reads all values on disk; for
     /// simulations and tests.
-    pub fn damaged_on_disk(&self) -> Option<Revision> {
-        let is_damaged = |record: &&Version| match &record.value {
-            Value::Cold(place) if self.survives(record) => {
-                let value = self.cold.as_ref().and_then(|cold| cold.read(*place).ok());
+    pub fn corrupt_on_disk(&self) -> Option<Revision> {
+        let is_corrupt = |record: &&Version| match &record.value {
+            Value::Cold(location) if self.survives(record) => {
+                let value = self.cold.as_ref().and_then(|cold| cold.read(*location).ok());
                 value.is_some_and(|value| self.digest(record, &value) != record.digest)
             }
             Value::Resident(_) | Value::Cold(_) => false,
         };
-        let found = self.log.from(0, 0).find(is_damaged)?;
+        let found = self.log.from(0, 0).find(is_corrupt)?;
         Some(Revision::new(found.main, i64::from(found.sub)))
     }
 
     /// Includes the result of a complete recheck in the state hash, so that other members see it.
-    pub fn set_damage(&mut self, damage: u64) {
-        self.damage = damage;
+    pub fn set_corruption(&mut self, corruption: u64) {
+        self.corruption = corruption;
     }
 
     /// Whether the last recheck found damage.
-    pub fn is_damaged(&self) -> bool {
-        self.damage != 0
+    pub fn is_corrupt(&self) -> bool {
+        self.corruption != 0
     }
 
     /// Flips a bit of a value in memory, as bad memory does. Takes the `nth` value in memory from a
@@ -104,13 +105,13 @@ mod tests {
         store.put(&request, &|_| true).expect("a put without a lease");
     }
 
-    fn damage(store: &Store) -> u64 {
-        let (mut next, mut damage) = (Some(Revision::default()), 0_u64);
+    fn corruption(store: &Store) -> u64 {
+        let (mut next, mut corruption) = (Some(Revision::default()), 0_u64);
         while let Some(from) = next {
             let step = store.recheck(from, 2);
-            (next, damage) = (step.next, damage.wrapping_add(step.damage));
+            (next, corruption) = (step.next, corruption.wrapping_add(step.corruption));
         }
-        damage
+        corruption
     }
 
     #[test]
@@ -119,16 +120,16 @@ mod tests {
         assert_eq!(store.flip_bit(0, 3), None);
         ["a", "b", "c", "d", "e"].into_iter().for_each(|key| put(&mut store, key, "some value"));
         let before = store.state_hash();
-        assert_eq!(damage(&store), 0);
+        assert_eq!(corruption(&store), 0);
         let at = store.flip_bit(0, 7).expect("there are values");
         assert_eq!(at, Revision::new(4, 0));
         assert_eq!(store.value_at(b"c", 4).expect("it is there").value, "rome value");
         assert_eq!(store.state_hash(), before);
-        let found = damage(&store);
+        let found = corruption(&store);
         assert_ne!(found, 0);
-        assert_eq!(store.damaged_on_disk(), None, "nothing is on a disk");
-        store.set_damage(found);
-        assert!(store.is_damaged());
+        assert_eq!(store.corrupt_on_disk(), None, "nothing is on a disk");
+        store.set_corruption(found);
+        assert!(store.is_corrupt());
         assert_ne!(store.state_hash(), before);
     }
 
@@ -140,7 +141,7 @@ mod tests {
         let at = store.flip_bit(0, 0).expect("there is a value");
         assert_ne!(store.hash_kv(0), before);
         let crc = crc32c::crc32c(b"some value");
-        assert!(store.relocate(at, Location { run: 1, offset: 0, len: 10, crc }));
+        assert!(store.relocate(at, Location { file: 1, offset: 0, len: 10, crc }));
         assert_eq!(store.hash_kv(0), before);
     }
 
@@ -156,8 +157,8 @@ mod tests {
         let records: Vec<_> = store.records(Revision::default()).collect();
         let again = Store::restore(records.into_iter(), restored);
         assert_ne!(again.state_hash(), store.state_hash());
-        store.set_damage(damage(&store));
+        store.set_corruption(corruption(&store));
         assert_eq!(again.state_hash(), store.state_hash());
-        assert_eq!(damage(&again), 0);
+        assert_eq!(corruption(&again), 0);
     }
 }

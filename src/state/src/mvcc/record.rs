@@ -7,7 +7,7 @@ use detcd_proto::error::Result;
 /// The position on disk of a value that is not in memory: a byte range in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Location {
-    pub run: u64,
+    pub file: u64,
     pub offset: u64,
     pub len: u32,
     /// The CRC-32C of the value as it is on disk, so that HashKV need not read it. (The copy in

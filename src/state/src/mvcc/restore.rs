@@ -3,7 +3,7 @@
 
 use crate::mvcc::digest::of_record;
 use crate::mvcc::hash_cursor::CompactionHashes;
-use crate::mvcc::index::finger::Finger;
+use crate::mvcc::index::cursor::Cursor;
 use crate::mvcc::key_index::Mark;
 use crate::mvcc::log::Version;
 use crate::mvcc::numbers::Numbers;
@@ -29,7 +29,7 @@ pub struct Restored {
 
 /// A record to restore. It borrows key and value, because most of them are only looked at.
 #[derive(Clone, Copy, Debug)]
-pub struct Lent<'a> {
+pub struct BorrowedRecord<'a> {
     pub revision: Revision,
     pub tombstone: bool,
     pub key: &'a [u8],
@@ -39,7 +39,7 @@ pub struct Lent<'a> {
     pub value: &'a [u8],
 }
 
-impl Lent<'_> {
+impl BorrowedRecord<'_> {
     /// The record's part of the state hash. Long to compute if the value is large, so the caller
     /// may do it on another thread.
     pub fn digest(&self) -> u64 {
@@ -48,7 +48,7 @@ impl Lent<'_> {
     }
 
     fn numbers(&self) -> Numbers {
-        let Lent { create_revision, version, lease, .. } = *self;
+        let BorrowedRecord { create_revision, version, lease, .. } = *self;
         if self.tombstone {
             Numbers::default()
         } else {
@@ -71,14 +71,14 @@ fn small(sub: i64) -> u32 {
 /// Builds a store from records in ascending order of revision.
 pub struct Restore {
     store: Store,
-    finger: Finger,
+    cursor: Cursor,
 }
 
 impl Restore {
     pub fn new(cold: Option<SharedColdValues>) -> Restore {
         let mut store = Store::new();
         store.cold = cold;
-        Restore { store, finger: Finger::default() }
+        Restore { store, cursor: Cursor::default() }
     }
 
     /// Adds the next record, with its value in memory or on disk.
@@ -86,12 +86,13 @@ impl Restore {
         let value = self.store.value(&record.value).expect("a restored value can be read");
         let Record { revision, tombstone, create_revision, version, lease, .. } = record;
         let (key, value) = (&record.key[..], &value[..]);
-        let lent = Lent { revision, tombstone, key, create_revision, version, lease, value };
+        let lent =
+            BorrowedRecord { revision, tombstone, key, create_revision, version, lease, value };
         self.take(lent, lent.digest(), location);
     }
 
     /// Adds the next record, with its digest. With a location, the value stays on disk.
-    pub fn take(&mut self, record: Lent, digest: u64, location: Option<Location>) {
+    pub fn take(&mut self, record: BorrowedRecord, digest: u64, location: Option<Location>) {
         let store = &mut self.store;
         let main = record.revision.main;
         assert!(main >= store.revision, "record {main} after revision {}", store.revision);
@@ -101,7 +102,7 @@ impl Restore {
         }
         let sub = small(record.revision.sub);
         let mark = Mark { main, sub, tombstone: record.tombstone };
-        let id = match store.index.find_near(&mut self.finger, &store.keys, record.key) {
+        let id = match store.index.find_near(&mut self.cursor, &store.keys, record.key) {
             Ok(id) => {
                 let newest = store.keys.entry(id).newest();
                 if newest.tombstone && !record.tombstone {
@@ -112,22 +113,22 @@ impl Restore {
                 }
                 if !newest.tombstone {
                     let sum = store.sum(store.record(newest));
-                    store.doom(main, sum);
+                    store.count_garbage(main, sum);
                 }
                 store.keys.entry_mut(id).push(mark);
                 id
             }
-            Err(place) => {
+            Err(at) => {
                 let id = store.keys.add(record.key, mark);
                 let entry = (id, !record.tombstone);
-                store.index.insert_near(&mut self.finger, &store.keys, place, entry);
+                store.index.insert_near(&mut self.cursor, &store.keys, at, entry);
                 id
             }
         };
         assert!(record.tombstone || record.version > 0, "a put has a version: {record:?}");
         let value = match location {
             _ if record.tombstone => Value::Resident(Bytes::new()),
-            Some(place) => Value::Cold(place),
+            Some(at) => Value::Cold(at),
             None => Value::Resident(owned(record.value)),
         };
         store.enter(Version::new((main, sub), id, value, digest), record.numbers());

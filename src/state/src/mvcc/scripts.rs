@@ -251,10 +251,12 @@ fn execute(store: &mut Store, quiet: &mut bool, out: &mut String, command: &str)
     let mut words = Words(command.split_whitespace().peekable());
     let name = words.next();
     if name == "txn" {
-        let (changed, answer) =
+        let (changed, response) =
             store.write_whole(Transaction::new(txn(&mut words)), &lease_exists)?;
-        let Response::ResponseTxn(answer) = answer else { panic!("answered with {answer:?}") };
-        show_txn(out, "", &answer);
+        let Response::ResponseTxn(response) = response else {
+            panic!("answered with {response:?}")
+        };
+        show_txn(out, "", &response);
         changes(out, store, *quiet, &changed);
         return Ok(());
     }
@@ -262,22 +264,22 @@ fn execute(store: &mut Store, quiet: &mut bool, out: &mut String, command: &str)
     let first = words.first().and_then(|word| word.parse::<i64>().ok());
     match name {
         "put" => {
-            let Written { changes: changed, mut answer, .. } =
+            let Written { changes: changed, mut response, .. } =
                 store.put(&put(&words), &lease_exists)?;
             changes(out, store, *quiet, &changed);
-            answer.read_on(store, &mut 10)?;
-            let Response::ResponsePut(answer) = answer.finish() else { panic!("not of a put") };
-            if let Some(prev) = answer.prev_kv {
+            response.read_on(store, &mut 10)?;
+            let Response::ResponsePut(response) = response.finish() else { panic!("not of a put") };
+            if let Some(prev) = response.prev_kv {
                 writeln!(out, "prev_kv {}", show(&prev)).unwrap();
             }
         }
         "del" => {
             let deletion = Transaction::deletion(delete(&words));
-            let (changed, answer) = store.write_whole(deletion, &lease_exists)?;
-            let Response::ResponseDeleteRange(answer) = answer else { panic!("{answer:?}") };
-            writeln!(out, "deleted {}", answer.deleted).unwrap();
+            let (changed, response) = store.write_whole(deletion, &lease_exists)?;
+            let Response::ResponseDeleteRange(response) = response else { panic!("{response:?}") };
+            writeln!(out, "deleted {}", response.deleted).unwrap();
             changes(out, store, *quiet, &changed);
-            for prev in answer.prev_kvs {
+            for prev in response.prev_kvs {
                 writeln!(out, "prev_kv {}", show(&prev)).unwrap();
             }
         }

@@ -14,14 +14,14 @@ pub(super) enum SortKey {
 pub(super) struct Picked {
     key: SortKey,
     /// The position in key order. Records with equal sort keys are returned in key order.
-    place: u64,
+    position: u64,
     pub(super) revision: (i64, u32),
 }
 
 impl Picked {
     /// A record that is the whole answer.
     pub(super) fn alone(revision: (i64, u32)) -> Picked {
-        Picked { key: SortKey::Number(0), place: 0, revision }
+        Picked { key: SortKey::Number(0), position: 0, revision }
     }
 }
 
@@ -45,7 +45,7 @@ impl Best {
     }
 
     pub(super) fn offer(&mut self, key: SortKey, revision: (i64, u32)) {
-        self.kept.push(Picked { key, place: self.offered, revision });
+        self.kept.push(Picked { key, position: self.offered, revision });
         self.offered += 1;
         // Drop records only at twice the limit, so that the total work is linear in the number
         // offered.
@@ -75,5 +75,5 @@ impl Best {
 
 fn order(a: &Picked, b: &Picked, descending: bool) -> Ordering {
     let by_key = if descending { b.key.cmp(&a.key) } else { a.key.cmp(&b.key) };
-    by_key.then(a.place.cmp(&b.place))
+    by_key.then(a.position.cmp(&b.position))
 }

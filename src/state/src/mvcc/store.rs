@@ -11,7 +11,7 @@ use crate::mvcc::pins::Pins;
 use crate::mvcc::queue::Queues;
 use crate::mvcc::record::{ColdValues, Swept, Value};
 use crate::mvcc::revision::Point;
-use crate::mvcc::sums::{KilledTotals, Sum};
+use crate::mvcc::sums::{GarbageTotals, Sum};
 use bytes::Bytes;
 use detcd_proto::error::Result;
 use detcd_proto::mvccpb::KeyValue;
@@ -61,7 +61,7 @@ pub struct Store {
     pub(super) added: Sum,
     /// The sum of all records that compaction has killed, physically removed or not.
     pub(super) killed: Sum,
-    pub(super) killed_totals: KilledTotals,
+    pub(super) garbage_totals: GarbageTotals,
     pub(super) compaction_hashes: CompactionHashes,
     pub(super) cold: Option<SharedColdValues>,
     pub(super) resident_bytes: u64,
@@ -69,7 +69,7 @@ pub struct Store {
     pub(super) swept_out: Vec<Swept>,
     /// The result of the last recheck: the difference between the hash of the records in memory and
     /// the hash that they should have.
-    pub(super) damage: u64,
+    pub(super) corruption: u64,
 }
 
 impl std::fmt::Debug for Store {
@@ -108,12 +108,12 @@ impl Store {
             sweep_next: Point { main: 0, sub: 0 },
             added: Sum::default(),
             killed: Sum::default(),
-            killed_totals: KilledTotals::default(),
+            garbage_totals: GarbageTotals::default(),
             compaction_hashes: CompactionHashes::default(),
             cold: None,
             resident_bytes: 0,
             swept_out: Vec::new(),
-            damage: 0,
+            corruption: 0,
         }
     }
 
@@ -159,7 +159,7 @@ impl Store {
     /// independent of their order, with the revision and the compact revision.
     pub fn state_hash(&self) -> u64 {
         let mut digest = Digest::new();
-        digest.word(self.live().hash.wrapping_add(self.damage));
+        digest.word(self.live().hash.wrapping_add(self.corruption));
         digest.word(self.revision as u64);
         digest.word(self.compacted as u64);
         digest.finish()
@@ -301,7 +301,7 @@ impl Store {
                     create_revision = before.create_revision;
                     version = before.version + 1;
                     let sum = self.sum(record);
-                    self.doom(main, sum);
+                    self.count_garbage(main, sum);
                 }
                 self.keys.entry_mut(id).push(mark);
                 id
@@ -325,7 +325,7 @@ impl Store {
         assert!(!ended.tombstone(), "a delete at {main}.{sub} of a key that is deleted");
         let (prev, prev_is_cold) = self.ended(ended);
         let (sum, created) = (self.sum(ended), self.log.numbers(ended).create_revision);
-        self.doom(main, sum);
+        self.count_garbage(main, sum);
         let mark = Mark { main, sub, tombstone: true };
         self.keys.entry_mut(id).push(mark);
         self.index.set_live(&self.keys, id, false);
@@ -347,7 +347,7 @@ impl Store {
         let sum = self.sum(&record);
         self.added.add(sum);
         if numbers.version == 0 {
-            self.doom_tombstone(record.main, sum);
+            self.count_tombstone(record.main, sum);
         }
         self.log.push(record, numbers);
     }
@@ -365,9 +365,9 @@ impl Store {
     }
 
     /// Notes that a compaction later than `main` kills a tombstone of `main` with this sum.
-    fn doom_tombstone(&mut self, main: i64, sum: Sum) {
-        self.doom(main, sum);
-        self.killed_totals.at(main).spared.add(sum);
+    fn count_tombstone(&mut self, main: i64, sum: Sum) {
+        self.count_garbage(main, sum);
+        self.garbage_totals.at(main).spared.add(sum);
     }
 
     /// The transaction `main` puts a key whose newest mark is a tombstone. If it deleted the key
@@ -375,12 +375,12 @@ impl Store {
     pub(super) fn spare_no_more(&mut self, main: i64, tombstone: Mark) {
         if tombstone.main == main {
             let sum = self.sum(self.record(tombstone));
-            self.killed_totals.at(main).spared.sub(sum);
+            self.garbage_totals.at(main).spared.sub(sum);
         }
     }
 
     /// Notes that a compaction at `main` or later kills a record with this sum.
-    pub(super) fn doom(&mut self, main: i64, sum: Sum) {
-        self.killed_totals.at(main).sum.add(sum);
+    pub(super) fn count_garbage(&mut self, main: i64, sum: Sum) {
+        self.garbage_totals.at(main).sum.add(sum);
     }
 }

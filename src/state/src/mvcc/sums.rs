@@ -23,7 +23,7 @@ impl Sum {
 
 /// The sum of all records that a compaction at `main` or later kills, since the store began.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct KilledTotal {
+pub(super) struct GarbageTotal {
     main: i64,
     pub(super) sum: Sum,
     /// The part of it that a compaction exactly at `main` spares: the tombstones of this revision.
@@ -39,19 +39,19 @@ const PIECE_TOTALS: usize = if cfg!(test) { 3 } else { 1024 };
 ///
 /// Invariant: the totals ascend by `main`, and no piece is empty.
 #[derive(Default)]
-pub(super) struct KilledTotals {
-    pieces: VecDeque<Vec<KilledTotal>>,
+pub(super) struct GarbageTotals {
+    pieces: VecDeque<Vec<GarbageTotal>>,
     /// The sum before the first total.
     before: Sum,
 }
 
-impl KilledTotals {
+impl GarbageTotals {
     /// The total of `main`, which must be the newest revision.
-    pub(super) fn at(&mut self, main: i64) -> &mut KilledTotal {
+    pub(super) fn at(&mut self, main: i64) -> &mut GarbageTotal {
         let last = self.pieces.back().and_then(|piece| piece.last());
         if last.is_none_or(|last| last.main != main) {
             let sum = last.map_or(self.before, |last| last.sum);
-            let total = KilledTotal { main, sum, spared: Sum::default() };
+            let total = GarbageTotal { main, sum, spared: Sum::default() };
             match self.pieces.back_mut().filter(|piece| piece.len() < PIECE_TOTALS) {
                 Some(piece) => piece.push(total),
                 None => self.pieces.push_back(vec![total]),

@@ -33,9 +33,9 @@ fn delete(store: &mut Store, key: &'static str) {
 
 /// Applies a transaction at once. Returns whether its compares held.
 fn apply(store: &mut Store, request: &TxnRequest) -> Result<bool> {
-    let (_, answer) = store.write_whole(Transaction::new(request.clone()), &|_| true)?;
-    let Response::ResponseTxn(answer) = answer else { panic!("answered with {answer:?}") };
-    Ok(answer.succeeded)
+    let (_, response) = store.write_whole(Transaction::new(request.clone()), &|_| true)?;
+    let Response::ResponseTxn(response) = response else { panic!("answered with {response:?}") };
+    Ok(response.succeeded)
 }
 
 #[test]
@@ -126,14 +126,14 @@ fn a_limit_without_an_order_cuts_by_key_before_the_sort() {
 
 /// A disk on which some values can be made unreadable.
 #[derive(Default)]
-struct Shelf {
+struct TestDisk {
     values: Mutex<Vec<Bytes>>,
-    damaged: AtomicBool,
+    corrupt: AtomicBool,
 }
 
-impl ColdValues for Shelf {
+impl ColdValues for TestDisk {
     fn read(&self, location: Location) -> Result<Bytes> {
-        if self.damaged.load(Ordering::Relaxed) {
+        if self.corrupt.load(Ordering::Relaxed) {
             return Err(Error::Unreadable);
         }
         Ok(self.values.lock().unwrap()[location.offset as usize].clone())
@@ -141,15 +141,15 @@ impl ColdValues for Shelf {
 }
 
 /// A store whose value at revision 2, of key "a", is on disk.
-fn store_with_a_cold_value() -> (Store, Arc<Shelf>) {
-    let shelf = Arc::new(Shelf::default());
+fn store_with_a_cold_value() -> (Store, Arc<TestDisk>) {
+    let disk = Arc::new(TestDisk::default());
     let mut store = Store::new();
-    store.set_cold(shelf.clone());
+    store.set_cold(disk.clone());
     store.put(&put("a", "old"), &|_| false).unwrap();
-    shelf.values.lock().unwrap().push(Bytes::from("old"));
-    let place = Location { run: 1, offset: 0, len: 3, crc: crc32c::crc32c(b"old") };
-    assert!(store.relocate(Revision::new(2, 0), place));
-    (store, shelf)
+    disk.values.lock().unwrap().push(Bytes::from("old"));
+    let location = Location { file: 1, offset: 0, len: 3, crc: crc32c::crc32c(b"old") };
+    assert!(store.relocate(Revision::new(2, 0), location));
+    (store, disk)
 }
 
 fn put(key: &'static str, value: &'static str) -> PutRequest {
@@ -164,8 +164,8 @@ fn op(request: Request) -> RequestOp {
 #[test]
 fn a_damaged_value_decides_nothing_and_only_the_answer_waits() {
     let (mut whole, _) = store_with_a_cold_value();
-    let (mut damaged, shelf) = store_with_a_cold_value();
-    shelf.damaged.store(true, Ordering::Relaxed);
+    let (mut corrupt, disk) = store_with_a_cold_value();
+    disk.corrupt.store(true, Ordering::Relaxed);
     let with_prev = PutRequest { prev_kv: true, ..put("a", "new") };
     let range = RangeRequest { key: "a".into(), revision: 2, ..RangeRequest::default() };
     let txn = TxnRequest {
@@ -175,33 +175,33 @@ fn a_damaged_value_decides_nothing_and_only_the_answer_waits() {
         ],
         ..TxnRequest::default()
     };
-    let mut answers = Vec::new();
-    for store in [&mut whole, &mut damaged] {
-        answers.push(store.put(&with_prev, &|_| false).unwrap().answer);
+    let mut responses = Vec::new();
+    for store in [&mut whole, &mut corrupt] {
+        responses.push(store.put(&with_prev, &|_| false).unwrap().response);
         let mut txn = Transaction::new(txn.clone());
         let written = store.write_on(&mut txn, &|_| false, &mut 10).unwrap();
-        answers.push(written.expect("it is short").answer);
+        responses.push(written.expect("it is short").response);
     }
-    assert_eq!(whole.revision(), damaged.revision());
-    assert_eq!(whole.state_hash(), damaged.state_hash());
-    assert_eq!(damaged.range(&range), Err(Error::Unreadable));
-    assert!(damaged.history(2, 10, 1000).is_err(), "the first revision can't be read");
-    let mut late = answers.split_off(2);
-    for answer in &mut late {
-        assert_eq!(answer.read_on(&damaged, &mut 10), Err(Error::Unreadable));
+    assert_eq!(whole.revision(), corrupt.revision());
+    assert_eq!(whole.state_hash(), corrupt.state_hash());
+    assert_eq!(corrupt.range(&range), Err(Error::Unreadable));
+    assert!(corrupt.history(2, 10, 1000).is_err(), "the first revision can't be read");
+    let mut late = responses.split_off(2);
+    for response in &mut late {
+        assert_eq!(response.read_on(&corrupt, &mut 10), Err(Error::Unreadable));
     }
-    shelf.damaged.store(false, Ordering::Relaxed);
-    for (mut answer, mut late) in answers.into_iter().zip(late) {
-        assert_eq!(answer.read_on(&whole, &mut 10), Ok(true));
-        assert_eq!(late.read_on(&damaged, &mut 10), Ok(true));
-        assert_eq!(answer.finish(), late.finish());
+    disk.corrupt.store(false, Ordering::Relaxed);
+    for (mut response, mut late) in responses.into_iter().zip(late) {
+        assert_eq!(response.read_on(&whole, &mut 10), Ok(true));
+        assert_eq!(late.read_on(&corrupt, &mut 10), Ok(true));
+        assert_eq!(response.finish(), late.finish());
     }
 }
 
 #[test]
 fn what_depends_on_a_damaged_value_waits_and_writes_nothing() {
-    let (mut store, shelf) = store_with_a_cold_value();
-    shelf.damaged.store(true, Ordering::Relaxed);
+    let (mut store, disk) = store_with_a_cold_value();
+    disk.corrupt.store(true, Ordering::Relaxed);
     let hash = store.state_hash();
     let keeps = PutRequest { ignore_value: true, lease: 1, ..put("a", "") };
     assert_eq!(store.put(&keeps, &|_| true).unwrap_err(), Error::Unreadable);

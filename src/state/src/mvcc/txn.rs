@@ -4,7 +4,6 @@
 //! So it is executed in bounded steps; between them, readers see the revision before it. Its ranges
 //! are read afterwards, and only by the member that the client asked (`answer`).
 
-use crate::mvcc::answer::{Answer, Part};
 use crate::mvcc::change::Change;
 use crate::mvcc::compare::{Compares, side};
 use crate::mvcc::index::Walk;
@@ -12,6 +11,7 @@ use crate::mvcc::key_index::KeyId;
 use crate::mvcc::log::Version;
 use crate::mvcc::owned::owned;
 use crate::mvcc::range::point_named;
+use crate::mvcc::response::{Part, PendingResponse};
 use crate::mvcc::revision::KeyRange;
 use crate::mvcc::store::Store;
 use bytes::Bytes;
@@ -33,7 +33,7 @@ pub struct Written {
     pub changes: Arc<Vec<Change>>,
     /// One of the changes attaches a key to a lease or detaches it from one.
     pub concerns_leases: bool,
-    pub answer: Answer,
+    pub response: PendingResponse,
 }
 
 /// A write that is executed in steps.
@@ -165,9 +165,9 @@ impl Store {
         lease_exists: LeaseExists,
     ) -> Result<(Arc<Vec<Change>>, Response)> {
         let written = self.write_on(&mut transaction, lease_exists, &mut usize::MAX.clone())?;
-        let Written { changes, mut answer, .. } = written.expect("there is no bound");
-        answer.read_on(self, &mut usize::MAX.clone())?;
-        Ok((changes, answer.finish()))
+        let Written { changes, mut response, .. } = written.expect("there is no bound");
+        response.read_on(self, &mut usize::MAX.clone())?;
+        Ok((changes, response.finish()))
     }
 
     /// Ends a write: its revision becomes the revision of the store.
@@ -175,8 +175,8 @@ impl Store {
         self.revision += i64::from(self.unfinished > 0);
         self.unfinished = 0;
         let changes = Arc::new(changes);
-        let answer = Answer::new(self.revision, parts, Arc::clone(&changes));
-        Written { changes, concerns_leases: std::mem::take(&mut self.concerns_leases), answer }
+        let response = PendingResponse::new(self.revision, parts, Arc::clone(&changes));
+        Written { changes, concerns_leases: std::mem::take(&mut self.concerns_leases), response }
     }
 
     /// Executes a step, or a part of it. Returns None if the step is not complete. The caller makes
@@ -243,8 +243,8 @@ impl Store {
     }
 
     fn delete(&mut self, id: KeyId, changes: &mut Vec<Change>) {
-        let place = self.next();
-        let change = self.write_delete(place, id);
+        let revision = self.next();
+        let change = self.write_delete(revision, id);
         self.concerns_leases |= change.prev_lease() != 0;
         changes.push(change);
     }
@@ -269,8 +269,8 @@ impl Store {
             }
         }
         let value = value.unwrap_or_else(|| owned(&request.value));
-        let place = self.next();
-        let change = self.write_put(place, &request.key, value, lease);
+        let at = self.next();
+        let change = self.write_put(at, &request.key, value, lease);
         self.concerns_leases |= change.prev_lease() != lease;
         changes.push(change);
         let (revision, change) = (self.tip().revision(), changes.len() - 1);

@@ -84,9 +84,9 @@ impl Hub {
     fn take_step(&mut self, from: i64, last: i64) -> Vec<Slot> {
         let within = self.behind.range((from, 0)..=(last, Slot::MAX));
         let taken: Vec<(i64, Slot)> = within.take(STEP_WATCHERS_MAX).copied().collect();
-        for place in &taken {
-            self.behind.remove(place);
-            let watcher = self.watchers[place.1 as usize].as_mut().expect("a watcher behind");
+        for position in &taken {
+            self.behind.remove(position);
+            let watcher = self.watchers[position.1 as usize].as_mut().expect("a watcher behind");
             watcher.in_step = true;
         }
         taken.into_iter().map(|(_, slot)| slot).collect()

@@ -9,7 +9,7 @@ use super::ranges::{KeyRange, RangeIndex, Slot};
 use super::stream::{PROGRESS_IN_LINE_MAX, Stream, Turn};
 use super::watcher::{Item, State, Watcher};
 use crate::auth::identity::Identity;
-use crate::auth::users::Access;
+use crate::auth::users::AuthStore;
 use crate::mix::mix;
 use crate::mvcc::change::Change;
 use detcd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
@@ -258,13 +258,13 @@ impl Hub {
 
     /// Permissions have changed: ends the watchers whose owners may no longer read their keys.
     /// Events that still wait for them are not sent.
-    pub fn judge_all(&mut self, access: &Access) {
+    pub fn authorize_all(&mut self, auth: &AuthStore) {
         let refused = |watcher: &Watcher| {
-            let judged = match &watcher.owner {
-                Some(owner) => owner.may_read(access),
-                None => access.is_user(&Identity::Anonymous),
+            let authorized = match &watcher.owner {
+                Some(owner) => owner.may_read(auth),
+                None => auth.is_user(&Identity::Anonymous),
             };
-            Some((StreamId(watcher.stream), watcher.id, refusal(&judged.err()?)))
+            Some((StreamId(watcher.stream), watcher.id, refusal(&authorized.err()?)))
         };
         let refused: Vec<_> = self.watchers.iter().flatten().filter_map(refused).collect();
         for (id, watch_id, reason) in refused {
@@ -578,9 +578,9 @@ impl Hub {
     /// Once half of a full queue is empty, the parked watchers of the stream continue from history.
     fn unpark(&mut self, id: StreamId) {
         let stream = self.streams[id.0 as usize].as_mut().expect("the stream is open");
-        let has_room = stream.queued <= self.options.queue_items / 2
+        let has_space = stream.queued <= self.options.queue_items / 2
             && stream.queued_bytes <= self.options.queue_bytes / 2;
-        if stream.parked.is_empty() || !has_room {
+        if stream.parked.is_empty() || !has_space {
             return;
         }
         for slot in stream.parked.drain(..) {

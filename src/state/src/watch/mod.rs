@@ -36,4 +36,4 @@ mod golden;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
-mod twin;
+mod reference_model;

@@ -1,7 +1,7 @@
 //! Who a watcher belongs to, and which keys they have asked for.
 
 use crate::auth::identity::Identity;
-use crate::auth::users::Access;
+use crate::auth::users::AuthStore;
 use bytes::Bytes;
 use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::WatchCreateRequest;
@@ -17,16 +17,16 @@ pub struct Owner {
 impl Owner {
     /// # Errors
     /// When `who` may not read these keys, or has signed in before the last change of permissions.
-    pub fn of(who: &Identity, request: &WatchCreateRequest, access: &Access) -> Result<Owner> {
+    pub fn of(who: &Identity, request: &WatchCreateRequest, auth: &AuthStore) -> Result<Owner> {
         // As in etcd, a watcher without a key begins with the first one.
         let first = Bytes::from_static(&[0]);
         let key = if request.key.is_empty() { first } else { request.key.clone() };
-        access.may_read(who, &key, &request.range_end)?;
+        auth.may_read(who, &key, &request.range_end)?;
         Ok(Owner { who: who.for_long(), key, range_end: request.range_end.clone() })
     }
 
-    pub fn may_read(&self, access: &Access) -> Result<()> {
-        access.may_read(&self.who, &self.key, &self.range_end)
+    pub fn may_read(&self, auth: &AuthStore) -> Result<()> {
+        auth.may_read(&self.who, &self.key, &self.range_end)
     }
 }
 

@@ -94,8 +94,8 @@ impl RangeIndex {
 }
 
 fn remove_slot(slots: &mut Vec<Slot>, slot: Slot) {
-    let place = slots.iter().position(|&s| s == slot).expect("the watcher is in its group");
-    slots.swap_remove(place);
+    let position = slots.iter().position(|&s| s == slot).expect("the watcher is in its group");
+    slots.swap_remove(position);
 }
 
 type NodeId = u32;
@@ -350,14 +350,14 @@ mod tests {
             steps in prop::collection::vec((small_key(), small_key(), 0..4usize), 1..60)
         ) {
             let mut index = RangeIndex::default();
-            let mut twin: Vec<(KeyRange, Slot)> = Vec::new();
+            let mut model: Vec<(KeyRange, Slot)> = Vec::new();
             for (n, (key, end, kind)) in steps.into_iter().enumerate() {
-                if kind == 0 && !twin.is_empty() {
-                    let (range, slot) = twin.swap_remove(n * 7 % twin.len());
+                if kind == 0 && !model.is_empty() {
+                    let (range, slot) = model.swap_remove(n * 7 % model.len());
                     index.remove(&range, slot);
                 } else if let Some(range) = KeyRange::of_request(&key, &end) {
                     index.insert(&range, n as Slot);
-                    twin.push((range, n as Slot));
+                    model.push((range, n as Slot));
                 }
                 if index.tree.root != NIL {
                     index.tree.check(index.tree.root);
@@ -365,7 +365,7 @@ mod tests {
                 let mut hits = Vec::new();
                 index.for_key(&key, &mut |slots| hits.extend_from_slice(slots));
                 hits.sort_unstable();
-                let mut expected: Vec<Slot> = twin.iter()
+                let mut expected: Vec<Slot> = model.iter()
                     .filter(|(range, _)| range.contains(&key)).map(|&(_, slot)| slot).collect();
                 expected.sort_unstable();
                 prop_assert_eq!(hits, expected);

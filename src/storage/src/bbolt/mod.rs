@@ -56,15 +56,15 @@ pub enum BboltError {
         promised: u64,
     },
     /// A page is invalid.
-    Damaged {
+    Corrupt {
         page: u64,
         what: String,
     },
 }
 
 impl BboltError {
-    fn damaged(page: u64, what: impl Into<String>) -> BboltError {
-        BboltError::Damaged { page, what: what.into() }
+    fn corrupt(page: u64, what: impl Into<String>) -> BboltError {
+        BboltError::Corrupt { page, what: what.into() }
     }
 }
 
@@ -82,7 +82,7 @@ impl fmt::Display for BboltError {
             BboltError::Truncated { bytes, promised } => {
                 write!(f, "it is truncated: {bytes} bytes of a database of {promised}")
             }
-            BboltError::Damaged { page, what } => write!(f, "page {page} is damaged: {what}"),
+            BboltError::Corrupt { page, what } => write!(f, "page {page} is damaged: {what}"),
         }
     }
 }

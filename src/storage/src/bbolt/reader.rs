@@ -65,11 +65,11 @@ impl Database {
         for element in self.elements(&root) {
             let element = element?;
             if !element.is_bucket {
-                return Err(BboltError::damaged(element.page, "an item stands among the buckets"));
+                return Err(BboltError::corrupt(element.page, "an item stands among the buckets"));
             }
             let value = element.value;
             if value.len() < BUCKET_BYTES {
-                return Err(BboltError::damaged(element.page, "a bucket's header is cut off"));
+                return Err(BboltError::corrupt(element.page, "a bucket's header is cut off"));
             }
             let root = u64_at(&value, 0);
             let inline = (root == 0).then(|| value.slice(BUCKET_BYTES..));
@@ -83,7 +83,7 @@ impl Database {
         self.elements(bucket).map(|element| {
             let element = element?;
             if element.is_bucket {
-                return Err(BboltError::damaged(element.page, "a bucket stands among the items"));
+                return Err(BboltError::corrupt(element.page, "a bucket stands among the items"));
             }
             Ok((element.key, element.value))
         })
@@ -102,16 +102,16 @@ impl Database {
         let page_bytes = self.meta.page_bytes;
         if id < 2 || id >= self.meta.pages {
             let what = format!("it is pointed at, and pages are 2 to {}", self.meta.pages - 1);
-            return Err(BboltError::damaged(id, what));
+            return Err(BboltError::corrupt(id, what));
         }
         let mut header = [0; PAGE_HEADER_BYTES];
         self.file.read_at(id * page_bytes, &mut header)?;
         let (found, overflow) = (u64_at(&header, 0), u64::from(u32_at(&header, 12)));
         if found != id {
-            return Err(BboltError::damaged(id, format!("its header is that of page {found}")));
+            return Err(BboltError::corrupt(id, format!("its header is that of page {found}")));
         }
         if overflow >= self.meta.pages - id {
-            return Err(BboltError::damaged(id, "it reaches beyond the last page"));
+            return Err(BboltError::corrupt(id, "it reaches beyond the last page"));
         }
         let length = usize::try_from((overflow + 1) * page_bytes).expect("a page fits memory");
         let mut bytes = BytesMut::zeroed(length);
@@ -196,7 +196,7 @@ struct Element {
 impl Page {
     fn parse(id: u64, bytes: Bytes) -> Result<Page, BboltError> {
         if bytes.len() < PAGE_HEADER_BYTES {
-            return Err(BboltError::damaged(id, "an inline page is cut off"));
+            return Err(BboltError::corrupt(id, "an inline page is cut off"));
         }
         let (flags, count) = (u16_at(&bytes, 8), usize::from(u16_at(&bytes, 10)));
         let is_leaf = match flags {
@@ -204,14 +204,14 @@ impl Page {
             BRANCH => false,
             _ => {
                 let what = format!("it has flags {flags:#x} and is neither a branch nor a leaf");
-                return Err(BboltError::damaged(id, what));
+                return Err(BboltError::corrupt(id, what));
             }
         };
         if PAGE_HEADER_BYTES + count * ITEM_BYTES > bytes.len() {
-            return Err(BboltError::damaged(id, format!("it is too short for {count} items")));
+            return Err(BboltError::corrupt(id, format!("it is too short for {count} items")));
         }
         if !is_leaf && count == 0 {
-            return Err(BboltError::damaged(id, "a branch without a child"));
+            return Err(BboltError::corrupt(id, "a branch without a child"));
         }
         Ok(Page { id, bytes, is_leaf, count })
     }
@@ -237,7 +237,7 @@ impl Page {
     fn slice(&self, start: usize, length: usize) -> Result<Bytes, BboltError> {
         match start.checked_add(length) {
             Some(end) if end <= self.bytes.len() => Ok(self.bytes.slice(start..end)),
-            _ => Err(BboltError::damaged(self.id, "an item reaches beyond its page")),
+            _ => Err(BboltError::corrupt(self.id, "an item reaches beyond its page")),
         }
     }
 }
@@ -267,7 +267,7 @@ impl Elements<'_> {
             Some(Start::Inline(bytes)) => {
                 let page = Page::parse(0, bytes)?;
                 if !page.is_leaf {
-                    return Err(BboltError::damaged(0, "an inline page is no leaf"));
+                    return Err(BboltError::corrupt(0, "an inline page is no leaf"));
                 }
                 self.stack.push((page, 0));
             }
@@ -293,7 +293,7 @@ impl Elements<'_> {
     fn descend(&mut self, id: u64) -> Result<(), BboltError> {
         self.visited += 1;
         if self.stack.len() >= DEPTH_MAX || self.visited > self.database.meta.pages {
-            return Err(BboltError::damaged(id, "the tree leads round in circles"));
+            return Err(BboltError::corrupt(id, "the tree leads round in circles"));
         }
         self.stack.push((self.database.page(id)?, 0));
         Ok(())
@@ -301,7 +301,7 @@ impl Elements<'_> {
 
     fn in_order(&mut self, element: Element) -> Result<Element, BboltError> {
         if self.last.as_ref().is_some_and(|last| *last >= element.key) {
-            return Err(BboltError::damaged(element.page, "its keys do not ascend"));
+            return Err(BboltError::corrupt(element.page, "its keys do not ascend"));
         }
         self.last = Some(element.key.clone());
         Ok(element)

@@ -2,11 +2,11 @@
 //! simulated run.
 
 use crate::length;
-use crate::record::{Happening, Loss, Record, What};
-use crate::recording::trouble::{Cast, Kind, Trouble, end};
+use crate::record::{Loss, Record, TimedEvent, What};
+use crate::recording::faults::{Cast, Kind, ObservedFault, end};
 use crate::recording::{Recording, WallMicros};
 use crate::utc::utc;
-use detcd_env::flight::line::{self, id_of, role_of, standing_of};
+use detcd_env::flight::line::{self, id_of, integrity_of, role_of};
 use detcd_env::recorder::{Event, RoleName};
 use std::time::Duration;
 
@@ -14,24 +14,24 @@ use std::time::Duration;
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// Makes a record of the recordings and the faults that were found in them.
-pub fn merge(recordings: &[Recording], cast: &Cast, troubles: &[Trouble]) -> Record {
-    let lives = || recordings.iter().flat_map(|recording| &recording.lives);
-    let start = lives().map(|life| life.from()).min().unwrap_or(0);
-    let mut merge = Merge { start, happenings: Vec::new() };
+pub fn merge(recordings: &[Recording], cast: &Cast, faults: &[ObservedFault]) -> Record {
+    let incarnations = || recordings.iter().flat_map(|recording| &recording.incarnations);
+    let start = incarnations().map(|incarnation| incarnation.from()).min().unwrap_or(0);
+    let mut merge = Merge { start, events: Vec::new() };
     for (member, recording) in recordings.iter().enumerate() {
-        for life in &recording.lives {
-            merge.push(life.from(), Some(member), What::Started);
-            for said in &life.lines {
-                merge.line(said.at, member, &said.what);
+        for incarnation in &recording.incarnations {
+            merge.push(incarnation.from(), Some(member), What::Started);
+            for line in &incarnation.lines {
+                merge.line(line.at, member, &line.what);
             }
         }
     }
-    merge.seen_by_others(recordings, cast, troubles);
-    for (number, trouble) in troubles.iter().enumerate() {
-        merge.trouble(number, trouble, cast);
+    merge.seen_by_others(recordings, cast, faults);
+    for (number, fault) in faults.iter().enumerate() {
+        merge.fault(number, fault, cast);
     }
-    let mut happenings = merge.happenings;
-    happenings.sort_by_key(|happening| happening.at);
+    let mut events = merge.events;
+    events.sort_by_key(|event| event.at);
     let fact = |name: &str, text: String| (name.to_string(), text);
     let second = |at| format!("{:.19}Z", utc(at));
     let writer = recordings.first().map(|r| r.writer.clone()).unwrap_or_default();
@@ -44,11 +44,11 @@ pub fn merge(recordings: &[Recording], cast: &Cast, troubles: &[Trouble]) -> Rec
                 "heartbeat, election",
                 format!("{} ms, {} ms", writer.heartbeat_ms, writer.election_ms),
             ),
-            fact("faults", troubles.len().to_string()),
+            fact("faults", faults.len().to_string()),
         ],
         names: cast.names.clone(),
         ids: cast.ids.clone(),
-        happenings,
+        events,
         slow_sync: u64::try_from(SLOW_SYNC.as_nanos()).expect("well below 500 years"),
         end: (end(recordings) - start) * 1_000,
         wall_us: Some(start),
@@ -58,13 +58,13 @@ pub fn merge(recordings: &[Recording], cast: &Cast, troubles: &[Trouble]) -> Rec
 
 struct Merge {
     start: WallMicros,
-    happenings: Vec<Happening>,
+    events: Vec<TimedEvent>,
 }
 
 impl Merge {
     fn push(&mut self, at: WallMicros, member: Option<usize>, what: What) {
         let at = at.saturating_sub(self.start) * 1_000;
-        self.happenings.push(Happening { at, member, what });
+        self.events.push(TimedEvent { at, member, what });
     }
 
     /// Adds one line of a member's recording.
@@ -101,20 +101,20 @@ impl Merge {
             line::What::PeerLost { peer } => Event::PeerLost { peer: id_of(peer) },
             line::What::PeerGone { peer } => Event::PeerGone { peer: id_of(peer) },
             line::What::PeerBack { peer } => Event::PeerBack { peer: id_of(peer) },
-            line::What::Standing { standing, index } => {
-                let Some(standing) = standing_of(standing) else { return };
-                Event::Standing { standing, index: *index }
+            line::What::Integrity { integrity, index } => {
+                let Some(integrity) = integrity_of(integrity) else { return };
+                Event::Integrity { integrity, index: *index }
             }
             line::What::DiskFull { full } => Event::DiskFull { full: *full },
             line::What::Checkpoint { index, took_us } => {
                 let (index, took) = (*index, micros(*took_us));
-                Event::Checkpointed { index, revision: 0, state_hash: 0, runs: 0, took }
+                Event::Checkpointed { index, revision: 0, state_hash: 0, files: 0, took }
             }
             line::What::Installed { index, term } => {
                 Event::Installed { index: *index, term: *term, revision: 0, state_hash: 0 }
             }
-            line::What::Damaged { run } => Event::Damaged { run: id_of(run) },
-            line::What::Repaired { run } => Event::RunRepaired { run: id_of(run) },
+            line::What::Corrupt { file } => Event::Corrupt { file: id_of(file) },
+            line::What::Repaired { file } => Event::FileRepaired { file: id_of(file) },
             line::What::Stop { reason } => Event::Stopped { reason: reason.clone() },
             line::What::Alarm { member: of, alarm, raised } => {
                 let verb = if *raised { "raised" } else { "cleared" };
@@ -135,36 +135,39 @@ impl Merge {
 
     /// Adds what the recordings say about members without a recording: who led, and that the others
     /// followed.
-    fn seen_by_others(&mut self, recordings: &[Recording], cast: &Cast, troubles: &[Trouble]) {
-        let mut lines: Vec<_> =
-            recordings.iter().flat_map(|r| &r.lives).flat_map(|life| &life.lines).collect();
-        lines.sort_by_key(|said| said.at);
+    fn seen_by_others(&mut self, recordings: &[Recording], cast: &Cast, faults: &[ObservedFault]) {
+        let mut lines: Vec<_> = recordings
+            .iter()
+            .flat_map(|r| &r.incarnations)
+            .flat_map(|incarnation| &incarnation.lines)
+            .collect();
+        lines.sort_by_key(|line| line.at);
         let mut known = (0, 0);
-        for said in lines {
-            let line::What::Role { term, leader, .. } = &said.what else { continue };
+        for line in lines {
+            let line::What::Role { term, leader, .. } = &line.what else { continue };
             let (term, leader) = (*term, id_of(leader));
             if leader == 0 || std::mem::replace(&mut known, (term, leader)) == (term, leader) {
                 continue;
             }
             for member in cast.recorded..cast.names.len() {
-                let is_down = troubles.iter().any(|trouble| {
-                    trouble.member == member && (trouble.from..trouble.to).contains(&said.at)
+                let is_down = faults.iter().any(|fault| {
+                    fault.member == member && (fault.from..fault.to).contains(&line.at)
                 });
                 let leads = cast.ids.get(&leader) == Some(&member);
                 let role = if leads { RoleName::Leader } else { RoleName::Follower };
                 if !is_down {
                     let event = Event::RoleChanged { role, term, leader };
-                    self.push(said.at, Some(member), What::Reported(event));
+                    self.push(line.at, Some(member), What::Reported(event));
                 }
             }
         }
     }
 
-    fn trouble(&mut self, number: usize, trouble: &Trouble, cast: &Cast) {
-        let member = trouble.member;
+    fn fault(&mut self, number: usize, fault: &ObservedFault, cast: &Cast) {
+        let member = fault.member;
         let name = &cast.names[member];
-        let lasted = length(trouble.to - trouble.from);
-        let (class, words) = match trouble.kind {
+        let lasted = length(fault.to - fault.from);
+        let (class, words) = match fault.kind {
             Kind::Down => ("down", format!("{name} is down for {lasted}")),
             Kind::Paused => ("pause", format!("{name} does not run for {lasted}")),
             Kind::Stalled => ("fsync-stall", format!("the disk of {name} stalls for {lasted}")),
@@ -174,21 +177,21 @@ impl Merge {
             Kind::Jumped(ms) => ("wall-jump", format!("the clock of {name} jumps by {ms} ms")),
         };
         let mut members = vec![member];
-        match trouble.kind {
+        match fault.kind {
             Kind::Down => {
-                self.push(trouble.from, Some(member), What::Ended(Loss::Gone));
+                self.push(fault.from, Some(member), What::Ended(Loss::Gone));
                 if member >= cast.recorded {
-                    self.push(trouble.to, Some(member), What::Started);
+                    self.push(fault.to, Some(member), What::Started);
                 }
             }
             Kind::Paused => {
-                self.push(trouble.from, Some(member), What::Paused);
-                self.push(trouble.to, Some(member), What::Resumed);
+                self.push(fault.from, Some(member), What::Paused);
+                self.push(fault.to, Some(member), What::Resumed);
             }
             Kind::CutFrom(peer) => members.push(peer),
             Kind::Stalled | Kind::Jumped(_) => {}
         }
-        self.push(trouble.from, None, What::Fault { number, class, words, members });
-        self.push(trouble.to, None, What::FaultOver { number });
+        self.push(fault.from, None, What::Fault { number, class, words, members });
+        self.push(fault.to, None, What::FaultOver { number });
     }
 }

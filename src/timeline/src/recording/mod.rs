@@ -4,12 +4,12 @@
 //! A recording is what `detcd` writes to `<data-dir>/flight/`. Recordings of some members are
 //! enough, because each one also tells what its member saw of the others.
 
+/// Finds the faults in recordings, with their times.
+pub mod faults;
 /// Makes the data of a timeline from recordings.
 pub mod merge;
 #[cfg(test)]
 mod tests;
-/// Finds the faults in recordings, with their times.
-pub mod trouble;
 
 use detcd_env::disk::Disk;
 use detcd_env::flight::line::{FORMAT, Line, What, Writer, id_of};
@@ -25,17 +25,17 @@ pub type WallMicros = u64;
 /// The time is that of the monotonic clock, shifted to the wall clock at the start of the process.
 /// So a jump of the wall clock has no effect.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Said {
+pub struct TimedLine {
     pub at: WallMicros,
     pub what: What,
 }
 
 /// One process of a member, from its first line to its last.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Life {
+pub struct Incarnation {
     /// The time at which the process's monotonic clock was 0.
     pub origin: WallMicros,
-    pub lines: Vec<Said>,
+    pub lines: Vec<TimedLine>,
 }
 
 /// The recording of one member.
@@ -44,23 +44,23 @@ pub struct Recording {
     pub writer: Writer,
     /// 0 until a line names it.
     pub id: u64,
-    pub lives: Vec<Life>,
+    pub incarnations: Vec<Incarnation>,
 }
 
-impl Life {
+impl Incarnation {
     /// The time of the earliest line. The first line describes the file, and can be later than the
     /// events that waited to be written.
     pub fn from(&self) -> WallMicros {
-        self.lines.iter().map(|said| said.at).min().unwrap_or(0)
+        self.lines.iter().map(|line| line.at).min().unwrap_or(0)
     }
 
     pub fn to(&self) -> WallMicros {
-        self.lines.last().map_or(0, |said| said.at)
+        self.lines.last().map_or(0, |line| line.at)
     }
 
     /// Whether the process said that it stops.
-    pub fn said_goodbye(&self) -> bool {
-        self.lines.iter().any(|said| matches!(said.what, What::Stop { .. }))
+    pub fn stopped_cleanly(&self) -> bool {
+        self.lines.iter().any(|line| matches!(line.what, What::Stop { .. }))
     }
 }
 
@@ -139,20 +139,23 @@ impl Recording {
     fn take(&mut self, lines: &[Line], mono_us: u64) {
         let starts = lines.iter().any(|line| matches!(line.what, What::Start { .. }));
         // A new process counts its time from 0 again, and begins with a line about its start.
-        let goes_on = self.lives.last().is_some_and(|life| {
-            let started = life.lines.iter().any(|said| matches!(said.what, What::Start { .. }));
-            mono_us >= life.to() - life.origin && !(starts && started)
+        let goes_on = self.incarnations.last().is_some_and(|incarnation| {
+            let started =
+                incarnation.lines.iter().any(|timed| matches!(timed.what, What::Start { .. }));
+            mono_us >= incarnation.to() - incarnation.origin && !(starts && started)
         });
         if !goes_on {
             let origin = lines.first().map_or(0, |line| line.wall_us.saturating_sub(line.mono_us));
-            self.lives.push(Life { origin, ..Life::default() });
+            self.incarnations.push(Incarnation { origin, ..Incarnation::default() });
         }
-        let life = self.lives.last_mut().expect("one was there, or was just pushed");
+        let incarnation = self.incarnations.last_mut().expect("one was there, or was just pushed");
         for line in lines {
             if let What::Start { member, .. } = &line.what {
                 self.id = id_of(member);
             }
-            life.lines.push(Said { at: life.origin + line.mono_us, what: line.what.clone() });
+            incarnation
+                .lines
+                .push(TimedLine { at: incarnation.origin + line.mono_us, what: line.what.clone() });
         }
     }
 }
@@ -196,8 +199,8 @@ mod reading {
         let read = read_files(&segments).expect("recordings");
         let names: Vec<&str> = read.iter().map(|r| r.writer.name.as_str()).collect();
         assert_eq!(names, ["m0", "m1"]);
-        assert_eq!((read[1].id, read[1].lives.len()), (0x8e, 2));
-        let ats: Vec<u64> = read[1].lives[0].lines.iter().map(|said| said.at).collect();
+        assert_eq!((read[1].id, read[1].incarnations.len()), (0x8e, 2));
+        let ats: Vec<u64> = read[1].incarnations[0].lines.iter().map(|line| line.at).collect();
         assert_eq!(ats, [1_000, 1_000, 1_400, 1_400]);
     }
 
@@ -206,7 +209,7 @@ mod reading {
         let mut text = segment("m0", 1_000, 100, &[start()]);
         text.push_str("{\"wall_us\":17,\"mono");
         let read = read_files(&[text, String::new()]).expect("a recording");
-        assert_eq!(read[0].lives[0].lines.len(), 2);
+        assert_eq!(read[0].incarnations[0].lines.len(), 2);
     }
 
     #[test]

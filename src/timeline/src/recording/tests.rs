@@ -1,8 +1,8 @@
 //! Tests the way from recordings to faults.
 
+use super::faults::{Cast, Kind, ObservedFault, find_faults};
 use super::merge::merge;
-use super::trouble::{Cast, Kind, Trouble, troubles};
-use super::{Life, Recording, Said, WallMicros};
+use super::{Incarnation, Recording, TimedLine, WallMicros};
 use crate::fold::fold;
 use detcd_env::flight::line::{Summary, What, Writer, id_text};
 
@@ -28,28 +28,28 @@ fn back(peer: usize) -> What {
 }
 
 /// A life from one moment to another, in tenths of a second, with a summary every second.
-fn life(member: usize, from: u64, to: u64, said: &[(u64, What)]) -> Life {
+fn incarnation(member: usize, from: u64, to: u64, line: &[(u64, What)]) -> Incarnation {
     let tenth = SECOND / 10;
     let member = id_text(ids()[member]);
     let start = What::Start { member, term: 1, last_index: 3, commit: 3, applied: 3 };
     let mut lines: Vec<(u64, What)> = vec![(from, start)];
     let summary = |at| (at, What::Summary(Summary { proposals: 20, ..Summary::default() }));
     lines.extend((from + 10..=to).step_by(10).map(summary));
-    lines.extend(said.iter().cloned());
+    lines.extend(line.iter().cloned());
     lines.sort_by_key(|(at, _)| *at);
-    let said = |(at, what): (u64, What)| Said { at: START + at * tenth, what };
-    Life { origin: START, lines: lines.into_iter().map(said).collect() }
+    let line = |(at, what): (u64, What)| TimedLine { at: START + at * tenth, what };
+    Incarnation { origin: START, lines: lines.into_iter().map(line).collect() }
 }
 
-fn recording(member: usize, lives: Vec<Life>) -> Recording {
+fn recording(member: usize, incarnations: Vec<Incarnation>) -> Recording {
     let name = format!("m{member}");
     let writer = Writer { format: 1, name, members: 3, heartbeat_ms: 100, election_ms: 1_000 };
-    Recording { writer, id: ids()[member], lives }
+    Recording { writer, id: ids()[member], incarnations }
 }
 
 /// m0 follows m1; m1 and m2 die at 10 s and are back at 16 s; m0 leads from 17 s on.
 fn outage() -> Vec<Recording> {
-    let survivor = life(
+    let survivor = incarnation(
         0,
         0,
         300,
@@ -63,9 +63,9 @@ fn outage() -> Vec<Recording> {
             (170, role("leader", 3, Some(0))),
         ],
     );
-    let leader = life(1, 0, 92, &[(15, role("leader", 2, Some(1)))]);
-    let again = |member| life(member, 160, 300, &[(170, role("follower", 3, Some(0)))]);
-    let follower = life(2, 0, 99, &[(15, role("follower", 2, Some(1)))]);
+    let leader = incarnation(1, 0, 92, &[(15, role("leader", 2, Some(1)))]);
+    let again = |member| incarnation(member, 160, 300, &[(170, role("follower", 3, Some(0)))]);
+    let follower = incarnation(2, 0, 99, &[(15, role("follower", 2, Some(1)))]);
     vec![
         recording(0, vec![survivor]),
         recording(1, vec![leader, again(1)]),
@@ -73,34 +73,34 @@ fn outage() -> Vec<Recording> {
     ]
 }
 
-fn seconds(trouble: &Trouble) -> (usize, f64, f64) {
+fn seconds(fault: &ObservedFault) -> (usize, f64, f64) {
     let second = |at: WallMicros| (at - START) as f64 / SECOND as f64;
-    (trouble.member, second(trouble.from), second(trouble.to))
+    (fault.member, second(fault.from), second(fault.to))
 }
 
 #[test]
 fn all_three_tell_who_was_down_and_how_long_nobody_led() {
     let recordings = outage();
     let cast = Cast::of(&recordings);
-    let found = troubles(&recordings, &cast);
-    assert!(found.iter().all(|trouble| trouble.kind == Kind::Down), "{found:?}");
+    let found = find_faults(&recordings, &cast);
+    assert!(found.iter().all(|fault| fault.kind == Kind::Down), "{found:?}");
     // Both fell silent after 9 s; the stream to m1 broke at 10 s, and nobody had one to m2.
     let found: Vec<_> = found.iter().map(seconds).collect();
     assert_eq!(found, [(2, 9.0, 16.0), (1, 10.0, 16.0)]);
-    let timeline = fold(&merge(&recordings, &cast, &troubles(&recordings, &cast)));
+    let timeline = fold(&merge(&recordings, &cast, &find_faults(&recordings, &cast)));
     assert_eq!(timeline.longest_gap(), Some((10_000_000, 17_000_000)));
 }
 
 #[test]
 fn a_contact_that_came_back_is_not_the_end_of_a_member() {
     let mut recordings = outage();
-    let lines = &mut recordings[0].lives[0].lines;
+    let lines = &mut recordings[0].incarnations[0].lines;
     let tenth = SECOND / 10;
-    lines.push(Said { at: START + 95 * tenth, what: lost(1) });
-    lines.push(Said { at: START + 97 * tenth, what: back(1) });
-    lines.sort_by_key(|said| said.at);
+    lines.push(TimedLine { at: START + 95 * tenth, what: lost(1) });
+    lines.push(TimedLine { at: START + 97 * tenth, what: back(1) });
+    lines.sort_by_key(|line| line.at);
     let cast = Cast::of(&recordings);
-    let timeline = fold(&merge(&recordings, &cast, &troubles(&recordings, &cast)));
+    let timeline = fold(&merge(&recordings, &cast, &find_faults(&recordings, &cast)));
     assert_eq!(timeline.longest_gap(), Some((10_000_000, 17_000_000)));
 }
 
@@ -109,17 +109,17 @@ fn a_survivor_alone_tells_nearly_the_same() {
     let recordings = outage()[..1].to_vec();
     let cast = Cast::of(&recordings);
     assert_eq!(cast.names, ["m0", "a1", "a2"]);
-    let found = troubles(&recordings, &cast);
+    let found = find_faults(&recordings, &cast);
     let found: Vec<_> = found.iter().map(seconds).collect();
     // The second one was missed only when m0 asked for its vote; it was gone before.
     assert_eq!(found, [(1, 10.0, 16.3), (2, 10.0, 16.2)]);
-    let timeline = fold(&merge(&recordings, &cast, &troubles(&recordings, &cast)));
+    let timeline = fold(&merge(&recordings, &cast, &find_faults(&recordings, &cast)));
     assert_eq!(timeline.longest_gap(), Some((10_000_000, 17_000_000)));
 }
 
 #[test]
 fn stalls_pauses_and_cuts_are_told_apart() {
-    let m0 = life(
+    let m0 = incarnation(
         0,
         0,
         400,
@@ -131,12 +131,13 @@ fn stalls_pauses_and_cuts_are_told_apart() {
             (330, back(1)),
         ],
     );
-    let m1 = life(1, 0, 400, &[(115, lost(0)), (152, back(0)), (301, lost(0)), (331, back(0))]);
+    let m1 =
+        incarnation(1, 0, 400, &[(115, lost(0)), (152, back(0)), (301, lost(0)), (331, back(0))]);
     let recordings = vec![recording(0, vec![m0]), recording(1, vec![m1])];
-    let found = troubles(&recordings, &Cast::of(&recordings));
-    let told: Vec<_> = found.iter().map(|t| (t.kind, seconds(t))).collect();
+    let found = find_faults(&recordings, &Cast::of(&recordings));
+    let text: Vec<_> = found.iter().map(|t| (t.kind, seconds(t))).collect();
     assert_eq!(
-        told,
+        text,
         [
             (Kind::Stalled, (0, 4.0, 7.0)),
             (Kind::Paused, (0, 11.0, 15.0)),

@@ -81,8 +81,8 @@ async fn lease(mut client: Client) -> Result<(), Error> {
     let (mut keeper, mut stream) = client.lease_keep_alive(lease.id()).await?;
     for _ in 0..3 {
         keeper.keep_alive().await?;
-        let answer = stream.message().await?.ok_or(Error::WatchError("ended".into()))?;
-        println!("kept alive {}", answer.ttl());
+        let response = stream.message().await?.ok_or(Error::WatchError("ended".into()))?;
+        println!("kept alive {}", response.ttl());
     }
     client.lease_revoke(lease.id()).await?;
     println!("after revoke {}", client.get("/rust/leased", None).await?.count());
@@ -102,8 +102,8 @@ async fn watch(mut client: Client) -> Result<(), Error> {
     client.put("/rust/w/2", "b", None).await?;
     let mut seen = 0;
     while seen < 4 {
-        let answer = stream.message().await?.ok_or(Error::WatchError("ended".into()))?;
-        for event in answer.events() {
+        let response = stream.message().await?.ok_or(Error::WatchError("ended".into()))?;
+        for event in response.events() {
             seen += 1;
             let kv = event.kv().ok_or(Error::WatchError("no key".into()))?;
             let kind = match event.event_type() {
@@ -114,8 +114,8 @@ async fn watch(mut client: Client) -> Result<(), Error> {
         }
     }
     watcher.cancel().await?;
-    let answer = stream.message().await?.ok_or(Error::WatchError("ended".into()))?;
-    println!("canceled {}", answer.canceled());
+    let response = stream.message().await?.ok_or(Error::WatchError("ended".into()))?;
+    println!("canceled {}", response.canceled());
     Ok(())
 }
 

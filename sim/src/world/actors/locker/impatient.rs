@@ -100,7 +100,7 @@ impl Life {
             self.gave_up(place, member, called);
             return None;
         };
-        place.revision = entered.place.revision;
+        place.revision = entered.queue_key.revision;
         self.took_turn(place, entered.header.revision);
         Some(entered.header.revision)
     }

@@ -157,7 +157,7 @@ fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// A line for each request. One that is missing here can't be served: `Front` asks for it.
+/// A line for each request. One that is missing here can't be served: `Interceptor` asks for it.
 macro_rules! subjects {
     ($($request:ty: |$asked:ident| $subject:expr;)*) => {
         $(impl Audited for $request {

@@ -216,17 +216,17 @@ where
 }
 
 /// The messages with which a call answers, and its status.
-pub struct Answers {
+pub struct Responses {
     body: Body,
     bytes: BytesMut,
     /// The status from the headers, if the answer has no messages, or from the trailers.
     status: Option<Status>,
 }
 
-impl Answers {
-    pub fn new(response: Response<Body>) -> Answers {
+impl Responses {
+    pub fn new(response: Response<Body>) -> Responses {
         let status = Status::from_header_map(response.headers());
-        Answers { body: response.into_body(), bytes: BytesMut::new(), status }
+        Responses { body: response.into_body(), bytes: BytesMut::new(), status }
     }
 
     /// The next message; `None` after the last one of a successful call.

@@ -26,7 +26,7 @@ use hyper::body::Frame;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode};
-use messages::{Answers, Kind, Translator, Values};
+use messages::{Kind, Responses, Translator, Values};
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -83,7 +83,7 @@ impl Gateway {
     }
 
     /// Answers a request if its path belongs to the gateway. Otherwise returns the request.
-    pub async fn answer(
+    pub async fn respond(
         &self,
         services: &Services,
         request: Request<Body>,
@@ -132,16 +132,16 @@ impl Gateway {
         *request.method_mut() = Method::POST;
         *request.headers_mut() = metadata(&head.headers);
         request.extensions_mut().insert(Origin::new(&head.extensions));
-        let mut answers = Answers::new(grpc::answer(services, request).await);
+        let mut responses = Responses::new(grpc::respond(services, request).await);
         if method.is_server_streaming() {
-            return Ok(lines(answers, from).await);
+            return Ok(lines(responses, from).await);
         }
-        let message = answers.next().await?.unwrap_or_default();
+        let message = responses.next().await?.unwrap_or_default();
         // The status follows the message.
-        while answers.next().await?.is_some() {}
+        while responses.next().await?.is_some() {}
         let text = from.to_json(message).await?;
         drop(read);
-        Ok(answer(StatusCode::OK, Body::new(Full::new(text.into()))))
+        Ok(respond(StatusCode::OK, Body::new(Full::new(text.into()))))
     }
 
     /// Reads a request, or fails if the client takes too long to send it.
@@ -176,18 +176,18 @@ async fn next(requests: Requests) -> Option<(Result<Frame<Bytes>, Infallible>, R
 
 /// Returns one line per message. An error is the last line. If the call is refused at once, the
 /// HTTP status shows the error too.
-async fn lines(mut answers: Answers, kind: Kind) -> Response<Body> {
-    let first = answers.next().await;
+async fn lines(mut responses: Responses, kind: Kind) -> Response<Body> {
+    let first = responses.next().await;
     let code = match &first {
         Ok(_) => StatusCode::OK,
         Err(status) => status_code(status.code()),
     };
-    let lines = Some((Some(first), answers, kind));
+    let lines = Some((Some(first), responses, kind));
     let lines = stream::unfold(lines, |lines| async {
-        let (ready, mut answers, kind) = lines?;
+        let (ready, mut responses, kind) = lines?;
         let message = match ready {
             Some(first) => first,
-            None => answers.next().await,
+            None => responses.next().await,
         };
         let text = match message {
             Ok(Some(message)) => kind.to_json(message).await,
@@ -197,13 +197,13 @@ async fn lines(mut answers: Answers, kind: Kind) -> Response<Body> {
         Some(match text {
             Ok(text) => {
                 let line = [b"{\"result\":", &text[..], b"}\n"].concat();
-                (line, Some((None, answers, kind)))
+                (line, Some((None, responses, kind)))
             }
             Err(status) => (error_line(&status), None),
         })
     });
     let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(Bytes::from(line))));
-    answer(code, Body::new(StreamBody::new(frames)))
+    respond(code, Body::new(StreamBody::new(frames)))
 }
 
 /// The request headers that are passed on to the call.
@@ -222,7 +222,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-fn answer(code: StatusCode, body: Body) -> Response<Body> {
+fn respond(code: StatusCode, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, JSON);
@@ -233,7 +233,7 @@ fn answer(code: StatusCode, body: Body) -> Response<Body> {
 fn refusal(code: StatusCode, status: &Status) -> Response<Body> {
     let (error, number) = (status.message(), status.code() as i32);
     let body = serde_json::json!({ "error": error, "code": number, "message": error });
-    answer(code, Body::new(Full::new(Bytes::from(body.to_string()))))
+    respond(code, Body::new(Full::new(Bytes::from(body.to_string()))))
 }
 
 /// The last line of a failed stream, with the field names of both versions of the gateway.

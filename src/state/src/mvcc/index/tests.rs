@@ -31,13 +31,13 @@ impl Index {
             return;
         }
         let branch = self.branch(node);
-        for place in 0..branch.len() {
-            let child = branch.child(place);
-            let live = branch.live_among(place + 1) - branch.live_among(place);
+        for slot in 0..branch.len() {
+            let child = branch.child(slot);
+            let live = branch.live_among(slot + 1) - branch.live_among(slot);
             assert_eq!(live, self.live_below(child, height - 1));
-            let lower = place.checked_sub(1).map(|left| branch.separator(left)).or(lower);
-            let upper = Some(place).filter(|p| p + 1 < branch.len());
-            let upper = upper.map(|place| branch.separator(place)).or(None);
+            let lower = slot.checked_sub(1).map(|left| branch.separator(left)).or(lower);
+            let upper = Some(slot).filter(|p| p + 1 < branch.len());
+            let upper = upper.map(|slot| branch.separator(slot)).or(None);
             self.check_below(keys, child, height - 1, lower, upper);
         }
     }
@@ -74,15 +74,15 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-struct Run {
+struct Harness {
     keys: Keys,
     index: Index,
-    twin: BTreeMap<Bytes, (KeyId, bool)>,
+    model: BTreeMap<Bytes, (KeyId, bool)>,
 }
 
-impl Run {
+impl Harness {
     fn toggle(&mut self, key: Bytes) {
-        match self.twin.get_mut(&key) {
+        match self.model.get_mut(&key) {
             Some((id, live)) => {
                 *live = !*live;
                 self.index.set_live(&self.keys, *id, *live);
@@ -92,13 +92,13 @@ impl Run {
                 let id = self.keys.add(&key, mark);
                 let live = id.is_multiple_of(2);
                 self.index.insert(&self.keys, id, live);
-                self.twin.insert(key, (id, live));
+                self.model.insert(key, (id, live));
             }
         }
     }
 
     fn remove(&mut self, key: &Bytes) {
-        if let Some((id, live)) = self.twin.remove(key) {
+        if let Some((id, live)) = self.model.remove(key) {
             if live {
                 self.index.set_live(&self.keys, id, false);
             }
@@ -118,7 +118,7 @@ impl Run {
             return;
         }
         let pair = (bound(a, kind % 3), bound(b, kind / 3 % 3));
-        let within: Vec<_> = self.twin.range(pair.clone()).map(|(_, entry)| *entry).collect();
+        let within: Vec<_> = self.model.range(pair.clone()).map(|(_, entry)| *entry).collect();
         let live = within.iter().filter(|entry| entry.1).count() as u64;
         assert_eq!(self.index.live_within(&self.keys, bounds(&pair)), live);
         let mut ids: Vec<_> = within.iter().map(|entry| entry.0).collect();
@@ -148,22 +148,22 @@ proptest! {
     #[test]
     fn the_index_is_a_sorted_map(steps in prop::collection::vec(step(), 1..300)) {
         let (keys, index) = (Keys::default(), Index::default());
-        let mut run = Run { keys, index, twin: BTreeMap::new() };
+        let mut harness = Harness { keys, index, model: BTreeMap::new() };
         for step in &steps {
             match step {
-                Step::Toggle(number) => run.toggle(key(*number)),
-                Step::Ascend(from) => (*from..*from + 200).for_each(|n| run.toggle(key(n))),
+                Step::Toggle(number) => harness.toggle(key(*number)),
+                Step::Ascend(from) => (*from..*from + 200).for_each(|n| harness.toggle(key(n))),
                 Step::Remove(from, count) => {
-                    (*from..*from + *count).for_each(|n| run.remove(&key(n)));
+                    (*from..*from + *count).for_each(|n| harness.remove(&key(n)));
                 }
-                Step::Ask(a, b, kind) => run.ask(*a, *b, *kind),
+                Step::Ask(a, b, kind) => harness.ask(*a, *b, *kind),
             }
-            run.index.check(&run.keys);
+            harness.index.check(&harness.keys);
         }
-        for (key, (id, _)) in &run.twin {
-            prop_assert_eq!(run.index.get(&run.keys, key), Some(*id));
+        for (key, (id, _)) in &harness.model {
+            prop_assert_eq!(harness.index.get(&harness.keys, key), Some(*id));
         }
-        prop_assert_eq!(run.index.get(&run.keys, b"absent"), None);
+        prop_assert_eq!(harness.index.get(&harness.keys, b"absent"), None);
     }
 }
 
@@ -189,12 +189,12 @@ proptest! {
         stretches in prop::collection::vec((0_u32..900, 1_u32..150, any::<bool>()), 1..30),
     ) {
         let (mut keys, mut index) = (Keys::default(), Index::default());
-        let mut finger = finger::Finger::default();
+        let mut cursor = cursor::Cursor::default();
         for (from, count, live) in stretches {
             for number in from..from + count {
                 let key = key(number);
                 let found = index.get(&keys, &key);
-                match index.find_near(&mut finger, &keys, &key) {
+                match index.find_near(&mut cursor, &keys, &key) {
                     Ok(id) => {
                         prop_assert_eq!(found, Some(id));
                         if number.is_multiple_of(7) {
@@ -206,11 +206,11 @@ proptest! {
                             prop_assert_eq!(index.live() > was, !lives);
                         }
                     }
-                    Err(place) => {
+                    Err(slot) => {
                         prop_assert_eq!(found, None);
                         let mark = Mark { main: 2, sub: 0, tombstone: !live };
                         let id = keys.add(&key, mark);
-                        index.insert_near(&mut finger, &keys, place, (id, live));
+                        index.insert_near(&mut cursor, &keys, slot, (id, live));
                         prop_assert_eq!(index.get(&keys, &key), Some(id));
                     }
                 }

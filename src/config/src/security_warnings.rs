@@ -1,0 +1,161 @@
+//! Settings that leave a member open to strangers. The server warns of it at each start, and
+//! `detcdutl check` lists it.
+
+use super::settings::Config;
+use super::tls::PortTls;
+use super::url::Url;
+
+/// A sentence for each opening, with its cure. Each listener is judged by itself: the flags for
+/// certificates do nothing for one without TLS.
+///
+/// `checks_users` is whether the members check users and roles; `None` if that is not known.
+/// `shares_ca` is whether the CAs of members accept the certificates of clients; `None` if the
+/// issuer of a CA of clients is in neither file.
+pub fn security_warnings(
+    config: &Config,
+    checks_users: Option<bool>,
+    shares_ca: Option<bool>,
+) -> Vec<String> {
+    let mut found = of_clients(config, checks_users);
+    let (clients, members) = (&config.tls.clients, &config.tls.members);
+    // Whoever keeps some clients out does not trust everybody on this machine either.
+    let is_guarded = clients.asks_for_certificates()
+        || members.asks_for_certificates()
+        || checks_users == Some(true);
+    for url in config.listen_peer_urls.iter().filter(|url| is_exposed(url, is_guarded)) {
+        let remedy = match url.is_secure() {
+            true if members.asks_for_certificates() => continue,
+            true => "set",
+            false => "listen only on https, with",
+        };
+        found.push(format!(
+            "anybody who reaches {} may act as a member: {remedy} --peer-client-cert-auth and \
+             --peer-trusted-ca-file (docs/tls.md)",
+            url.text
+        ));
+    }
+    if !config.listen_peer_urls.iter().any(Url::is_secure) {
+        return found;
+    }
+    found.extend(all_cas(members));
+    if shares_ca != Some(false)
+        && members.allowed_names.is_empty()
+        && members.allowed_hostnames.is_empty()
+    {
+        let (warning, remedy) = match shares_ca {
+            Some(_) => ("", "use another CA for members"),
+            None => ("cannot tell whether ", "the issuer of a CA in that file is not known"),
+        };
+        let or = if shares_ca.is_some() { "or" } else { "so" };
+        found.push(format!(
+            "{warning}a client with a certificate of {} may act as a member: {remedy}, {or} set \
+             --peer-cert-allowed-cn or --peer-cert-allowed-hostname (docs/secure.md)",
+            clients.trusted_ca_file
+        ));
+    }
+    found
+}
+
+fn of_clients(config: &Config, checks_users: Option<bool>) -> Vec<String> {
+    let (mut found, port) = (Vec::new(), &config.tls.clients);
+    let urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
+    let is_guarded = port.asks_for_certificates() || config.tls.members.asks_for_certificates();
+    for url in urls.clone().filter(|url| is_exposed(url, is_guarded)) {
+        if checks_users != Some(true) && !(url.is_secure() && port.asks_for_certificates()) {
+            let unless = if checks_users.is_none() { ", unless users have to sign in" } else { "" };
+            found.push(format!(
+                "anybody who reaches {} may read and change everything{unless}: listen only on \
+                 https, with --client-cert-auth (docs/tls.md), or turn on users (docs/users.md)",
+                url.text
+            ));
+        }
+        if is_reachable(url) && !url.is_secure() {
+            found.push(format!(
+                "data and passwords on {} can be read on the way: use https (docs/tls.md)",
+                url.text
+            ));
+        }
+    }
+    found.extend(all_cas(port).filter(|_| urls.clone().any(Url::is_secure)));
+    found
+}
+
+/// Whether strangers can connect: other machines, or the other users of this one if `is_guarded`.
+/// A unix socket has the permissions of its file.
+fn is_exposed(url: &Url, is_guarded: bool) -> bool {
+    is_reachable(url) || (is_guarded && url.ip().is_some())
+}
+
+/// Whether other machines can connect to an address.
+fn is_reachable(url: &Url) -> bool {
+    url.ip().is_some_and(|ip| !ip.is_loopback())
+}
+
+/// Without a file of authorities, those of the system count, as in etcd.
+fn all_cas(port: &PortTls) -> Option<String> {
+    let prefix = port.prefix;
+    (port.client_cert_auth && port.trusted_ca_file.is_empty()).then(|| {
+        format!(
+            "certificates of every authority that this system trusts are accepted: set \
+             --{prefix}trusted-ca-file"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{Start, load};
+
+    fn found(args: &[&str], checks_users: Option<bool>) -> Vec<String> {
+        let args: Vec<String> = args.iter().map(|arg| arg.to_string()).collect();
+        match load(&args, &[], |_| unreachable!("there is no file")) {
+            Ok(Start::Run(config)) => {
+                let (clients, members) = (&config.tls.clients, &config.tls.members);
+                let ca = &members.trusted_ca_file;
+                let shares_ca = !ca.is_empty() && *ca == clients.trusted_ca_file;
+                security_warnings(&config, checks_users, Some(shares_ca))
+            }
+            other => panic!("{args:?} gives {other:?}"),
+        }
+    }
+
+    #[test]
+    fn what_strangers_may_do_is_named_until_nothing_is_left() {
+        assert_eq!(found(&[], None), [""; 0], "only this machine reaches it");
+        let open = [
+            "--listen-client-urls=http://10.0.0.1:2379",
+            "--advertise-client-urls=http://10.0.0.1:2379",
+            "--listen-peer-urls=http://10.0.0.1:2380",
+        ];
+        let plain = found(&open, Some(false));
+        assert_eq!(plain.len(), 3, "{plain:?}");
+        assert!(plain[0].starts_with("anybody who reaches http://10.0.0.1:2379 may read"));
+        assert!(plain[2].starts_with("anybody who reaches http://10.0.0.1:2380 may act"));
+        assert_eq!(found(&open, Some(true)), plain[1..]);
+        let secure = [
+            "--listen-client-urls=https://10.0.0.1:2379",
+            "--advertise-client-urls=https://10.0.0.1:2379",
+            "--listen-peer-urls=https://10.0.0.1:2380",
+            "--cert-file=c",
+            "--key-file=k",
+            "--client-cert-auth",
+            "--peer-cert-file=c",
+            "--peer-key-file=k",
+            "--peer-client-cert-auth",
+        ];
+        let all = found(&secure, None);
+        assert_eq!(all.len(), 2, "{all:?}");
+        assert!(
+            all[0].ends_with("--trusted-ca-file") && all[1].ends_with("--peer-trusted-ca-file")
+        );
+        let shared = [&secure[..], &["--trusted-ca-file=a", "--peer-trusted-ca-file=a"]].concat();
+        let one = found(&shared, None);
+        assert!(
+            one.len() == 1 && one[0].starts_with("a client with a certificate of a"),
+            "{one:?}"
+        );
+        let named = [&shared[..], &["--peer-cert-allowed-cn=member"]].concat();
+        assert_eq!(found(&named, None), [""; 0]);
+    }
+}

@@ -1,0 +1,102 @@
+//! Why this program gets no answer from an endpoint, and what to try.
+
+/// What stands between this program and a member. None of these says anything about its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConnectFailure {
+    Refused,
+    /// No connection, or no answer in time.
+    Silence,
+    UnknownHost,
+    /// The member was added, and has not published its client URLs yet.
+    NotStarted,
+    /// The member says that it serves no clients now.
+    NotServing,
+    /// Another member answers at its client URL.
+    OtherMember,
+    ServerCertificate,
+    ClientCertificate,
+    NoTls,
+    /// The server does not speak the client API in this way.
+    Protocol,
+    Login,
+    Permission,
+}
+
+/// Parts of the errors of the libraries and of the server. The first that fits counts.
+const SIGNS: [(&str, ConnectFailure); 18] = [
+    ("user name is empty", ConnectFailure::Login),
+    ("authentication failed", ConnectFailure::Login),
+    ("invalid auth token", ConnectFailure::Login),
+    ("etcdserver: permission denied", ConnectFailure::Permission),
+    ("invalid peer certificate", ConnectFailure::ServerCertificate),
+    ("received fatal alert", ConnectFailure::ClientCertificate),
+    ("received corrupt message", ConnectFailure::NoTls),
+    ("tls handshake eof", ConnectFailure::NoTls),
+    ("Connection refused", ConnectFailure::Refused),
+    ("No such file", ConnectFailure::Refused),
+    ("failed to lookup address", ConnectFailure::UnknownHost),
+    ("closed the connection", ConnectFailure::Protocol),
+    ("Connection reset", ConnectFailure::Protocol),
+    ("protocol error", ConnectFailure::Protocol),
+    ("transport error", ConnectFailure::Protocol),
+    ("code = Unimplemented", ConnectFailure::Protocol),
+    ("code = Cancelled", ConnectFailure::Protocol),
+    ("code = Internal", ConnectFailure::Protocol),
+];
+
+impl ConnectFailure {
+    /// The obstacle that the text of an error shows.
+    pub fn of(error: &str) -> ConnectFailure {
+        let found = SIGNS.iter().find(|(sign, _)| error.contains(sign));
+        found.map_or(ConnectFailure::Silence, |(_, failure)| *failure)
+    }
+
+    /// Whether a member that is down would look like this.
+    pub fn may_be_down(self) -> bool {
+        use ConnectFailure::{NotStarted, Refused, Silence, UnknownHost};
+        [Refused, Silence, UnknownHost, NotStarted].contains(&self)
+    }
+
+    /// What to try, and the page of the documentation about it.
+    pub fn advice(self) -> (&'static str, &'static str) {
+        let (diagnose, tls, users) = ("docs/diagnose.md", "docs/tls.md", "docs/users.md");
+        match self {
+            ConnectFailure::Refused => (
+                "Nothing listens there. Check the address, and whether that member runs. Name all \
+                 members with --endpoints.",
+                diagnose,
+            ),
+            ConnectFailure::Silence => (
+                "Check the address, the network, and whether that member runs. Name all members \
+                 with --endpoints, or wait longer (--dial-timeout, --command-timeout).",
+                diagnose,
+            ),
+            ConnectFailure::UnknownHost => {
+                ("Check the host name, and the resolver here.", diagnose)
+            }
+            ConnectFailure::NotStarted => ("Start the member that was added.", "docs/members.md"),
+            ConnectFailure::NotServing => ("Name the other members with --endpoints.", diagnose),
+            ConnectFailure::OtherMember => {
+                ("Check its --advertise-client-urls, or name it with --endpoints.", diagnose)
+            }
+            ConnectFailure::ServerCertificate => (
+                "The server's certificate is not accepted here. Name its CA with --cacert, and use \
+                 a host name or an address that is in the certificate.",
+                tls,
+            ),
+            ConnectFailure::ClientCertificate => (
+                "The server refuses the handshake. Show a certificate that it trusts, with --cert \
+                 and --key.",
+                tls,
+            ),
+            ConnectFailure::NoTls => ("This port does not answer in TLS. Try http://.", tls),
+            ConnectFailure::Protocol => (
+                "Something listens there, but takes no calls. Check whether it needs https://, and \
+                 that it is a client port and not one for peers or metrics.",
+                tls,
+            ),
+            ConnectFailure::Login => ("Log in with --user NAME:PASSWORD.", users),
+            ConnectFailure::Permission => ("Log in as a user who has the role root.", users),
+        }
+    }
+}

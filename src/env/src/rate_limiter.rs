@@ -1,0 +1,58 @@
+//! Keeps a log short: of many lines about the same thing, one a second is written.
+
+use super::clock::Mono;
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// The usual least time between two lines.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Decides which lines are written.
+pub struct RateLimiter(Mutex<Last>, Duration);
+
+impl Default for RateLimiter {
+    fn default() -> RateLimiter {
+        RateLimiter::every(PAUSE)
+    }
+}
+
+#[derive(Default)]
+struct Last {
+    at: Option<Mono>,
+    /// Lines since then that were not written.
+    others: u64,
+}
+
+impl RateLimiter {
+    /// Allows one line in this time.
+    pub fn every(pause: Duration) -> RateLimiter {
+        RateLimiter(Mutex::default(), pause)
+    }
+
+    /// Whether to write a line now. Returns how many were left out since the last one.
+    pub fn allows(&self, now: Mono) -> Option<u64> {
+        let mut last = self.0.lock().expect("no holder panics and goes on");
+        if last.at.is_some_and(|at| now - at < self.1) {
+            last.others += 1;
+            return None;
+        }
+        last.at = Some(now);
+        Some(std::mem::take(&mut last.others))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_line_a_second_is_written_and_the_others_are_counted() {
+        let (limiter, start) = (RateLimiter::default(), Mono::default());
+        let at = |ms| limiter.allows(start + Duration::from_millis(ms));
+        assert_eq!(
+            [at(0), at(1), at(999), at(1000), at(1001)],
+            [Some(0), None, None, Some(2), None]
+        );
+        assert_eq!(at(9000), Some(1));
+    }
+}

@@ -1,0 +1,259 @@
+//! The common first part of all calls: reads their metadata and counts them.
+
+use crate::api::audit::subject::Audited;
+use crate::api::audit::{Audit, Origin, Record};
+use crate::api::metadata::Metadata;
+use crate::metrics::Call;
+use crate::service::handle::{Caller, Handle};
+use detcd_env::clock::Mono;
+use detcd_env::rate_limiter::RateLimiter;
+use detcd_proto::error::Error;
+use detcd_proto::status::to_status;
+use detcd_state::auth::identity::{Identity, Proof};
+use futures::TryFutureExt;
+use prost::Message;
+use std::future::Future;
+use std::sync::Arc;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Extensions, Request, Response, Status};
+
+/// Answers longer than this are marked with [`LargeResponse`].
+pub const LARGE_RESPONSE_BYTES: usize = 1 << 20;
+
+/// Marks an answer that takes long to encode.
+#[derive(Clone, Copy)]
+pub struct LargeResponse;
+
+/// The entry to one server, shared by its services.
+#[derive(Clone)]
+pub struct Interceptor {
+    pub handle: Handle,
+    audit: Option<Arc<Audit>>,
+    /// After an outage, thousands of slow requests may end together.
+    slow: Arc<RateLimiter>,
+}
+
+/// A unary call whose metadata was read.
+pub struct Begun {
+    at: Mono,
+    asked_bytes: usize,
+    record: Option<Box<Record>>,
+    proof: Proof,
+    /// Whether the caller requires a leader, or why the call is refused.
+    require_leader: Result<bool, Status>,
+}
+
+impl Interceptor {
+    pub fn new(handle: Handle) -> Interceptor {
+        Interceptor { handle, audit: None, slow: Arc::default() }
+    }
+
+    /// Records calls in this log.
+    pub fn with_audit(self, audit: Option<Arc<Audit>>) -> Interceptor {
+        Interceptor { audit, ..self }
+    }
+
+    /// The counters of a call. Each service looks them up once.
+    pub fn call(&self, service: &str, name: &str) -> Call {
+        self.handle.metrics().call(service, name)
+    }
+
+    /// Begins the record of a call, if there is an audit log.
+    pub fn record(
+        &self,
+        call: &Call,
+        request: &impl Audited,
+        origin: impl FnOnce() -> Origin,
+    ) -> Option<Box<Record>> {
+        let audit = self.audit.as_ref()?;
+        Some(audit.begin(call.path(), request.subject(), origin()))
+    }
+
+    /// Returns a function that records that a caller has entered a queue. The line of the call
+    /// itself comes only when the wait is over.
+    pub fn wait_recorder<T: Audited>(
+        &self,
+        call: &Call,
+        request: &Request<T>,
+    ) -> impl FnOnce(&Identity) + Send + use<T> {
+        let parts = self
+            .audit
+            .clone()
+            .map(|audit| (audit, call.path(), request.get_ref().subject(), Origin::of(request)));
+        move |who| {
+            let Some((audit, call, mut subject, origin)) = parts else { return };
+            subject.names.push(("queue", "entered".to_string()));
+            let mut record = audit.begin(call, subject, origin);
+            record.by(who);
+            record.end(None);
+        }
+    }
+
+    /// Reads the caller's metadata, and finds out who they are. If the caller requires a leader and
+    /// there is none, any call is refused.
+    pub async fn admit(
+        &self,
+        kind: &str,
+        metadata: &MetadataMap,
+        proof: &Proof,
+    ) -> Result<Caller, Status> {
+        let require_leader = self.count(kind, &Metadata::of(metadata))?;
+        self.handle.await_token(proof).await;
+        Ok(Caller { who: self.handle.identify(proof), require_leader })
+    }
+
+    /// Opens a stream with `open`, and records who has asked for it and whether it is refused.
+    pub async fn open_stream<T: Audited, S, F: Future<Output = Result<S, Status>>>(
+        &self,
+        call: &Call,
+        request: Request<T>,
+        open: impl FnOnce(Caller, T) -> F,
+    ) -> Result<S, Status> {
+        let mut record = self.record(call, request.get_ref(), || Origin::of(&request));
+        let (proof, (metadata, _, message)) = (proof(&request), request.into_parts());
+        let admitted = self.admit("stream", &metadata, &proof).await;
+        if let (Some(record), Ok(caller)) = (&mut record, &admitted) {
+            record.complete(&caller.who, &self.handle).await;
+        }
+        let opened = match admitted {
+            Ok(caller) => open(caller, message).await,
+            Err(refusal) => Err(refusal),
+        };
+        if let Some(record) = record {
+            record.end(opened.as_ref().err());
+        }
+        opened
+    }
+
+    /// Counts a request, and refuses it if this member serves no clients. Returns whether its
+    /// caller requires a leader.
+    fn count(&self, kind: &str, metadata: &Metadata<'_>) -> Result<bool, Status> {
+        let invalid =
+            || Status::new(Code::InvalidArgument, "etcdserver: invalid client api version");
+        let version = metadata.version().ok_or_else(invalid)?;
+        let counter = &self.handle.metrics().client_requests_total;
+        counter.with_label_values(&[kind, version]).inc();
+        self.handle.shared().check_serving().map_err(to_status)?;
+        let require_leader = metadata.requires_leader();
+        if require_leader && !self.handle.has_leader() {
+            return Err(to_status(Error::NoLeader));
+        }
+        Ok(require_leader)
+    }
+
+    /// Serves one unary call. `work` gets the caller and the request.
+    pub fn unary<T, R, F>(
+        &self,
+        call: &Call,
+        request: Request<T>,
+        work: impl FnOnce(Caller, T) -> F,
+    ) -> impl Future<Output = Result<Response<R>, Status>>
+    where
+        T: Message + Audited,
+        R: Message,
+        F: Future<Output = Result<R, Error>>,
+    {
+        self.unary_status(call, request, |caller, request| work(caller, request).map_err(to_status))
+    }
+
+    /// Like `unary`, for calls whose errors are not all in `Error`.
+    pub async fn unary_status<T, R, F>(
+        &self,
+        call: &Call,
+        request: Request<T>,
+        work: impl FnOnce(Caller, T) -> F,
+    ) -> Result<Response<R>, Status>
+    where
+        T: Message + Audited,
+        R: Message,
+        F: Future<Output = Result<R, Status>>,
+    {
+        let (metadata, extensions, message) = request.into_parts();
+        let mut begun = self.begin(call, &Metadata::of(&metadata), &extensions, &message);
+        drop((metadata, extensions));
+        let reply = match self.caller(&mut begun).await {
+            Ok(caller) => work(caller, message).await,
+            Err(refusal) => Err(refusal),
+        };
+        let bytes = self.end(call, begun, reply.as_ref());
+        let mut response = Response::new(reply?);
+        if bytes > LARGE_RESPONSE_BYTES {
+            response.extensions_mut().insert(LargeResponse);
+        }
+        Ok(response)
+    }
+
+    /// The first step of a unary call: counts it, and reads its metadata.
+    pub fn begin(
+        &self,
+        call: &Call,
+        metadata: &Metadata<'_>,
+        extensions: &Extensions,
+        message: &(impl Message + Audited),
+    ) -> Begun {
+        call.begin();
+        let (asked_bytes, at) = (message.encoded_len(), self.handle.shared().env.clock.now());
+        call.received(asked_bytes);
+        Begun {
+            at,
+            asked_bytes,
+            record: self.record(call, message, || Origin::new(extensions)),
+            proof: metadata.proof(extensions),
+            require_leader: self.count("unary", metadata),
+        }
+    }
+
+    /// The second step: finds out who the caller is.
+    pub async fn caller(&self, begun: &mut Begun) -> Result<Caller, Status> {
+        let require_leader = begun.require_leader.clone()?;
+        self.handle.await_token(&begun.proof).await;
+        let who = self.handle.identify(&begun.proof);
+        if let Some(record) = &mut begun.record {
+            Box::pin(record.complete(&who, &self.handle)).await;
+        }
+        Ok(Caller { who, require_leader })
+    }
+
+    /// The last step: records and counts the answer. Returns its encoded length.
+    pub fn end(
+        &self,
+        call: &Call,
+        begun: Begun,
+        response: Result<&impl Message, &Status>,
+    ) -> usize {
+        if let Some(record) = begun.record {
+            record.end(response.err());
+        }
+        let (shared, bytes) = (self.handle.shared(), response.map_or(0, Message::encoded_len));
+        let now = shared.env.clock.now();
+        if now - begun.at > shared.limits.slow_request
+            && let Some(others) = self.slow.allows(now)
+        {
+            // The text is etcd's.
+            tracing::warn!(
+                call = call.path(),
+                took = format!("{:?}", now - begun.at),
+                asked_bytes = begun.asked_bytes,
+                response_bytes = bytes,
+                others,
+                "request stats"
+            );
+        }
+        if response.is_ok() {
+            call.sent(bytes);
+        }
+        call.end(response.map_or_else(|status| status.code() as i32, |_| 0));
+        bytes
+    }
+}
+
+/// What a request shows to prove who its caller is.
+pub fn proof<T>(request: &Request<T>) -> Proof {
+    Metadata::of(request.metadata()).proof(request.extensions())
+}
+
+/// Separates the requests of a stream from its headers, which `Interceptor::open_stream` takes.
+pub fn split<T>(request: Request<T>) -> (Request<()>, T) {
+    let (metadata, extensions, requests) = request.into_parts();
+    (Request::from_parts(metadata, extensions, ()), requests)
+}

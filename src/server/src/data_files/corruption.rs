@@ -1,0 +1,146 @@
+//! The known damage to this member's checkpoints, and the tasks that wait for its repair.
+
+use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_env::signal::Signal;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::Notify;
+
+/// The progress of the repair of one run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Some of its values may be unreadable.
+    Found,
+    /// All unreadable values are in memory again, so a new run may replace this one.
+    Healed,
+}
+
+/// The damage that was found and is not repaired yet.
+#[derive(Default)]
+pub struct Corruption {
+    inner: Mutex<Inner>,
+    /// Wakes the task that fetches values from other members.
+    found: Notify,
+    /// The number of repair rounds that have ended.
+    rounds: Signal<u64>,
+}
+
+#[derive(Default)]
+struct Inner {
+    files: BTreeMap<u64, Stage>,
+    /// The damaged runs that have not been logged yet.
+    unreported: BTreeSet<u64>,
+    manifest: bool,
+    /// The entry that can't be applied until a value is repaired.
+    apply_waits: Option<u64>,
+}
+
+impl Corruption {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().expect("no holder of this lock panics and goes on")
+    }
+
+    /// Notes that a part of a run is damaged.
+    pub fn report(&self, file: u64) {
+        let mut inner = self.lock();
+        if inner.files.insert(file, Stage::Found).is_none() {
+            inner.unreported.insert(file);
+        }
+        drop(inner);
+        self.found.notify_one();
+    }
+
+    /// Notes the entry that can't be applied because a value is missing; `None` once apply
+    /// continues.
+    pub fn apply_waits(&self, index: Option<u64>) {
+        self.lock().apply_waits = index;
+    }
+
+    /// The entry that can't be applied because a value is missing.
+    pub fn waiting_entry(&self) -> Option<u64> {
+        self.lock().apply_waits
+    }
+
+    /// Notes that a manifest is damaged.
+    pub fn report_manifest(&self) {
+        self.lock().manifest = true;
+    }
+
+    pub fn is_corrupt(&self, file: u64) -> bool {
+        self.lock().files.contains_key(&file)
+    }
+
+    /// The number of damaged runs.
+    pub fn files(&self) -> usize {
+        self.lock().files.len()
+    }
+
+    /// The damaged runs that were found since the last call.
+    pub fn take_unreported(&self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.lock().unreported)
+    }
+
+    /// The runs with unreadable values. Waits until there are some.
+    pub async fn wait(&self) -> Vec<u64> {
+        loop {
+            let found = self.in_stage(Stage::Found);
+            if !found.is_empty() {
+                return found;
+            }
+            self.found.notified().await;
+        }
+    }
+
+    fn in_stage(&self, stage: Stage) -> Vec<u64> {
+        let inner = self.lock();
+        inner.files.iter().filter(|(_, at)| **at == stage).map(|(file, _)| *file).collect()
+    }
+
+    /// Notes that all unreadable values of this run are in memory again.
+    pub fn healed(&self, file: u64) {
+        if let Some(stage) = self.lock().files.get_mut(&file) {
+            *stage = Stage::Healed;
+        }
+    }
+
+    /// Notes the end of a repair round, and wakes the tasks that wait for a value.
+    pub fn end_round(&self) {
+        self.rounds.update(|rounds| *rounds += 1);
+    }
+
+    /// The number of repair rounds so far. Call this before a read, to wait for a later round if it
+    /// fails.
+    pub fn round(&self) -> u64 {
+        self.rounds.get()
+    }
+
+    /// Completes once a round after `round` has ended.
+    pub async fn repaired_since(&self, round: u64) {
+        self.rounds.wait_for(|now| *now != round).await;
+    }
+
+    /// A run that is ready to be replaced.
+    pub fn next_healed(&self) -> Option<u64> {
+        self.in_stage(Stage::Healed).first().copied()
+    }
+
+    /// Whether a checkpoint would repair something.
+    pub fn wants_checkpoint(&self) -> bool {
+        let manifest = self.lock().manifest;
+        manifest || self.next_healed().is_some()
+    }
+
+    /// Notes that a manifest was written, which replaces a damaged one.
+    pub fn manifest_written(&self) {
+        self.lock().manifest = false;
+    }
+
+    /// Forgets a run that no longer belongs to the state.
+    pub fn forget(&self, file: u64) {
+        self.lock().files.remove(&file);
+    }
+
+    /// Forgets all runs for which `open` returns false.
+    pub fn retain(&self, open: impl Fn(u64) -> bool) {
+        self.lock().files.retain(|file, _| open(*file));
+    }
+}

@@ -1,0 +1,158 @@
+//! Outlines: the records of a run without their values. With them, a start takes as long as the
+//! keys need, however large the values are, and a rewrite need not read dead values.
+//!
+//! An outline is a run of its own, in the directory `outlines`. In place of a value it has a
+//! `summary`. Outlines only save time: a run whose outline is missing or damaged is read itself.
+
+use super::load::{Loaded, parts};
+use super::table::to_position;
+use bytes::{BufMut, Bytes, BytesMut};
+use detcd_env::disk::Disk;
+use detcd_env::pace::Pace;
+use detcd_state::mvcc::record::Location;
+use detcd_storage::data_file::{self, DataFile, DataFileMeta, Format, Near, Stored};
+use detcd_storage::data_file_writer::{self, CHUNK_BYTES, DataFileWriter, RECORD_COST_BYTES};
+use detcd_storage::error::StorageError;
+use detcd_storage::record::{Record, RecordRevision};
+use detcd_storage::varint::Reader;
+use futures::StreamExt;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+
+const DIR: &str = "outlines";
+const SUMMARY_BYTES: usize = 28;
+
+/// The outlines that a start may use.
+pub struct HintFiles {
+    pub disk: Arc<dyn Disk>,
+    pub checkpoint_dir: PathBuf,
+    /// The runs whose values need not be read. If a value of another run is damaged, the start can
+    /// still go back to the checkpoint before, whose log it has.
+    pub files: BTreeSet<u64>,
+}
+
+impl HintFiles {
+    pub async fn open(&self, file: &DataFile) -> Option<Arc<DataFile>> {
+        if !self.files.contains(&file.meta().id) {
+            return None;
+        }
+        open(&*self.disk, &self.checkpoint_dir, file).await
+    }
+}
+
+/// The outline of a run, if it has one.
+pub async fn open(
+    disk: &dyn Disk,
+    checkpoint_dir: &Path,
+    file: &DataFile,
+) -> Option<Arc<DataFile>> {
+    let meta = file.meta();
+    let hints = DataFile::open(disk, &checkpoint_dir.join(DIR), meta.id).await.ok()?;
+    let found = hints.meta();
+    let fits = (found.records, found.last) == (meta.records, meta.last);
+    fits.then(|| Arc::new(hints))
+}
+
+/// The bytes that stand for a value in an outline.
+fn summary(file: &DataFile, location: Location, digest: u64) -> Bytes {
+    let mut out = BytesMut::with_capacity(SUMMARY_BYTES);
+    out.put_u32_le(file.meta().fingerprint);
+    out.put_u32_le(location.len);
+    out.put_u32_le(location.crc);
+    out.put_u64_le(location.offset);
+    out.put_u64_le(digest);
+    out.freeze()
+}
+
+/// Reads a record of the outline of `run`.
+pub fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageError> {
+    if stored.record.value.is_empty() {
+        return Ok(Loaded::new(stored));
+    }
+    let mut reader = Reader::new(&stored.record.value);
+    let mut summary = || {
+        let fingerprint = reader.u32()?;
+        let (len, crc, offset) = (reader.u32()?, reader.u32()?, reader.u64()?);
+        let location = Location { file: file.meta().id, offset, len, crc };
+        Some((fingerprint, location, reader.u64()?))
+    };
+    match summary() {
+        Some((fingerprint, location, digest)) if fingerprint == file.meta().fingerprint => {
+            let record = Record { value: Bytes::new(), ..stored.record };
+            Ok(Loaded { record, location: Some(location), digest })
+        }
+        _ => Err(StorageError::corrupt(Path::new(DIR), 0, "it is not the outline of this run")),
+    }
+}
+
+/// Writes the outline of a run.
+pub async fn write(
+    disk: &Arc<dyn Disk>,
+    checkpoint_dir: &Path,
+    file: &Arc<DataFile>,
+    pace: &mut Pace,
+) -> Result<(), StorageError> {
+    let id = file.meta().id;
+    let mut writer =
+        DataFileWriter::new(disk.clone(), &checkpoint_dir.join(DIR), id, Format::Compressed)?;
+    // After a power failure its checksums may be wrong. In return, no write of a client has to wait
+    // while it is synced.
+    writer.durable = false;
+    let load = |stored| Ok(Loaded::new(stored));
+    let mut parts = pin!(parts(file, RecordRevision::default(), 1, load));
+    while let Some(part) = parts.next().await {
+        for Loaded { record, location, digest } in part? {
+            let value = location.map_or(Bytes::new(), |location| summary(file, location, digest));
+            writer.push(&Record { value, ..record }).await?;
+        }
+        pace.rest().await;
+    }
+    writer.finish().await.map(|_| ())
+}
+
+/// Rewrites one run like `data_file_writer::rewrite`, but reads only the values that it keeps. After a
+/// compaction, most runs keep few or none.
+pub async fn rewrite(
+    mut writer: DataFileWriter,
+    (file, hints): (&DataFile, &DataFile),
+    keep: impl Fn(&Record) -> bool,
+    pace: &mut Pace,
+) -> Result<Option<DataFileMeta>, StorageError> {
+    let (mut scan, mut near, mut done, mut cost) = (hints.scan(), Near::default(), None, 0);
+    while let Ok(next) = scan.next().await {
+        let Some(stored) = next else { return writer.finish().await };
+        let Ok(Loaded { mut record, location, .. }) = load(file, stored) else { break };
+        if keep(&record) {
+            if let Some(location) = location {
+                record.value = file.value_near(to_position(location), &mut near).await?;
+                // Each value may have needed a block of its own.
+                cost += file.format().block_bytes();
+            }
+            writer.push(&record).await?;
+        }
+        done = Some(record.revision());
+        cost += record.key.len() + record.value.len() + RECORD_COST_BYTES;
+        if cost >= CHUNK_BYTES {
+            cost = 0;
+            pace.rest().await;
+        }
+    }
+    // The rest of the outline is damaged.
+    let keep = |record: &Record| Some(record.revision()) > done && keep(record);
+    data_file_writer::rewrite(writer, &[file], keep, pace).await
+}
+
+/// The runs that have an outline. Creates the directory if it is missing.
+pub fn list(disk: &dyn Disk, checkpoint_dir: &Path) -> io::Result<BTreeSet<u64>> {
+    let dir = checkpoint_dir.join(DIR);
+    disk.create_dir_all(&dir)?;
+    Ok(disk.list(&dir)?.iter().filter_map(|name| data_file::parse_name(name)).collect())
+}
+
+/// Removes the outline of a run.
+pub async fn remove(disk: &dyn Disk, checkpoint_dir: &Path, id: u64) -> io::Result<()> {
+    disk.remove_long(&checkpoint_dir.join(DIR).join(data_file::file_name(id))).await
+}

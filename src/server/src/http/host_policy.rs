@@ -1,0 +1,132 @@
+//! Controls which web pages may use plain HTTP and JSON calls, and under which host names
+//! (`--cors`, `--host-whitelist`; etcd, `embed/serve.go`).
+
+use detcd_config::url::Url;
+use hyper::Request;
+use hyper::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    HeaderMap, HeaderValue,
+};
+use std::net::IpAddr;
+
+const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
+const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
+
+/// The allowed origins and host names.
+#[derive(Clone, Debug, Default)]
+pub struct HostPolicy {
+    /// The origins of allowed pages; empty allows all.
+    origins: Vec<String>,
+    /// The host names of this server; empty allows all.
+    hosts: Vec<String>,
+}
+
+impl HostPolicy {
+    /// Allows pages of these origins, and requests to these host names. An empty list allows all.
+    pub fn new(origins: &[Url], hosts: &[String]) -> HostPolicy {
+        HostPolicy { origins: origins.iter().map(origin).collect(), hosts: hosts.to_vec() }
+    }
+
+    /// Why a request must be refused, if its host name is not allowed. The name may belong to an
+    /// attacker's page that currently resolves to this server ("DNS rebinding", CVE-2018-5702).
+    pub fn refusal<B>(&self, request: &Request<B>) -> Option<String> {
+        let host = host(request);
+        if self.hosts.is_empty() || self.hosts.iter().any(|known| known == host) {
+            return None;
+        }
+        Some(format!(
+            "This server does not answer to the name {host:?} over plain HTTP.\n\
+             To let it, start it with that name in its list: --host-whitelist {host:?}\n\
+             The list keeps pages from reaching it by DNS rebinding (CVE-2018-5702).\n"
+        ))
+    }
+
+    /// Like `refusal`, for the ports of members and of metrics. Probes call these by an address or
+    /// as `localhost`, which no attacker's page has as its host.
+    pub fn refusal_of_name<B>(&self, request: &Request<B>) -> Option<String> {
+        let host = host(request);
+        self.refusal(request).filter(|_| host != "localhost" && host.parse::<IpAddr>().is_err())
+    }
+
+    /// Adds the CORS headers to an answer, if a page of the origin `from` may read it.
+    pub fn allow(&self, from: Option<&HeaderValue>, headers: &mut HeaderMap) {
+        let allowed = if self.origins.is_empty() {
+            HeaderValue::from_static("*")
+        } else {
+            let is_known = |from: &&HeaderValue| self.origins.iter().any(|known| known == *from);
+            let Some(from) = from.filter(is_known) else { return };
+            from.clone()
+        };
+        headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HEADERS);
+        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
+    }
+}
+
+/// An origin as browsers send it: without the default port of its scheme.
+fn origin(url: &Url) -> String {
+    let usual = if url.is_secure() { ":443" } else { ":80" };
+    url.text.strip_suffix(usual).unwrap_or(&url.text).to_string()
+}
+
+/// The host name in a request, without the port.
+fn host<B>(request: &Request<B>) -> &str {
+    let named = request.headers().get(hyper::header::HOST).and_then(|host| host.to_str().ok());
+    let authority = request.uri().authority().map(hyper::http::uri::Authority::as_str);
+    let host = named.or(authority).unwrap_or("");
+    match host.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => {
+            host.trim_start_matches('[').trim_end_matches(']')
+        }
+        _ => host,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn policy() -> HostPolicy {
+        let origins = Url::parse_list("http://a.example:80,https://b.example:8443");
+        let hosts = ["good.example".to_string(), "::1".to_string()];
+        HostPolicy::new(&origins.expect("URLs"), &hosts)
+    }
+
+    #[test]
+    fn a_name_that_is_not_listed_is_refused() {
+        let refused = |policy: &HostPolicy, host: &str| {
+            let request = Request::builder().header("host", host).body(()).expect("a request");
+            policy.refusal(&request).is_some()
+        };
+        for (host, is_refused) in [
+            ("good.example", false),
+            ("good.example:2379", false),
+            ("[::1]:2379", false),
+            ("bad.example", true),
+            ("good.example.bad", true),
+            ("", true),
+        ] {
+            assert_eq!(refused(&policy(), host), is_refused, "{host:?}");
+            assert!(!refused(&HostPolicy::default(), host));
+        }
+    }
+
+    #[test]
+    fn a_page_of_a_known_origin_may_read() {
+        let allowed = |policy: &HostPolicy, from: Option<&'static str>| {
+            let mut headers = HeaderMap::new();
+            policy.allow(from.map(HeaderValue::from_static).as_ref(), &mut headers);
+            headers.get(ACCESS_CONTROL_ALLOW_ORIGIN).map(|v| v.to_str().expect("text").to_string())
+        };
+        let some = |text: &str| Some(text.to_string());
+        assert_eq!(allowed(&policy(), Some("http://a.example")), some("http://a.example"));
+        assert_eq!(
+            allowed(&policy(), Some("https://b.example:8443")),
+            some("https://b.example:8443")
+        );
+        for stranger in [None, Some("https://a.example"), Some("https://b.example"), Some("*")] {
+            assert_eq!(allowed(&policy(), stranger), None, "{stranger:?}");
+        }
+        assert_eq!(allowed(&HostPolicy::default(), None), some("*"));
+    }
+}

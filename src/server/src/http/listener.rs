@@ -1,0 +1,294 @@
+//! What each port serves, and the settings of its connections.
+
+use crate::api::audit::{Audit, Origin};
+use crate::http::gateway::Gateway;
+use crate::http::grpc::{self, Services};
+use crate::http::handshake::TlsAcceptor;
+use crate::http::host_policy::HostPolicy;
+use crate::http::peer_call_body::PeerCallBody;
+use crate::http::permits::{self, ConnectionPermit};
+use crate::http::plain;
+use crate::http::request_body::RequestBody;
+use crate::http::response_body::ResponseBody;
+use crate::http::threads::Threads;
+use crate::member::state::Calls;
+use crate::peer_service::PeerService;
+use crate::service::handle::Handle;
+use crate::transport::dialer::MESSAGE_BYTES_MAX;
+use detcd_env::clock::Mono;
+use detcd_env::rate_limiter::RateLimiter;
+use detcd_env::signal::Signal;
+use detcd_proto::raftpb::peer_server::PeerServer;
+use detcd_state::auth::certificate::CertificateName;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, ORIGIN};
+use hyper::{Request, Response, Version};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::Service;
+
+/// The ports in metrics and in the log.
+const CLIENTS: &str = "clients";
+const MEMBERS: &str = "members";
+const PROBES: &str = "probes";
+/// TLS handshakes of clients under way. Each takes some kilobytes.
+const CLIENT_HANDSHAKES_MAX: i64 = 4096;
+
+/// How much longer than the request timeout a stopping member waits for its calls.
+const DRAIN_MARGIN: Duration = Duration::from_secs(2);
+
+/// The settings of connections.
+#[derive(Clone)]
+pub struct Options {
+    /// The most files and sockets that the process may open.
+    pub descriptors: u64,
+    pub max_concurrent_streams: u32,
+    /// Whether clients may make JSON calls.
+    pub gateway: bool,
+    /// The web pages that may make requests, and the allowed host names.
+    pub policy: HostPolicy,
+    /// Records what clients do.
+    pub audit: Option<Arc<Audit>>,
+    /// The threads that serve the connections of clients. Without any, the present one does.
+    pub threads: Option<Arc<Threads>>,
+    pub keepalive_interval: Duration,
+    pub keepalive_timeout: Duration,
+    /// Until then, calls wait for a member that is about to serve (`--wait-cluster-ready-timeout`).
+    pub waits_until: Mono,
+}
+
+/// One port: what it serves, and its settings.
+pub struct HttpListener {
+    pub handle: Handle,
+    pub role: Role,
+    pub options: Options,
+    /// Opens the connections of this port.
+    pub acceptor: TlsAcceptor,
+    /// Keeps the log short while many calls are refused.
+    pub refusals: RateLimiter,
+    /// The gRPC connections and JSON calls of clients that a stopping member waits for.
+    busy: Signal<usize>,
+}
+
+/// Keeps a stopping member waiting, until it is dropped.
+pub struct Busy<'a>(&'a Signal<usize>);
+
+impl Drop for Busy<'_> {
+    fn drop(&mut self) {
+        self.0.update(|busy| *busy -= 1);
+    }
+}
+
+pub enum Role {
+    Clients(Box<Services>, Option<Gateway>),
+    Peers(PeerServer<PeerService>),
+    /// Only health, metrics and version.
+    Probes,
+}
+
+impl HttpListener {
+    fn new(
+        handle: Handle,
+        role: Role,
+        options: Options,
+        acceptor: TlsAcceptor,
+    ) -> Arc<HttpListener> {
+        let (refusals, busy) = (RateLimiter::default(), Signal::new(0));
+        Arc::new(HttpListener { handle, role, options, acceptor, refusals, busy })
+    }
+
+    /// A port of `--listen-client-urls`.
+    pub fn clients(handle: Handle, options: Options) -> Arc<HttpListener> {
+        let gateway = options.gateway.then(|| Gateway::new(&handle));
+        let services = Services::new(handle.clone(), options.audit.clone());
+        let role = Role::Clients(Box::new(services), gateway);
+        let acceptor = TlsAcceptor::new(&handle, CLIENTS, CLIENT_HANDSHAKES_MAX);
+        HttpListener::new(handle, role, options, acceptor)
+    }
+
+    /// A port of `--listen-peer-urls`.
+    pub fn peers(handle: Handle, service: PeerService, options: Options) -> Arc<HttpListener> {
+        let service = PeerServer::new(service)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let acceptor = TlsAcceptor::new(&handle, MEMBERS, permits::MEMBERS_MAX / 2);
+        HttpListener::new(handle, Role::Peers(service), options, acceptor)
+    }
+
+    /// A port of `--listen-metrics-urls`.
+    pub fn probes(handle: Handle, options: Options) -> Arc<HttpListener> {
+        let acceptor = TlsAcceptor::new(&handle, PROBES, permits::PROBES_MAX / 2);
+        HttpListener::new(handle, Role::Probes, options, acceptor)
+    }
+
+    /// What the member does with calls on this port. Members and probes are served in every state.
+    pub fn calls(&self) -> Calls {
+        match self.role {
+            Role::Clients(..) => self.handle.shared().member_state().rules().calls,
+            Role::Peers(_) | Role::Probes => Calls::Served,
+        }
+    }
+
+    /// Admits a gRPC connection or a JSON call; `None` if the member serves no clients. Such a
+    /// connection must be closed without an answer: clients then try another member, which many do
+    /// not after an error.
+    pub async fn admit(&self) -> Option<Busy<'_>> {
+        let shared = self.handle.shared();
+        if self.calls() == Calls::Delayed {
+            tokio::select! {
+                biased;
+                _ = shared.await_state(|state| state.rules().calls != Calls::Delayed) => {}
+                () = shared.env.clock.sleep_until(self.options.waits_until) => {}
+            }
+        }
+        // It is counted first, so that a member which begins to stop now waits for it.
+        self.busy.update(|busy| *busy += 1);
+        Some(Busy(&self.busy)).filter(|_| self.calls() == Calls::Served)
+    }
+
+    /// Completes when the connections of clients must end, with what happens to their calls.
+    pub async fn closing(&self) -> Calls {
+        if !matches!(self.role, Role::Clients(..)) {
+            return std::future::pending().await;
+        }
+        let state = self.handle.shared().await_state(|state| state.rules().calls != Calls::Served);
+        state.await.rules().calls
+    }
+
+    /// Completes when no admitted connection or call is left, or all have had their time.
+    pub async fn drained(&self) {
+        let shared = self.handle.shared();
+        tokio::select! {
+            biased;
+            _ = self.busy.wait_for(|busy| *busy == 0) => {}
+            _ = shared.stopped() => {}
+            () = shared.env.clock.sleep(shared.request_timeout() + DRAIN_MARGIN) => {}
+        }
+    }
+
+    /// Counts a new connection; `None` if there are too many.
+    pub fn permit(&self) -> Option<ConnectionPermit> {
+        let (port, most) = match &self.role {
+            Role::Clients(..) => {
+                let files = self.handle.shared().files.open_count();
+                (CLIENTS, permits::clients_max(self.options.descriptors, files))
+            }
+            Role::Peers(_) => (MEMBERS, permits::MEMBERS_MAX),
+            Role::Probes => (PROBES, permits::PROBES_MAX),
+        };
+        permits::connection(self.handle.metrics(), port, most)
+    }
+
+    /// Counts a connection beyond the limit, if this port allows some.
+    pub fn late_permit(&self) -> Option<ConnectionPermit> {
+        match &self.role {
+            Role::Clients(..) => permits::late(self.handle.metrics()),
+            Role::Peers(_) | Role::Probes => None,
+        }
+    }
+
+    /// Answers a request of a connection with TLS or without. The boxes keep the future of a gRPC
+    /// call small.
+    pub async fn respond(&self, request: Request<Body>, is_secure: bool) -> Response<Body> {
+        // A web page can send any content type in HTTP/1, but no HTTP/2 without TLS.
+        let is_call = is_grpc(request.headers()) && request.version() == Version::HTTP_2;
+        match &self.role {
+            Role::Clients(services, _) if is_call => {
+                let budget = self.handle.shared().arriving_requests.clone();
+                let request = request.map(|body| Body::new(RequestBody::new(body, budget)));
+                self.counted(grpc::respond(services, request).await)
+            }
+            Role::Peers(service) if is_call => Box::pin(self.serve_member(service, request)).await,
+            Role::Peers(_) | Role::Probes
+                if !is_secure && let Some(text) = self.options.policy.refusal_of_name(&request) =>
+            {
+                plain::misdirected(text)
+            }
+            Role::Peers(_) => plain::serve_peer(&self.handle, &request),
+            Role::Clients(services, gateway) => {
+                let calls = gateway.as_ref().map(|gateway| (&**services, gateway));
+                Box::pin(self.serve_page(calls, request, is_secure)).await
+            }
+            Role::Probes => Box::pin(plain::respond(&self.handle, &request.map(drop))).await,
+        }
+    }
+
+    async fn serve_member(
+        &self,
+        service: &PeerServer<PeerService>,
+        request: Request<Body>,
+    ) -> Response<Body> {
+        let Some(permit) = permits::peer_call(self.handle.metrics()) else {
+            return Status::resource_exhausted("too many calls of strangers").into_http();
+        };
+        let clock = &*self.handle.shared().env.clock;
+        let request = request.map(|body| PeerCallBody::new(body, clock, permit));
+        let Ok(response) = service.clone().call(request).await;
+        response
+    }
+
+    /// Answers a request that may come from a web page: a JSON call if `calls` is given, or a plain
+    /// HTTP request.
+    pub async fn serve_page(
+        &self,
+        calls: Option<(&Services, &Gateway)>,
+        request: Request<Body>,
+        is_secure: bool,
+    ) -> Response<Body> {
+        let policy = &self.options.policy;
+        // With TLS, the certificate shows the client that this is no other server.
+        if let Some(refusal) = policy.refusal(&request).filter(|_| !is_secure) {
+            return plain::misdirected(refusal);
+        }
+        if let Some((_, gateway)) = calls
+            && self.expects_name_to_count(&request)
+        {
+            if let Some(audit) = &self.options.audit
+                && let Some(call) = gateway.call_at(request.uri().path())
+            {
+                let refusal = Status::invalid_argument(plain::NAME_IGNORED);
+                audit.deny(call, Origin::new(request.extensions()), &refusal);
+            }
+            return plain::name_ignored();
+        }
+        let origin = request.headers().get(ORIGIN).cloned();
+        let called = match calls {
+            Some((services, gateway)) => gateway.respond(services, request).await,
+            None => Err(request),
+        };
+        let mut response = match called {
+            Ok(response) => self.counted(response),
+            Err(request) => plain::respond(&self.handle, &request.map(drop)).await,
+        };
+        policy.allow(origin.as_ref(), response.headers_mut());
+        response
+    }
+
+    /// Whether a JSON call proves who it comes from by its certificate alone. That does not count,
+    /// because the certificate may belong to a proxy. etcd refuses every such call, also to sign in
+    /// and with a token.
+    fn expects_name_to_count(&self, request: &Request<Body>) -> bool {
+        let (name, path) = (request.extensions().get::<CertificateName>(), request.uri().path());
+        name.is_some_and(|name| !name.common_name.is_empty())
+            && path.starts_with("/v3")
+            && !path.ends_with("/auth/authenticate")
+            && !request.headers().contains_key(AUTHORIZATION)
+            && self.handle.shared().state().auth.is_enabled()
+    }
+
+    /// Counts the bytes of an answer until its client has read it.
+    pub fn counted(&self, response: Response<Body>) -> Response<Body> {
+        let shared = self.handle.shared();
+        let (responses, clock) = (shared.responses.clone(), shared.env.clock.clone());
+        response.map(|body| Body::new(ResponseBody::new(body, responses, clock)))
+    }
+}
+
+pub fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|kind| is_grpc_type(kind.as_bytes()))
+}
+
+pub fn is_grpc_type(content_type: &[u8]) -> bool {
+    content_type.starts_with(b"application/grpc")
+}

@@ -1,0 +1,27 @@
+//! Encodes long answers on a separate thread. A million keys take a tenth of a second or more, and
+//! the current thread must send heartbeats meanwhile.
+
+use crate::api::interceptor::LargeResponse;
+use crate::http::resumed::resumed;
+use futures::FutureExt;
+use http_body_util::BodyExt;
+use hyper::Response;
+use tonic::Status;
+use tonic::body::Body;
+
+/// Encodes an answer that is marked as long. All others are encoded when they are sent.
+pub async fn encode(response: Response<Body>) -> Response<Body> {
+    if response.extensions().get::<LargeResponse>().is_none() {
+        return response;
+    }
+    let (parts, mut rest) = response.into_parts();
+    let encoded = tokio::task::spawn_blocking(move || {
+        // The message is complete, so this never waits.
+        let first = rest.frame().now_or_never();
+        resumed([first.flatten(), None], rest)
+    });
+    match encoded.await {
+        Ok(begun) => Response::from_parts(parts, begun),
+        Err(stopped) => Status::internal(stopped.to_string()).into_http(),
+    }
+}

@@ -1,0 +1,18 @@
+//! The means to let users in: their tokens, the key that signs tokens, and the
+//! hashing of passwords.
+
+use super::tokens::Tokens;
+use detcd_env::passwords::Passwords;
+use detcd_env::signal::Signal;
+use detcd_state::auth::signer::Signer;
+use std::sync::Arc;
+
+pub struct Authenticator {
+    /// The tokens of users who have shown their password.
+    pub tokens: Tokens,
+    /// Signs tokens, if the members do not remember them.
+    pub signer: Option<Arc<dyn Signer>>,
+    pub passwords: Passwords,
+    /// Grows whenever users or roles may have changed. Long calls wait on it.
+    pub changes: Signal<u64>,
+}

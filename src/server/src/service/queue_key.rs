@@ -1,0 +1,52 @@
+//! The places in a queue of keys (for locks and elections), and the claims that callers abandoned.
+
+use bytes::Bytes;
+use detcd_env::locks::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
+/// A place in a queue, which is a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueKey {
+    pub key: Bytes,
+    /// The creation revision of the key.
+    pub revision: i64,
+}
+
+/// The write with which one call got its place. A lease has only one place in a queue, so a call
+/// that is repeated writes the key of the first call again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    pub key: Bytes,
+    /// The revision in which this call wrote the key.
+    pub revision: i64,
+    /// The revision of the previous write of this key; `None` if this call created the key.
+    pub before: Option<i64>,
+}
+
+/// The claims of callers that disconnected while they waited.
+#[derive(Default)]
+pub struct Abandoned {
+    claims: Mutex<Vec<Claim>>,
+    /// Wakes the task that deletes their keys.
+    pub wake: Notify,
+}
+
+impl Abandoned {
+    fn lock(&self) -> MutexGuard<'_, Vec<Claim>> {
+        self.claims.lock().expect("no holder of abandoned claims panics")
+    }
+
+    pub fn push(&self, claim: Claim) {
+        self.lock().push(claim);
+        self.wake.notify_one();
+    }
+
+    /// The number of claims that are still to be given up.
+    pub fn count(&self) -> usize {
+        self.lock().len()
+    }
+
+    pub fn take(&self) -> Vec<Claim> {
+        std::mem::take(&mut *self.lock())
+    }
+}

@@ -1,0 +1,86 @@
+//! `Cursor`: the position in the index where the last search ended. The next search begins there,
+//! and an insertion uses it.
+//!
+//! Records are restored in the order of their revisions, and keys that were written together are
+//! often neighbours. A search that leads outside of the leaf begins again at the root.
+
+use super::Index;
+use crate::mvcc::branch::NodeId;
+use crate::mvcc::key_index::{KeyId, Keys};
+use crate::mvcc::leaf::LEAF_KEYS;
+
+/// Invariants: while `is_set`, `path` leads from the root to `leaf`. While a finger is in use, no
+/// key is removed from the index, and keys are added only through the finger.
+#[derive(Default, Debug)]
+pub(in crate::mvcc) struct Cursor {
+    is_set: bool,
+    /// The branches on the way, each with the position of the child that leads to the leaf.
+    path: Vec<(NodeId, usize)>,
+    leaf: NodeId,
+    /// The leaf is the first of the index, or the last.
+    is_first: bool,
+    is_last: bool,
+}
+
+impl Index {
+    /// Looks for `key`. If it is not there, returns the position in the finger's leaf where it
+    /// belongs.
+    pub(in crate::mvcc) fn find_near(
+        &self,
+        cursor: &mut Cursor,
+        keys: &Keys,
+        key: &[u8],
+    ) -> Result<KeyId, usize> {
+        if cursor.is_set {
+            let leaf = self.leaf(cursor.leaf);
+            match leaf.search(keys, key) {
+                Ok(slot) => return Ok(leaf.ids()[slot]),
+                Err(slot) => {
+                    // A key between two keys of a leaf can't be in another leaf.
+                    let is_above = slot > 0 || cursor.is_first;
+                    if is_above && (slot < leaf.len() || cursor.is_last) {
+                        return Err(slot);
+                    }
+                }
+            }
+        }
+        self.descend(cursor, key);
+        let leaf = self.leaf(cursor.leaf);
+        leaf.search(keys, key).map(|slot| leaf.ids()[slot])
+    }
+
+    fn descend(&self, cursor: &mut Cursor, key: &[u8]) {
+        cursor.path.clear();
+        (cursor.is_set, cursor.is_first, cursor.is_last) = (true, true, true);
+        let mut node = self.root;
+        for _ in 0..self.height {
+            let branch = self.branch(node);
+            let slot = branch.search(key);
+            cursor.is_first &= slot == 0;
+            cursor.is_last &= slot + 1 == branch.len();
+            cursor.path.push((node, slot));
+            node = branch.child(slot);
+        }
+        cursor.leaf = node;
+    }
+
+    /// Adds the key with number `id` at the position that `find_near` has just returned.
+    pub(in crate::mvcc) fn insert_near(
+        &mut self,
+        cursor: &mut Cursor,
+        keys: &Keys,
+        slot: usize,
+        (id, live): (KeyId, bool),
+    ) {
+        assert!(cursor.is_set, "nobody has looked for the key");
+        let leaf = &mut self.leaves[cursor.leaf as usize];
+        if leaf.len() == LEAF_KEYS {
+            cursor.is_set = false;
+            return self.insert(keys, id, live);
+        }
+        leaf.insert(keys, slot, id, live);
+        for &(node, slot) in &cursor.path {
+            *self.branches[node as usize].live_mut(slot) += u64::from(live);
+        }
+    }
+}

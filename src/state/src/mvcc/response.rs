@@ -1,0 +1,364 @@
+//! The answer to a request, read in bounded steps.
+//!
+//! A transaction may read any amount of data between its writes, but applying it must be quick on
+//! every member. So apply only notes the reads and their points in history. Afterwards the member
+//! that the client asked reads each part at its own point.
+
+use crate::mvcc::change::Change;
+use crate::mvcc::compare::Compares;
+use crate::mvcc::pins::Pin;
+use crate::mvcc::range::{Creations, RangeCursor, point_named};
+use crate::mvcc::revision::Point;
+use crate::mvcc::store::Store;
+use detcd_proto::error::Result;
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::response_op::Response;
+use detcd_proto::etcdserverpb::{
+    DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp,
+    TxnRequest, TxnResponse,
+};
+use detcd_proto::mvccpb::KeyValue;
+use std::ops::Range;
+use std::sync::Arc;
+use std::vec::IntoIter;
+
+/// The highest cost of opening a range, in visited keys: its count may have to be corrected by
+/// later changes.
+const OPEN_KEYS: usize = 256;
+/// Limit for the keys and values that are read at once.
+const CHUNK_BYTES: usize = 1 << 20;
+/// The approximate size of a key in a response, apart from its name and its value.
+const KEY_OVERHEAD_BYTES: usize = 32;
+
+/// One part of an answer, in the order in which the request was executed.
+#[derive(Debug)]
+pub(super) enum Part {
+    /// A transaction. The next `operations` parts, with those nested in them, belong to it.
+    Begin {
+        succeeded: bool,
+        operations: usize,
+    },
+    Put {
+        revision: i64,
+        change: usize,
+        prev_kv: bool,
+    },
+    /// A deletion, with the changes that it made.
+    Delete {
+        revision: i64,
+        changes: Range<usize>,
+        prev_kvs: bool,
+    },
+    Range {
+        revision: i64,
+        request: RangeRequest,
+        point: Point,
+    },
+}
+
+/// The number of operations of each kind in a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Operations {
+    pub ranges: u64,
+    pub puts: u64,
+    pub deletes: u64,
+}
+
+/// A transaction whose response is incomplete.
+#[derive(Debug)]
+struct Frame {
+    response: TxnResponse,
+    operations_left: usize,
+}
+
+/// A read-only transaction whose compares are not complete.
+#[derive(Debug)]
+struct Undecided {
+    request: TxnRequest,
+    compares: Compares,
+    point: Point,
+}
+
+impl Undecided {
+    /// The parts of the answer, after the compares are complete.
+    fn parts(self, store: &Store) -> Result<Vec<Part>> {
+        let Undecided { request, compares, point } = self;
+        let succeeded = compares.path[0];
+        let ops = if succeeded { request.success } else { request.failure };
+        let mut parts = vec![Part::Begin { succeeded, operations: ops.len() }];
+        for op in ops {
+            let Some(Request::RequestRange(request)) = op.request else {
+                panic!("a transaction that only reads has the operation {op:?}");
+            };
+            store.check_range_of_txn(&request)?;
+            let (revision, point) = (point.revision(), point_named(&request, point));
+            parts.push(Part::Range { revision, request, point });
+        }
+        Ok(parts)
+    }
+}
+
+/// An answer that is being read.
+#[derive(Debug)]
+pub struct PendingResponse {
+    /// The revision of the state after the write, or of the state that was read.
+    revision: i64,
+    undecided: Option<Box<Undecided>>,
+    parts: IntoIter<Part>,
+    changes: Arc<Vec<Change>>,
+    /// The responses of the transactions around the current part, the outermost first.
+    frames: Vec<Frame>,
+    /// The range that is being read, if the current part is one.
+    reading: Option<Box<(RangeCursor, Vec<KeyValue>)>>,
+    /// The previous values read so far, if the current part is a deletion.
+    prev_kvs: Vec<KeyValue>,
+    pin: Option<Pin>,
+    creations: Vec<Creations>,
+    bytes: usize,
+    is_cut: bool,
+    finished: Option<Response>,
+}
+
+impl PendingResponse {
+    pub(super) fn new(
+        revision: i64,
+        parts: Vec<Part>,
+        changes: Arc<Vec<Change>>,
+    ) -> PendingResponse {
+        PendingResponse {
+            revision,
+            undecided: None,
+            parts: parts.into_iter(),
+            changes,
+            frames: Vec::new(),
+            reading: None,
+            prev_kvs: Vec::new(),
+            pin: None,
+            creations: Vec::new(),
+            bytes: 0,
+            is_cut: false,
+            finished: None,
+        }
+    }
+
+    /// Begins the answer to a range request.
+    ///
+    /// # Errors
+    /// A refusal.
+    pub fn to_range(store: &Store, request: RangeRequest) -> Result<PendingResponse> {
+        let point = store.point_of(&request, store.present())?;
+        let revision = store.revision();
+        let parts = vec![Part::Range { revision, request, point }];
+        Ok(PendingResponse::new(revision, parts, Arc::default()))
+    }
+
+    /// Begins the answer to a transaction that contains only ranges. All of it is read at one
+    /// point.
+    pub fn to_txn(store: &Store, request: TxnRequest) -> PendingResponse {
+        let mut response = PendingResponse::new(store.revision(), Vec::new(), Arc::default());
+        let (compares, point) = (Compares::default(), store.present());
+        response.undecided = Some(Box::new(Undecided { request, compares, point }));
+        response
+    }
+
+    /// Continues to read. Subtracts the keys that it looks at from `budget`. Returns true once the
+    /// answer is complete. The caller pins the answer before it lets other tasks write in between.
+    ///
+    /// # Errors
+    /// A refusal of a range in a transaction. `Unreadable` when a value can't be read now; the next
+    /// call tries again. `Compacted` when another store has replaced the one that was read and is
+    /// compacted beyond the revision.
+    pub fn read_on(&mut self, store: &Store, budget: &mut usize) -> Result<bool> {
+        if let Some(pin) = &mut self.pin {
+            store.renew(pin)?;
+        }
+        if let Some(undecided) = &mut self.undecided {
+            let Undecided { request, compares, point } = &mut **undecided;
+            if !store.compare(request, *point, compares, budget)? {
+                return Ok(false);
+            }
+            let undecided = self.undecided.take().expect("it was just seen");
+            self.parts = undecided.parts(store)?.into_iter();
+        }
+        while self.finished.is_none() {
+            if let Some(frame) = self.frames.pop_if(|frame| frame.operations_left == 0) {
+                self.take(Response::ResponseTxn(frame.response));
+                continue;
+            }
+            if *budget == 0 {
+                return Ok(false);
+            }
+            if let Some(response) = self.read_part(store, budget)? {
+                *budget = budget.saturating_sub(1);
+                self.parts.next();
+                self.take(response);
+            }
+        }
+        // There may be many changes. The applier frees them in steps.
+        self.changes = Arc::default();
+        Ok(true)
+    }
+
+    /// Protects from physical removal what is still to be read.
+    pub fn pin(&mut self, store: &Store) {
+        let points = self.parts.as_slice().iter().filter_map(|part| match part {
+            Part::Range { point, .. } => Some(point.main - 1),
+            Part::Begin { .. } | Part::Put { .. } | Part::Delete { .. } => None,
+        });
+        let written = self.changes.first().map(|change| change.kv.mod_revision - 1);
+        let undecided = self.undecided.as_ref().map(|undecided| undecided.point.main - 1);
+        let oldest = points.chain(written).chain(undecided).min();
+        self.pin = oldest.map(|revision| store.pins.pin(revision));
+    }
+
+    /// Returns no further keys, because the answer would become too large. The remaining ranges
+    /// return their count and set `more`.
+    pub fn cut(&mut self) {
+        self.is_cut = true;
+    }
+
+    /// The bytes of keys and values read so far.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The order of keys that the ranges found, for `Store::keep_queue`.
+    pub fn take_creations(&mut self) -> Vec<Creations> {
+        std::mem::take(&mut self.creations)
+    }
+
+    /// The operations that are not answered yet: all of them before the first call of `read_on`.
+    pub fn operations(&self) -> Operations {
+        let mut operations = Operations::default();
+        for part in self.parts.as_slice() {
+            match part {
+                Part::Begin { .. } => {}
+                Part::Put { .. } => operations.puts += 1,
+                Part::Delete { .. } => operations.deletes += 1,
+                Part::Range { .. } => operations.ranges += 1,
+            }
+        }
+        operations
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.finished.is_some()
+    }
+
+    /// The complete answer. As in etcd, its header and the headers inside have only the revision.
+    pub fn finish(self) -> Response {
+        self.finished.expect("the answer was read to its end")
+    }
+
+    /// Adds the response of an operation to its transaction, or makes it the whole answer.
+    fn take(&mut self, response: Response) {
+        let Some(frame) = self.frames.last_mut() else {
+            let header = Some(ResponseHeader { revision: self.revision, ..Default::default() });
+            self.finished = Some(match response {
+                Response::ResponseTxn(txn) => Response::ResponseTxn(TxnResponse { header, ..txn }),
+                other => other,
+            });
+            return;
+        };
+        frame.operations_left -= 1;
+        frame.response.responses.push(ResponseOp { response: Some(response) });
+    }
+
+    /// Reads the current part, or some of it. Returns None if the part is not complete. The caller
+    /// makes sure that `budget` is not 0.
+    fn read_part(&mut self, store: &Store, budget: &mut usize) -> Result<Option<Response>> {
+        let part = self.parts.as_slice().first().expect("the last part finishes the answer");
+        match *part {
+            Part::Begin { succeeded, operations: operations_left } => {
+                let header = Some(ResponseHeader::default());
+                let responses = Vec::with_capacity(operations_left);
+                let response = TxnResponse { header, succeeded, responses };
+                self.frames.push(Frame { response, operations_left });
+                self.parts.next();
+                Ok(None)
+            }
+            Part::Put { revision, change, prev_kv } => {
+                let prev_kv = if prev_kv { self.prev(store, change)? } else { None };
+                let header = header(revision);
+                Ok(Some(Response::ResponsePut(PutResponse { header, prev_kv })))
+            }
+            Part::Delete { revision, ref changes, prev_kvs } => {
+                let changes = changes.clone();
+                let deleted = i64::try_from(changes.len()).expect("changes fit into memory");
+                while prev_kvs && !self.is_cut && self.prev_kvs.len() < changes.len() {
+                    if *budget == 0 {
+                        return Ok(None);
+                    }
+                    let change = changes.start + self.prev_kvs.len();
+                    let prev = self.prev(store, change).inspect_err(|_| {
+                        // Request all the values that must be fetched from disk together.
+                        let ahead = self.changes[change..changes.end].iter().take(*budget);
+                        ahead.for_each(|change| drop(store.read_prev(change)));
+                    })?;
+                    self.prev_kvs.push(prev.expect("a deletion ends a version"));
+                    *budget -= 1;
+                }
+                let (header, prev_kvs) = (header(revision), std::mem::take(&mut self.prev_kvs));
+                let response = DeleteRangeResponse { header, deleted, prev_kvs };
+                Ok(Some(Response::ResponseDeleteRange(response)))
+            }
+            Part::Range { .. } => self.read_range(store, budget),
+        }
+    }
+
+    /// The version that a change ended, with its value.
+    fn prev(&mut self, store: &Store, change: usize) -> Result<Option<KeyValue>> {
+        let change = &self.changes[change];
+        let prev = if change.prev_is_cold { store.read_prev(change)? } else { change.prev.clone() };
+        self.bytes += prev.as_ref().map_or(0, size_bytes);
+        Ok(prev)
+    }
+
+    fn read_range(&mut self, store: &Store, budget: &mut usize) -> Result<Option<Response>> {
+        let Some(Part::Range { revision, request, point }) = self.parts.as_slice().first() else {
+            unreachable!("the caller matched the part")
+        };
+        let header = header(*revision);
+        let response = |kvs, more, count| {
+            Ok(Some(Response::ResponseRange(RangeResponse { header, kvs, more, count })))
+        };
+        if request.range_end.is_empty() {
+            let found = store.range_one(request, *point)?;
+            self.bytes += found.kvs.iter().map(size_bytes).sum::<usize>();
+            return response(found.kvs, found.more, found.count);
+        }
+        let reading = self.reading.get_or_insert_with(|| {
+            // A range at an earlier point corrects its count by the changes since then.
+            let cost = if *point == store.tip() { 0 } else { OPEN_KEYS };
+            *budget = budget.saturating_sub(cost).max(1);
+            Box::new((store.open_range_at(request, *point), Vec::new()))
+        });
+        let (cursor, kvs) = &mut **reading;
+        if self.is_cut {
+            cursor.cut();
+        }
+        while *budget > 0 {
+            let visited = cursor.visited;
+            let Some(mut chunk) = store.next_chunk(cursor, *budget, CHUNK_BYTES)? else {
+                self.creations.extend(cursor.take_creations());
+                let (count, kvs) = (cursor.count, std::mem::take(kvs));
+                // The range may have ended exactly where it was cut.
+                let more = cursor.more && count > kvs.len() as i64;
+                self.reading = None;
+                return response(kvs, more, count);
+            };
+            *budget = budget.saturating_sub(cursor.visited - visited + chunk.len());
+            self.bytes += chunk.iter().map(size_bytes).sum::<usize>();
+            if kvs.is_empty() { *kvs = chunk } else { kvs.append(&mut chunk) }
+        }
+        Ok(None)
+    }
+}
+
+fn header(revision: i64) -> Option<ResponseHeader> {
+    Some(ResponseHeader { revision, ..ResponseHeader::default() })
+}
+
+fn size_bytes(kv: &KeyValue) -> usize {
+    kv.key.len() + kv.value.len() + KEY_OVERHEAD_BYTES
+}

@@ -1,0 +1,694 @@
+//! A run: an immutable file of records in the order of their revisions.
+//!
+//! ```text
+//! header    magic 8 | version u32 | crc u32 | run id u64 | zeros to 64 bytes
+//! block     crc u32 | length u32 | records ...
+//! index     for each block: offset u64 | crc u32 | length u32 | [length of the records u32] |
+//!           records u32 | main i64 | sub i64
+//! trailer   index offset u64 | index length u64 | records u64 | first, last revision 4 x i64 |
+//!           index crc u32 | magic u32 | crc u32 | zeros u32     72 bytes, the end of the file
+//! ```
+//!
+//! There are two versions. In the first, blocks have about 4 KiB. In the second, they have about
+//! 16 KiB and are compressed (LZ4), unless that saves too little. The index then has both lengths
+//! of each block. If they are equal, the block is not compressed.
+//!
+//! The place of a value is where it would be in the file if nothing was compressed. So it takes no
+//! more memory than before, and says where the value is within the records of its block.
+//!
+//! The checksum of a block also covers the run's id and the block's offset, so a block in the wrong
+//! place does not verify. The index has the checksum of each block, and the trailer that of the
+//! index. So the trailer's checksum identifies the whole file; the manifest contains it.
+
+use crate::error::StorageError;
+use crate::record::{Record, RecordRevision, RecordView, ValuePosition};
+use crate::varint::Reader;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use detcd_env::disk::{Disk, File};
+use futures::FutureExt;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub const MAGIC: [u8; 8] = *b"detcdRUN";
+pub const HEADER_BYTES: u64 = 64;
+/// Bytes per read when a whole run is read. (Small in tests, so that some runs need several reads.)
+const SCAN_BYTES: u64 = if cfg!(test) { 20 << 10 } else { 256 << 10 };
+pub const BLOCK_HEADER_BYTES: usize = 8;
+pub const TRAILER_BYTES: usize = 72;
+pub const TRAILER_MAGIC: u32 = 0x4e55_5244;
+
+/// How the blocks of a run are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Plain,
+    /// detcd 0.2.0 can't read this.
+    Compressed,
+}
+
+impl Format {
+    const NEWEST: Format = Format::Compressed;
+
+    const fn version(self) -> u32 {
+        match self {
+            Format::Plain => 1,
+            Format::Compressed => 2,
+        }
+    }
+
+    /// A block ends once its records have this length. A read verifies a whole block, so longer
+    /// blocks make reads of single values slower. Shorter blocks make the index longer, and
+    /// compress less: objects of Kubernetes take half of their size with 4 KiB, and a quarter with
+    /// 16 KiB.
+    pub const fn block_bytes(self) -> usize {
+        match self {
+            Format::Plain => 4 << 10,
+            Format::Compressed => 16 << 10,
+        }
+    }
+
+    const fn index_entry_bytes(self) -> usize {
+        match self {
+            Format::Plain => 36,
+            Format::Compressed => 40,
+        }
+    }
+}
+
+/// The description of a run in a manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DataFileMeta {
+    pub id: u64,
+    pub first: RecordRevision,
+    pub last: RecordRevision,
+    pub records: u64,
+    /// The length of the file.
+    pub bytes: u64,
+    /// The bytes that a rewrite of the run would keep, as far as known. The owner of the manifest
+    /// updates it after compactions.
+    pub live_bytes: u64,
+    /// The checksum of the trailer, which identifies the contents.
+    pub fingerprint: u32,
+}
+
+/// The position of one block.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BlockEntry {
+    pub offset: u64,
+    /// The offset that the block would have if nothing was compressed.
+    pub plain_offset: u64,
+    pub crc: u32,
+    /// The length in the file, without the block's header.
+    pub length: u32,
+    /// The length of the records, which is larger if the block is compressed.
+    pub plain_length: u32,
+    pub records: u32,
+    pub first: RecordRevision,
+}
+
+impl BlockEntry {
+    /// The offset of the next block.
+    fn end(&self) -> u64 {
+        self.offset + self.length() as u64
+    }
+
+    /// The length with the block's header.
+    fn length(&self) -> usize {
+        BLOCK_HEADER_BYTES + self.length as usize
+    }
+
+    /// The offset that the next block would have if nothing was compressed.
+    pub fn plain_end(&self) -> u64 {
+        self.plain_offset + BLOCK_HEADER_BYTES as u64 + u64::from(self.plain_length)
+    }
+}
+
+pub fn file_name(id: u64) -> String {
+    format!("{id:016x}.run")
+}
+
+/// The id in the name of a run's file.
+pub fn parse_name(name: &str) -> Option<u64> {
+    let id = name.strip_suffix(".run").filter(|id| id.len() == 16)?;
+    u64::from_str_radix(id, 16).ok()
+}
+
+pub fn encode_header(id: u64, format: Format) -> [u8; HEADER_BYTES as usize] {
+    let mut header = [0; HEADER_BYTES as usize];
+    header[..8].copy_from_slice(&MAGIC);
+    header[8..12].copy_from_slice(&format.version().to_le_bytes());
+    header[16..24].copy_from_slice(&id.to_le_bytes());
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..]);
+    header[12..16].copy_from_slice(&crc.to_le_bytes());
+    header
+}
+
+/// The checksum of a block, which is only valid at this offset of this run.
+pub fn block_crc(file: u64, offset: u64, block: &[u8]) -> u32 {
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&file.to_le_bytes()), &offset.to_le_bytes());
+    crc32c::crc32c_append(crc, block)
+}
+
+pub fn encode_index(index: &[BlockEntry], format: Format) -> BytesMut {
+    let mut out = BytesMut::with_capacity(index.len() * format.index_entry_bytes());
+    for block in index {
+        out.put_u64_le(block.offset);
+        out.put_u32_le(block.crc);
+        out.put_u32_le(block.length);
+        if format == Format::Compressed {
+            out.put_u32_le(block.plain_length);
+        }
+        out.put_u32_le(block.records);
+        out.put_i64_le(block.first.main);
+        out.put_i64_le(block.first.sub);
+    }
+    out
+}
+
+fn decode_index(bytes: &[u8], format: Format) -> Option<Vec<BlockEntry>> {
+    let mut reader = Reader::new(bytes);
+    let mut index = Vec::with_capacity(bytes.len() / format.index_entry_bytes());
+    let mut plain_offset = HEADER_BYTES;
+    while !reader.is_at_end() {
+        let (offset, crc, length) = (reader.u64()?, reader.u32()?, reader.u32()?);
+        let plain_length = if format == Format::Compressed { reader.u32()? } else { length };
+        let records = reader.u32()?;
+        let first = RecordRevision { main: reader.i64()?, sub: reader.i64()? };
+        let block = BlockEntry { offset, plain_offset, crc, length, plain_length, records, first };
+        plain_offset = block.plain_end();
+        index.push(block);
+    }
+    Some(index)
+}
+
+/// The trailer: the last bytes of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Trailer {
+    pub index_offset: u64,
+    pub index_length: u64,
+    pub records: u64,
+    pub first: RecordRevision,
+    pub last: RecordRevision,
+    pub index_crc: u32,
+}
+
+impl Trailer {
+    pub fn encode(&self) -> ([u8; TRAILER_BYTES], u32) {
+        let mut out = BytesMut::with_capacity(TRAILER_BYTES);
+        out.put_u64_le(self.index_offset);
+        out.put_u64_le(self.index_length);
+        out.put_u64_le(self.records);
+        for revision in [self.first, self.last] {
+            out.put_i64_le(revision.main);
+            out.put_i64_le(revision.sub);
+        }
+        out.put_u32_le(self.index_crc);
+        out.put_u32_le(TRAILER_MAGIC);
+        let crc = crc32c::crc32c(&out);
+        out.put_u32_le(crc);
+        out.put_u32_le(0);
+        (out[..].try_into().expect("a trailer has a fixed length"), crc)
+    }
+
+    fn decode(bytes: &[u8]) -> Option<(Trailer, u32)> {
+        let mut reader = Reader::new(bytes);
+        let (index_offset, index_length) = (reader.u64()?, reader.u64()?);
+        let records = reader.u64()?;
+        let first = RecordRevision { main: reader.i64()?, sub: reader.i64()? };
+        let last = RecordRevision { main: reader.i64()?, sub: reader.i64()? };
+        let (index_crc, magic) = (reader.u32()?, reader.u32()?);
+        let covered = reader.position();
+        let (crc, zeros) = (reader.u32()?, reader.u32()?);
+        let verifies = magic == TRAILER_MAGIC
+            && zeros == 0
+            && reader.is_at_end()
+            && crc == crc32c::crc32c(&bytes[..covered]);
+        let trailer = Trailer { index_offset, index_length, records, first, last, index_crc };
+        verifies.then_some((trailer, crc))
+    }
+}
+
+/// An open run. Its index is in memory.
+pub struct DataFile {
+    path: PathBuf,
+    file: Arc<dyn File>,
+    format: Format,
+    meta: DataFileMeta,
+    index: Vec<BlockEntry>,
+}
+
+impl DataFile {
+    /// Opens a run and verifies its header, trailer and index. Blocks are verified when they are
+    /// read.
+    pub async fn open(disk: &dyn Disk, dir: &Path, id: u64) -> Result<DataFile, StorageError> {
+        let path = dir.join(file_name(id));
+        let file =
+            disk.open_to_read(&path).map_err(|error| StorageError::io(&path, "opening", error))?;
+        DataFile::read(path, file, id).await
+    }
+
+    /// Reads and verifies the header, trailer and index of a file that should be the run `id`.
+    pub async fn read(
+        path: PathBuf,
+        file: Arc<dyn File>,
+        id: u64,
+    ) -> Result<DataFile, StorageError> {
+        let failed = |error| StorageError::io(&path, "reading", error);
+        let bytes = file.len().map_err(failed)?;
+        if bytes < HEADER_BYTES + TRAILER_BYTES as u64 {
+            return Err(StorageError::corrupt(&path, bytes, "the file is too short for a run"));
+        }
+        let header = file.read(0, HEADER_BYTES as usize).await.map_err(failed)?;
+        let version = u32::from_le_bytes(header[8..12].try_into().expect("four bytes"));
+        let crc = crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..]);
+        // Check the checksum first: a corrupted version number does not mean a later version. Later
+        // versions keep the checksum in this place.
+        let verifies = header[12..16] == crc.to_le_bytes()[..];
+        let supported = Format::NEWEST.version();
+        if header[..8] == MAGIC && version > supported && verifies {
+            return Err(StorageError::Newer { path, found: version, supported });
+        }
+        let known = [Format::Plain, Format::Compressed].into_iter();
+        let mut fitting = known.filter(|format| header[..] == encode_header(id, *format));
+        let Some(format) = fitting.next() else {
+            let what = format!("the header is not that of run {id}");
+            return Err(StorageError::corrupt(&path, 0, what));
+        };
+        let trailer_at = bytes - TRAILER_BYTES as u64;
+        let trailer = file.read(trailer_at, TRAILER_BYTES).await.map_err(failed)?;
+        let Some((trailer, fingerprint)) = Trailer::decode(&trailer) else {
+            return Err(StorageError::corrupt(&path, trailer_at, "the trailer does not verify"));
+        };
+        if trailer.index_offset.checked_add(trailer.index_length) != Some(trailer_at) {
+            let what = "the index does not end where the trailer begins";
+            return Err(StorageError::corrupt(&path, trailer_at, what));
+        }
+        let length = usize::try_from(trailer.index_length).expect("an index fits memory");
+        let index = file.read(trailer.index_offset, length).await.map_err(failed)?;
+        let verifies = crc32c::crc32c(&index) == trailer.index_crc;
+        let Some(index) = decode_index(&index, format).filter(|_| verifies) else {
+            let what = "the index does not verify";
+            return Err(StorageError::corrupt(&path, trailer.index_offset, what));
+        };
+        let meta = DataFileMeta {
+            id,
+            first: trailer.first,
+            last: trailer.last,
+            records: trailer.records,
+            bytes,
+            live_bytes: bytes,
+            fingerprint,
+        };
+        Ok(DataFile { path, file, format, meta, index })
+    }
+
+    pub fn meta(&self) -> &DataFileMeta {
+        &self.meta
+    }
+
+    pub fn format(&self) -> Format {
+        self.format
+    }
+
+    /// The approximate length that the file would have if nothing was compressed.
+    pub fn plain_bytes(&self) -> u64 {
+        self.index.last().map_or(HEADER_BYTES, BlockEntry::plain_end)
+    }
+
+    /// Reads a value of this run, and verifies its block.
+    pub async fn value(&self, position: ValuePosition) -> Result<Bytes, StorageError> {
+        self.value_near(position, &mut Near::default()).await
+    }
+
+    /// Like `value`, for values in ascending order: reads each block only once, together with the
+    /// next ones.
+    pub async fn value_near(
+        &self,
+        position: ValuePosition,
+        near: &mut Near,
+    ) -> Result<Bytes, StorageError> {
+        let Some(number) = self.block_of(position) else { return Ok(Bytes::new()) };
+        let records = self.block_near(number, near).await?;
+        Ok(self.value_in(position, number, &records))
+    }
+
+    async fn block_near(&self, number: usize, near: &mut Near) -> Result<Bytes, StorageError> {
+        let Near { file, number: last, records, mut ahead } = std::mem::take(near);
+        let is_near = file == self.meta.id && records.is_some();
+        let records = match records {
+            Some(records) if is_near && last == number => records,
+            _ if is_near && last < number && number <= self.end_of_read(last) => {
+                let skipped = self.index[number].offset - self.index[last].end();
+                ahead.advance(ahead.len().min(skipped as usize));
+                if ahead.is_empty() {
+                    // If blocks can't be read together, each may still be readable alone.
+                    ahead = self.read_ahead(number).await.unwrap_or_default();
+                }
+                let block = ahead.split_to(ahead.len().min(self.index[number].length()));
+                match block.is_empty() {
+                    true => self.block_once(number).await?,
+                    false => self.verified(number, block)?,
+                }
+            }
+            _ => {
+                ahead = Bytes::new();
+                self.block_once(number).await?
+            }
+        };
+        let file = self.meta.id;
+        *near = Near { file, number, records: Some(records.clone()), ahead };
+        Ok(records)
+    }
+
+    /// The number of the block that contains a value. None for an empty value, which needs no
+    /// block: at the end of a block, its offset is that of the next block.
+    pub fn block_of(&self, position: ValuePosition) -> Option<usize> {
+        assert_eq!(
+            position.file, self.meta.id,
+            "a value of run {} is asked of another",
+            position.file
+        );
+        if position.length == 0 {
+            return None;
+        }
+        let after = self.index.partition_point(|block| block.plain_offset <= position.offset);
+        Some(after.checked_sub(1).unwrap_or_else(|| panic!("{position:?} is in no block")))
+    }
+
+    /// The value at a place, from the records of its block.
+    pub fn value_in(&self, position: ValuePosition, number: usize, records: &Bytes) -> Bytes {
+        let entry = self.index[number];
+        let start = (position.offset - entry.plain_offset) as usize - BLOCK_HEADER_BYTES;
+        let end = start + position.length as usize;
+        assert!(end <= records.len(), "{position:?} reaches beyond its block of {entry:?}");
+        records.slice(start..end)
+    }
+
+    /// The number of blocks.
+    pub fn blocks(&self) -> usize {
+        self.index.len()
+    }
+
+    /// Reads some blocks, beginning with block `first`, and verifies them. Returns the number of
+    /// the next block, and how many bytes were read.
+    pub async fn verify_blocks(&self, first: usize) -> Result<(usize, u64), StorageError> {
+        let (end, bytes) = (self.end_of_read(first), self.read_ahead(first).await?);
+        self.verify_within(first..end, self.index[first].offset, &bytes)?;
+        Ok((end, bytes.len() as u64))
+    }
+
+    /// Reads a piece of the file for another member, and verifies the blocks that begin in it.
+    pub async fn piece(&self, offset: u64, length: usize) -> Result<Bytes, StorageError> {
+        let end = self.meta.bytes.clamp(offset, offset + length as u64);
+        let before = |offset| self.index.partition_point(|block| block.offset < offset);
+        let blocks = before(offset)..before(end);
+        let read_end = self.index[blocks.clone()].last().map_or(end, |last| last.end().max(end));
+        let bytes = self.read_once((offset, (read_end - offset) as usize)).await?;
+        self.verify_within(blocks, offset, &bytes)?;
+        Ok(bytes.slice(..(end - offset) as usize))
+    }
+
+    /// Verifies blocks within `bytes`, which were read from `offset` on.
+    fn verify_within(
+        &self,
+        blocks: Range<usize>,
+        offset: u64,
+        bytes: &Bytes,
+    ) -> Result<(), StorageError> {
+        for number in blocks {
+            let block = &self.index[number];
+            let start = (block.offset - offset) as usize;
+            self.verified(number, bytes.slice(start..start + block.length()))?;
+        }
+        Ok(())
+    }
+
+    /// Reads header, index and trailer again, because memory has had them since the run was opened.
+    /// Returns how many bytes were read.
+    pub async fn verify_ends(&self) -> Result<u64, StorageError> {
+        let found = DataFile::read(self.path.clone(), self.file.clone(), self.meta.id).await?;
+        if found.meta != self.meta {
+            let what = "another run has taken its place";
+            return Err(StorageError::corrupt(&self.path, 0, what));
+        }
+        let index = self.index.len() * self.format.index_entry_bytes();
+        Ok(HEADER_BYTES + (TRAILER_BYTES + index) as u64)
+    }
+
+    /// Reads and verifies one block.
+    pub async fn block(&self, number: usize) -> Result<Bytes, StorageError> {
+        let bytes = self.read_blocks(number..number + 1).await?;
+        self.verified(number, bytes)
+    }
+
+    async fn block_once(&self, number: usize) -> Result<Bytes, StorageError> {
+        self.verified(number, self.read_once(self.extent(number..number + 1)).await?)
+    }
+
+    /// Like `block`, but returns None if the block is not in the page cache, instead of waiting for
+    /// the device.
+    pub fn block_now(&self, number: usize) -> Result<Option<Bytes>, StorageError> {
+        let block = &self.index[number];
+        let mut bytes = BytesMut::zeroed(block.length());
+        match self.file.read_at_now(block.offset, &mut bytes) {
+            Ok(()) => self.verified(number, bytes.freeze()).map(Some),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            Err(error) => Err(self.unreadable(error)),
+        }
+    }
+
+    /// Reads neighbouring blocks at once, without verifying them.
+    async fn read_blocks(&self, blocks: Range<usize>) -> Result<Bytes, StorageError> {
+        let (offset, length) = self.extent(blocks);
+        self.file.read(offset, length).await.map_err(|error| self.unreadable(error))
+    }
+
+    async fn read_once(&self, (offset, length): (u64, usize)) -> Result<Bytes, StorageError> {
+        self.file.read_once(offset, length).await.map_err(|error| self.unreadable(error))
+    }
+
+    /// The offset and the length of one or more neighbouring blocks.
+    fn extent(&self, blocks: Range<usize>) -> (u64, usize) {
+        let (offset, end) = (self.index[blocks.start].offset, self.index[blocks.end - 1].end());
+        (offset, usize::try_from(end - offset).expect("blocks fit memory"))
+    }
+
+    fn unreadable(&self, error: io::Error) -> StorageError {
+        StorageError::io(&self.path, "reading", error)
+    }
+
+    /// Verifies a block and returns its records.
+    fn verified(&self, number: usize, bytes: Bytes) -> Result<Bytes, StorageError> {
+        let block = &self.index[number];
+        let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
+        let corrupt = |what| StorageError::corrupt(&self.path, block.offset, what);
+        let stored = bytes.slice(BLOCK_HEADER_BYTES..);
+        let verifies = word(0) == block.crc
+            && word(4) == block.length
+            && block.crc == block_crc(self.meta.id, block.offset, &stored);
+        if !verifies {
+            return Err(corrupt("the checksum of a block does not match"));
+        }
+        if block.length == block.plain_length {
+            return Ok(stored);
+        }
+        let records = lz4_flex::block::decompress(&stored, block.plain_length as usize);
+        let records = records.ok().filter(|records| records.len() == block.plain_length as usize);
+        records.map(Bytes::from).ok_or_else(|| corrupt("a block can't be decompressed"))
+    }
+
+    /// Reads all records in order. Only a few blocks are in memory at a time.
+    pub fn scan(&self) -> Scan<'_> {
+        self.scan_from(RecordRevision::default())
+    }
+
+    /// Reads the records from `revision` on, and perhaps some before it.
+    pub fn scan_from(&self, revision: RecordRevision) -> Scan<'_> {
+        let after = self.index.partition_point(|block| block.first <= revision);
+        Scan {
+            file: self,
+            next_block: after.saturating_sub(1),
+            end: self.index.len(),
+            ahead: Bytes::new(),
+            block: Bytes::new(),
+            offset: 0,
+            at: 0,
+            before: 0,
+            left: 0,
+        }
+    }
+
+    /// The blocks from `revision` on, and perhaps some before it, in parts that fit into one read.
+    pub fn parts_from(&self, revision: RecordRevision) -> impl Iterator<Item = Range<usize>> {
+        let first = self.scan_from(revision).next_block;
+        let next =
+            |begin: usize| (begin < self.index.len()).then(|| begin..self.end_of_read(begin));
+        std::iter::successors(next(first), move |part| next(part.end))
+    }
+
+    /// Reads one of these parts.
+    pub async fn part(self: Arc<DataFile>, blocks: Range<usize>) -> Result<Part, StorageError> {
+        let bytes = self.read_blocks(blocks.clone()).await?;
+        Ok(Part { file: self, blocks, bytes })
+    }
+
+    /// Reads several blocks from `first` on, without verifying them.
+    async fn read_ahead(&self, first: usize) -> Result<Bytes, StorageError> {
+        self.read_once(self.extent(first..self.end_of_read(first))).await
+    }
+
+    /// The end of the blocks, from `first` on, that fit into one read. It includes at least one
+    /// block.
+    fn end_of_read(&self, first: usize) -> usize {
+        let end_max = self.index[first].offset + SCAN_BYTES;
+        let within = self.index[first..].partition_point(|block| block.end() <= end_max);
+        first + within.max(1)
+    }
+
+    fn position(&self, offset: u64, length: usize) -> ValuePosition {
+        ValuePosition { file: self.meta.id, offset, length: length as u32 }
+    }
+}
+
+/// The block of the last value that was read, and the blocks that were read together with it.
+#[derive(Default)]
+pub struct Near {
+    file: u64,
+    number: usize,
+    /// None before the first value, and after an error.
+    records: Option<Bytes>,
+    /// Complete blocks from the next one on, not verified yet.
+    ahead: Bytes,
+}
+
+/// A record with the place of its value in the run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored {
+    pub record: Record,
+    pub position: ValuePosition,
+}
+
+/// Neighbouring blocks that were read and are not verified yet. Another thread can do that.
+pub struct Part {
+    file: Arc<DataFile>,
+    blocks: Range<usize>,
+    bytes: Bytes,
+}
+
+impl Part {
+    /// Verifies the blocks, and returns their records.
+    pub fn records(self) -> Result<Vec<Stored>, StorageError> {
+        let mut scan = self.file.scan();
+        (scan.next_block, scan.end, scan.ahead) = (self.blocks.start, self.blocks.end, self.bytes);
+        let mut records = Vec::new();
+        while let Some(stored) = scan.next().now_or_never().expect("no block has to be read")? {
+            records.push(stored);
+        }
+        Ok(records)
+    }
+}
+
+/// Reads the records of a run one by one. Ends at the first error.
+pub struct Scan<'a> {
+    file: &'a DataFile,
+    next_block: usize,
+    /// The block before which the scan ends.
+    end: usize,
+    /// Blocks from the next one on that were already read, not verified yet.
+    ahead: Bytes,
+    block: Bytes,
+    /// The place at which the records of the block begin.
+    offset: u64,
+    at: usize,
+    before: i64,
+    /// The number of records that are left in the block, according to the index.
+    left: u32,
+}
+
+impl Scan<'_> {
+    /// The next record, borrowed from its block. For callers that keep little of it.
+    pub async fn next_view(
+        &mut self,
+    ) -> Result<Option<(RecordView<'_>, ValuePosition)>, StorageError> {
+        if !self.fill().await? {
+            return Ok(None);
+        }
+        let decoded = RecordView::decode(&self.block, self.at, self.before);
+        let Some((view, value, next)) = decoded.filter(|_| self.left > 0) else {
+            let error = self.no_record();
+            (self.next_block, self.left) = (self.file.index.len(), 0);
+            self.at = self.block.len();
+            return Err(error);
+        };
+        let position = self.file.position(self.offset + value as u64, view.value.len());
+        (self.at, self.before) = (next, view.main);
+        self.left -= 1;
+        Ok(Some((view, position)))
+    }
+
+    /// The next record. It shares the memory of its block.
+    pub async fn next(&mut self) -> Result<Option<Stored>, StorageError> {
+        if !self.fill().await? {
+            return Ok(None);
+        }
+        let decoded = Record::decode(&self.block, self.at, self.before);
+        let Some((record, value, next)) = decoded.filter(|_| self.left > 0) else {
+            let error = self.no_record();
+            self.end();
+            return Err(error);
+        };
+        let position = self.file.position(self.offset + value as u64, record.value.len());
+        (self.at, self.before) = (next, record.main);
+        self.left -= 1;
+        Ok(Some(Stored { record, position }))
+    }
+
+    /// Reads blocks until there is a next record. Returns false at the end of the run.
+    async fn fill(&mut self) -> Result<bool, StorageError> {
+        while self.at == self.block.len() {
+            match self.next_block().await {
+                Ok(true) => {}
+                Ok(false) => return Ok(false),
+                Err(error) => {
+                    self.end();
+                    return Err(error);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    async fn next_block(&mut self) -> Result<bool, StorageError> {
+        if self.left > 0 {
+            return Err(self.corrupt("a block holds fewer records than the index says"));
+        }
+        let Some(entry) = self.file.index[..self.end].get(self.next_block) else {
+            return Ok(false);
+        };
+        if self.ahead.is_empty() {
+            self.ahead = self.file.read_ahead(self.next_block).await?;
+        }
+        let bytes = self.ahead.split_to(entry.length());
+        self.block = self.file.verified(self.next_block, bytes)?;
+        self.offset = entry.plain_offset + BLOCK_HEADER_BYTES as u64;
+        (self.at, self.before, self.left) = (0, 0, entry.records);
+        self.next_block += 1;
+        Ok(true)
+    }
+
+    /// Makes the scan end after an error.
+    fn end(&mut self) {
+        (self.next_block, self.left) = (self.file.index.len(), 0);
+        self.at = self.block.len();
+    }
+
+    fn no_record(&self) -> StorageError {
+        self.corrupt("a block verifies and does not hold records")
+    }
+
+    fn corrupt(&self, what: &str) -> StorageError {
+        let block = self.file.index[..self.next_block].last();
+        StorageError::corrupt(&self.file.path, block.map_or(0, |block| block.offset), what)
+    }
+}

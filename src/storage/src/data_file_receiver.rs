@@ -1,0 +1,162 @@
+//! Receives a run from another member, and verifies whole runs.
+
+use crate::data_file::{self, DataFile, DataFileMeta};
+use crate::data_file_writer::{CHUNK_BYTES, SYNC_BYTES, create_afresh, publish};
+use crate::error::StorageError;
+use crate::segment::TEMPORARY;
+use bytes::Bytes;
+use detcd_env::disk::{Disk, File};
+use detcd_env::yield_now;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A run that another member sends in pieces.
+///
+/// The file has a temporary name until all of it is verified, so an interrupted transfer leaves
+/// nothing that could be taken for a run.
+pub struct DataFileReceiver {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    path: PathBuf,
+    file: Arc<dyn File>,
+    expected: DataFileMeta,
+    received: u64,
+    synced: u64,
+}
+
+impl DataFileReceiver {
+    /// Begins to receive the run `expected`, which keeps the sender's id.
+    pub fn new(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        expected: DataFileMeta,
+    ) -> Result<DataFileReceiver, StorageError> {
+        let path = dir.join(format!("{}{TEMPORARY}", data_file::file_name(expected.id)));
+        let file = create_afresh(&*disk, &path)?;
+        let dir = dir.to_path_buf();
+        Ok(DataFileReceiver { disk, dir, path, file, expected, received: 0, synced: 0 })
+    }
+
+    /// The number of bytes received. After an interruption, the sender continues from here.
+    pub fn received(&self) -> u64 {
+        self.received
+    }
+
+    /// The number of bytes that are still missing.
+    pub fn missing(&self) -> u64 {
+        self.expected.bytes - self.received
+    }
+
+    /// Adds the piece that begins at `received()`.
+    pub async fn push(&mut self, piece: Bytes) -> Result<(), StorageError> {
+        let failed = |error| StorageError::io(&self.path, "writing", error);
+        let length = piece.len() as u64;
+        self.file.write(self.received, piece).await.map_err(failed)?;
+        self.received += length;
+        if self.received - self.synced >= SYNC_BYTES {
+            self.file.sync().await.map_err(failed)?;
+            self.synced = self.received;
+        }
+        Ok(())
+    }
+
+    /// Verifies every block, and renames the file to the run's name. An invalid file is removed.
+    pub async fn finish(self) -> Result<DataFile, StorageError> {
+        match self.verify().await {
+            Ok(()) => {}
+            Err(error) => {
+                // Best effort: the next start removes files with a temporary name.
+                self.disk.remove(&self.path).ok();
+                return Err(error);
+            }
+        }
+        publish(&*self.disk, &self.dir, &self.path, &*self.file, self.expected.id).await?;
+        DataFile::open(&*self.disk, &self.dir, self.expected.id).await
+    }
+
+    async fn verify(&self) -> Result<(), StorageError> {
+        let file = DataFile::read(self.path.clone(), self.file.clone(), self.expected.id).await?;
+        let found = DataFileMeta { live_bytes: self.expected.live_bytes, ..*file.meta() };
+        if found != self.expected {
+            let what = format!("received {found:?} instead of {:?}", self.expected);
+            return Err(StorageError::corrupt(&self.path, 0, what));
+        }
+        verify_file(&file).await
+    }
+}
+
+/// Reads and verifies a whole run.
+pub async fn verify_file(file: &DataFile) -> Result<(), StorageError> {
+    let mut read = 0;
+    let mut scan = file.scan();
+    while let Some((record, _)) = scan.next_view().await? {
+        read += record.key.len() + record.value.len();
+        if read >= CHUNK_BYTES {
+            read = 0;
+            yield_now().await;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data_file::Format;
+    use crate::data_file_writer::write_file;
+    use crate::record::Record;
+    use detcd_env::mem_disk::MemDisk;
+    use futures::executor::block_on;
+
+    fn dir() -> &'static Path {
+        Path::new("/runs")
+    }
+
+    fn disk() -> Arc<dyn Disk> {
+        let disk = MemDisk::new();
+        disk.create_dir_all(dir()).expect("in memory");
+        Arc::new(disk)
+    }
+
+    fn record(main: i64) -> Record {
+        Record {
+            main,
+            sub: 0,
+            tombstone: false,
+            key: Bytes::from(format!("key {main}")),
+            create_revision: main,
+            version: 1,
+            lease: 0,
+            value: Bytes::from(vec![main as u8; 100]),
+        }
+    }
+
+    #[test]
+    fn a_run_travels_in_pieces() {
+        let sender = disk();
+        let file = write_file(&sender, dir(), (6, Format::Plain), (1..900).map(record), |_, _| {});
+        let meta = block_on(file).expect("in memory").expect("there are records");
+        let file = block_on(DataFile::open(&*sender, dir(), 6)).expect("it was written");
+        let disk = disk();
+        let send = |corrupt: bool| {
+            let mut receiver = DataFileReceiver::new(disk.clone(), dir(), meta)?;
+            while receiver.received() < meta.bytes {
+                let mut piece = block_on(file.piece(receiver.received(), 10_000))?.to_vec();
+                if corrupt && receiver.received() == 30_000 {
+                    piece[5] ^= 1;
+                }
+                block_on(receiver.push(piece.into()))?;
+            }
+            block_on(receiver.finish())
+        };
+        assert!(send(true).is_err(), "a spoilt piece was taken");
+        assert_eq!(disk.list(dir()).expect("in memory"), Vec::<String>::new());
+        let received = send(false).expect("it is whole");
+        let mut scan = received.scan();
+        for expected in (1..900).map(record) {
+            let stored = block_on(scan.next()).expect("it verified");
+            assert_eq!(stored.map(|stored| stored.record), Some(expected));
+        }
+        assert_eq!(block_on(scan.next()).expect("it verified"), None);
+    }
+}

@@ -1,0 +1,599 @@
+//! Writes runs, from records in order or from other runs.
+
+use crate::data_file::{self, BlockEntry, DataFile, DataFileMeta, Format, Scan, Stored, Trailer};
+use crate::error::StorageError;
+use crate::record::{Record, RecordRevision, ValuePosition};
+use crate::segment::TEMPORARY;
+use bytes::{BufMut, BytesMut};
+use detcd_env::disk::{Disk, File};
+use detcd_env::pace::Pace;
+use detcd_env::{spawn_blocking, yield_now};
+use std::mem::take;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The number of bytes that are encoded before other tasks may run.
+pub const CHUNK_BYTES: usize = 256 << 10;
+/// The cost of looking at a record, as a number of copied bytes, because short records take time
+/// too.
+pub const RECORD_COST_BYTES: usize = 100;
+/// The number of bytes written between two syncs, so that a sync of the log never has to wait for
+/// more.
+pub const SYNC_BYTES: u64 = 1 << 20;
+/// After this many blocks in a row that do not shrink, the rest of a chunk is not tried. The values
+/// are probably encrypted.
+const FAILURES_MAX: u32 = 3;
+
+/// A run that is being written, under a temporary name.
+pub struct DataFileWriter {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    path: PathBuf,
+    file: Arc<dyn File>,
+    id: u64,
+    format: Format,
+    /// The blocks that are not written yet.
+    chunk: Chunk,
+    /// The offset in the file at which the chunk begins, and the offset up to which the file is
+    /// synced.
+    offset: u64,
+    synced: u64,
+    /// The offset that the next record would have in the same block, if nothing was compressed.
+    plain_offset: u64,
+    index: Vec<BlockEntry>,
+    first: RecordRevision,
+    last: Option<RecordRevision>,
+    records: u64,
+    /// Whether the run must survive a power failure. If not, nothing waits for the device.
+    pub durable: bool,
+    /// Whether another thread compresses the blocks. That needs a runtime, which tools do not have.
+    pub compresses_in_pool: bool,
+    /// The file was renamed to its final name, or was removed.
+    finished: bool,
+}
+
+impl Drop for DataFileWriter {
+    /// Frees the space of an unfinished run at once, because other writes may need it on a full
+    /// disk.
+    fn drop(&mut self) {
+        if !self.finished {
+            // Best effort: the next start removes files with a temporary name.
+            self.disk.remove(&self.path).ok();
+        }
+    }
+}
+
+impl DataFileWriter {
+    pub fn new(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        id: u64,
+        format: Format,
+    ) -> Result<DataFileWriter, StorageError> {
+        let path = dir.join(format!("{}{TEMPORARY}", data_file::file_name(id)));
+        let file = create_afresh(&*disk, &path)?;
+        let mut chunk = Chunk::default();
+        chunk.plain.reserve(CHUNK_BYTES + 2 * format.block_bytes());
+        chunk.sealed.put_slice(&data_file::encode_header(id, format));
+        Ok(DataFileWriter {
+            disk,
+            dir: dir.to_path_buf(),
+            path,
+            file,
+            id,
+            format,
+            chunk,
+            offset: 0,
+            synced: 0,
+            plain_offset: data_file::HEADER_BYTES,
+            index: Vec::new(),
+            first: RecordRevision::default(),
+            last: None,
+            records: 0,
+            durable: true,
+            compresses_in_pool: false,
+            finished: false,
+        })
+    }
+
+    /// Adds a record, which must be later than the one before. Returns the place of its value.
+    pub async fn push(&mut self, record: &Record) -> Result<ValuePosition, StorageError> {
+        let revision = record.revision();
+        if let Some(last) = self.last {
+            assert!(revision > last, "{revision:?} follows {last:?} in run {}", self.id);
+        } else {
+            self.first = revision;
+        }
+        let mut before = self.last.map_or(0, |last| last.main);
+        let is_full = |block: &BlockEntry| {
+            block.plain_length as usize + data_file::BLOCK_HEADER_BYTES >= self.format.block_bytes()
+        };
+        if self.chunk.blocks.last().is_none_or(is_full) {
+            self.begin_block(revision).await?;
+            before = 0;
+        }
+        let Chunk { plain, blocks, .. } = &mut self.chunk;
+        let (start, block) = (plain.len(), blocks.last_mut().expect("a block was begun"));
+        let offset = self.plain_offset + (record.encode(plain, before) - start) as u64;
+        block.plain_length += short(plain.len() - start);
+        block.records += 1;
+        self.plain_offset = block.plain_end();
+        self.records += 1;
+        self.last = Some(revision);
+        Ok(ValuePosition { file: self.id, offset, length: short(record.value.len()) })
+    }
+
+    async fn begin_block(&mut self, first: RecordRevision) -> Result<(), StorageError> {
+        if self.chunk.plain.len() >= CHUNK_BYTES {
+            self.seal().await;
+            self.flush().await?;
+        }
+        let plain_offset = self.plain_offset;
+        self.chunk.blocks.push(BlockEntry { plain_offset, first, ..BlockEntry::default() });
+        self.plain_offset += data_file::BLOCK_HEADER_BYTES as u64;
+        Ok(())
+    }
+
+    async fn seal(&mut self) {
+        let (chunk, file, offset) = (take(&mut self.chunk), (self.id, self.format), self.offset);
+        let seal = move || chunk.seal(file, offset);
+        self.chunk = if self.compresses_in_pool { spawn_blocking(seal).await } else { seal() };
+        self.index.append(&mut self.chunk.blocks);
+    }
+
+    async fn flush(&mut self) -> Result<(), StorageError> {
+        let failed = |error| StorageError::io(&self.path, "writing", error);
+        let data = self.chunk.sealed.split().freeze();
+        let length = data.len() as u64;
+        self.file.write(self.offset, data).await.map_err(failed)?;
+        self.offset += length;
+        if self.durable && self.offset - self.synced >= SYNC_BYTES {
+            self.file.sync().await.map_err(failed)?;
+            self.synced = self.offset;
+        }
+        // Otherwise, other tasks have just had their turn.
+        if !self.compresses_in_pool {
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Completes the run. When this returns, the file and its name are durable, if they must be.
+    /// `None` if there was no record; then there is no file either.
+    pub async fn finish(mut self) -> Result<Option<DataFileMeta>, StorageError> {
+        let Some(last) = self.last else { return Ok(None) };
+        self.seal().await;
+        let index = data_file::encode_index(&self.index, self.format);
+        let trailer = Trailer {
+            index_offset: self.offset + self.chunk.sealed.len() as u64,
+            index_length: index.len() as u64,
+            records: self.records,
+            first: self.first,
+            last,
+            index_crc: crc32c::crc32c(&index),
+        };
+        let (trailer, fingerprint) = trailer.encode();
+        self.chunk.sealed.put_slice(&index);
+        self.chunk.sealed.put_slice(&trailer);
+        self.flush().await?;
+        if self.durable {
+            publish(&*self.disk, &self.dir, &self.path, &*self.file, self.id).await?;
+        } else {
+            let renamed =
+                self.disk.rename(&self.path, &self.dir.join(data_file::file_name(self.id)));
+            renamed.map_err(|error| StorageError::io(&self.path, "renaming", error))?;
+        }
+        self.finished = true;
+        Ok(Some(DataFileMeta {
+            id: self.id,
+            first: self.first,
+            last,
+            records: self.records,
+            bytes: self.offset,
+            live_bytes: self.offset,
+            fingerprint,
+        }))
+    }
+}
+
+/// The blocks of one write.
+#[derive(Default)]
+struct Chunk {
+    /// `seal` sets their offsets, lengths and checksums.
+    blocks: Vec<BlockEntry>,
+    /// The records of the blocks.
+    plain: BytesMut,
+    /// The bytes for the file.
+    sealed: BytesMut,
+}
+
+impl Chunk {
+    /// Compresses the blocks and gives them their headers. `sealed` will be written at `offset`.
+    fn seal(mut self, (id, format): (u64, Format), offset: u64) -> Chunk {
+        self.sealed.reserve(self.plain.len() + self.blocks.len() * data_file::BLOCK_HEADER_BYTES);
+        let (mut rest, mut failures) = (&self.plain[..], 0);
+        for block in &mut self.blocks {
+            let plain = rest.split_off(..block.plain_length as usize).expect("it was encoded");
+            let tries = format == Format::Compressed && failures < FAILURES_MAX;
+            let compressed = if tries { compress(plain) } else { None };
+            failures = if compressed.is_some() { 0 } else { failures + 1 };
+            let stored = compressed.as_deref().unwrap_or(plain);
+            block.offset = offset + self.sealed.len() as u64;
+            block.length = short(stored.len());
+            block.crc = data_file::block_crc(id, block.offset, stored);
+            self.sealed.put_u32_le(block.crc);
+            self.sealed.put_u32_le(block.length);
+            self.sealed.put_slice(stored);
+        }
+        self.plain.clear();
+        self
+    }
+}
+
+/// Compresses a block, if that saves at least an eighth.
+fn compress(plain: &[u8]) -> Option<Vec<u8>> {
+    Some(lz4_flex::block::compress(plain)).filter(|shrunk| shrunk.len() <= plain.len() / 8 * 7)
+}
+
+fn short(length: usize) -> u32 {
+    u32::try_from(length).expect("a block is shorter than 4 GiB")
+}
+
+/// Creates an empty file. Replaces a file that an earlier attempt left.
+pub fn create_afresh(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
+    let failed = |error| StorageError::io(path, "making", error);
+    if disk.exists(path).map_err(failed)? {
+        disk.remove(path).map_err(failed)?;
+    }
+    disk.create(path).map_err(failed)
+}
+
+/// Makes a complete file durable and renames it to the run's name.
+pub async fn publish(
+    disk: &dyn Disk,
+    dir: &Path,
+    path: &Path,
+    file: &dyn File,
+    id: u64,
+) -> Result<(), StorageError> {
+    let failed = |error| StorageError::io(path, "making durable", error);
+    file.sync().await.map_err(failed)?;
+    disk.rename(path, &dir.join(data_file::file_name(id))).map_err(failed)?;
+    disk.sync_dir(dir).await.map_err(failed)
+}
+
+/// Writes records, in the order of their revisions, as run `id`. Calls `placed` with the place of
+/// each value. `None` if there are no records.
+pub async fn write_file(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    (id, format): (u64, Format),
+    records: impl Iterator<Item = Record>,
+    mut on_written: impl FnMut(&Record, ValuePosition),
+) -> Result<Option<DataFileMeta>, StorageError> {
+    let mut writer = DataFileWriter::new(disk.clone(), dir, id, format)?;
+    for record in records {
+        let position = writer.push(&record).await?;
+        on_written(&record, position);
+    }
+    writer.finish().await
+}
+
+/// Writes the records that `keep` accepts from several runs into one, in the order of revisions.
+///
+/// No revision may occur in two of the runs. `keep` may only drop a tombstone if no older run has a
+/// record of its key, which only the caller can know. Writes of clients do not wait for a rewrite,
+/// so it works at the speed of `pace`.
+pub async fn rewrite(
+    mut writer: DataFileWriter,
+    files: &[&DataFile],
+    mut keep: impl FnMut(&Record) -> bool,
+    pace: &mut Pace,
+) -> Result<Option<DataFileMeta>, StorageError> {
+    let mut heads = Vec::with_capacity(files.len());
+    for file in files {
+        let mut scan = file.scan();
+        let next = scan.next().await?;
+        heads.push(Head { scan, next });
+    }
+    let mut read = 0;
+    while let Some(record) = next_of(&mut heads).await? {
+        read += record.key.len() + record.value.len() + RECORD_COST_BYTES;
+        if keep(&record) {
+            writer.push(&record).await?;
+        }
+        if read >= CHUNK_BYTES {
+            // This also applies if nothing is kept and nothing is written.
+            read = 0;
+            pace.rest().await;
+        }
+    }
+    writer.finish().await
+}
+
+/// A run that is being read, with its next record.
+struct Head<'a> {
+    scan: Scan<'a>,
+    next: Option<Stored>,
+}
+
+/// Takes the earliest of the next records of all runs.
+async fn next_of(heads: &mut [Head<'_>]) -> Result<Option<Record>, StorageError> {
+    let revision = |head: &&mut Head<'_>| head.next.as_ref().map(|next| next.record.revision());
+    let unfinished = heads.iter_mut().filter(|head| head.next.is_some());
+    let Some(earliest) = unfinished.min_by_key(revision) else { return Ok(None) };
+    let next = earliest.scan.next().await?;
+    Ok(std::mem::replace(&mut earliest.next, next).map(|stored| stored.record))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data_file::{Format, Near, file_name};
+    use crate::data_file_receiver::verify_file;
+    use bytes::Bytes;
+    use detcd_env::clock::ManualClock;
+    use detcd_env::mem_disk::MemDisk;
+    use futures::executor::block_on;
+    use proptest::prelude::*;
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    fn dir() -> &'static Path {
+        Path::new("/runs")
+    }
+
+    fn disk() -> (MemDisk, Arc<dyn Disk>) {
+        let disk = MemDisk::new();
+        disk.create_dir_all(dir()).expect("in memory");
+        (disk.clone(), Arc::new(disk))
+    }
+
+    /// Records with values of about `size` bytes. Every fifth is a tombstone.
+    fn records(range: std::ops::Range<i64>, size: usize) -> Vec<Record> {
+        let record = |main: i64| {
+            let tombstone = main % 5 == 0;
+            let value = vec![main as u8; if tombstone { 0 } else { size + main as usize % 7 }];
+            let or_zero = |number| if tombstone { 0 } else { number };
+            Record {
+                main,
+                sub: main % 3,
+                tombstone,
+                key: Bytes::from(format!("key {}", main % 11)),
+                create_revision: or_zero(main / 2),
+                version: or_zero(main % 4 + 1),
+                lease: or_zero(main % 2 * -7),
+                value: Bytes::from(value),
+            }
+        };
+        range.map(record).collect()
+    }
+
+    fn open(disk: &Arc<dyn Disk>, id: u64) -> DataFile {
+        block_on(DataFile::open(&**disk, dir(), id)).expect("it was written")
+    }
+
+    fn scanned(file: &DataFile) -> Vec<Stored> {
+        let mut scan = file.scan();
+        std::iter::from_fn(|| block_on(scan.next()).expect("it is whole")).collect()
+    }
+
+    fn all(file: &DataFile) -> Vec<Record> {
+        scanned(file).into_iter().map(|stored| stored.record).collect()
+    }
+
+    #[test]
+    fn a_run_gives_back_records_and_values() {
+        for format in [Format::Plain, Format::Compressed] {
+            gives_back_records_and_values(format);
+        }
+    }
+
+    fn gives_back_records_and_values(format: Format) {
+        let (_, disk) = disk();
+        let written = records(1..3000, 300);
+        let mut positions = Vec::new();
+        let on_written =
+            |record: &Record, position| positions.push((record.value.clone(), position));
+        let file = write_file(&disk, dir(), (4, format), written.iter().cloned(), on_written);
+        let meta = block_on(file).expect("in memory").expect("there are records");
+        assert_eq!(meta.records, 2999);
+        let file = open(&disk, 4);
+        assert_eq!((*file.meta(), file.format()), (meta, format));
+        assert_eq!(meta.bytes < file.plain_bytes() / 4, format == Format::Compressed);
+        assert_eq!(all(&file), written);
+        for ((value, position), scanned) in positions.iter().zip(scanned(&file)) {
+            assert_eq!(block_on(file.value(*position)).expect("it is whole"), *value);
+            assert_eq!(*position, scanned.position);
+        }
+        let mut scan = file.scan();
+        for (record, (_, position)) in written.iter().zip(&positions) {
+            let view = block_on(scan.next_view()).expect("it is whole");
+            let (view, at) = view.expect("one more record");
+            assert_eq!(
+                (view.main, view.sub, view.tombstone),
+                (record.main, record.sub, record.tombstone)
+            );
+            assert_eq!((view.key, view.value), (&record.key[..], &record.value[..]));
+            assert_eq!(
+                (view.create_revision, view.version, view.lease),
+                (record.create_revision, record.version, record.lease)
+            );
+            assert_eq!(at, *position);
+        }
+        assert_eq!(block_on(scan.next_view()).expect("it is whole"), None);
+    }
+
+    #[test]
+    fn what_does_not_shrink_is_not_compressed() {
+        let (_, disk) = disk();
+        let mut noise = SmallRng::seed_from_u64(1);
+        let mut written = records(1..300, 0);
+        for record in written.iter_mut().filter(|record| !record.tombstone) {
+            record.value = (0..300).map(|_| noise.random::<u8>()).collect();
+        }
+        let records = written.iter().cloned();
+        block_on(write_file(&disk, dir(), (1, Format::Compressed), records, |_, _| {}))
+            .expect("in memory");
+        let file = open(&disk, 1);
+        assert!(file.meta().bytes > file.plain_bytes());
+        assert_eq!(all(&file), written);
+    }
+
+    #[test]
+    fn compression_goes_on_after_values_that_do_not_shrink() {
+        let (_, disk) = disk();
+        let mut noise = SmallRng::seed_from_u64(1);
+        let mut written = records(1..3000, 1000);
+        for record in &mut written[..100] {
+            record.value = record.value.iter().map(|_| noise.random::<u8>()).collect();
+        }
+        let records = written.iter().cloned();
+        block_on(write_file(&disk, dir(), (1, Format::Compressed), records, |_, _| {}))
+            .expect("in memory");
+        let file = open(&disk, 1);
+        assert!(file.meta().bytes < file.plain_bytes() / 4);
+        assert_eq!(all(&file), written);
+    }
+
+    #[test]
+    fn of_values_that_are_read_in_order_a_damaged_block_costs_its_own() {
+        let (_, disk) = disk();
+        let written = records(1..3000, 300);
+        let data_file =
+            write_file(&disk, dir(), (4, Format::Plain), written.iter().cloned(), |_, _| {});
+        block_on(data_file).expect("in memory").expect("there are records");
+        let data_file = open(&disk, 4);
+        let positions: Vec<ValuePosition> =
+            scanned(&data_file).iter().map(|stored| stored.position).collect();
+        let file = disk.open(&dir().join(file_name(4))).expect("it was written");
+        let rotten = positions[1500];
+        let mut byte = [0];
+        file.read_at(rotten.offset, &mut byte).expect("in memory");
+        file.write_at(rotten.offset, &[byte[0] ^ 1]).expect("in memory");
+        let (mut near, mut unread) = (Near::default(), 0);
+        for (position, record) in positions.iter().zip(&written) {
+            let alone = block_on(data_file.value(*position)).ok();
+            assert_eq!(block_on(data_file.value_near(*position, &mut near)).ok(), alone);
+            match alone {
+                Some(value) => assert_eq!(value, record.value),
+                None => unread += 1,
+            }
+        }
+        assert!((1..100).contains(&unread), "{unread} values");
+        // A transfer finds the damage too, even if the block is longer than a piece.
+        let pieces =
+            (0..data_file.meta().bytes).step_by(100).map(|at| block_on(data_file.piece(at, 100)));
+        assert_eq!(pieces.filter(Result::is_err).count(), 1);
+        // Reads in any order work too.
+        let with_gaps = [7, 30, 500].into_iter().flat_map(|gap| positions.iter().step_by(gap));
+        for position in positions.iter().step_by(7).rev().chain(with_gaps) {
+            let value = block_on(data_file.value_near(*position, &mut near));
+            assert_eq!(value.ok(), block_on(data_file.value(*position)).ok());
+        }
+    }
+
+    #[test]
+    fn no_records_make_no_file() {
+        let (_, disk) = disk();
+        let none =
+            block_on(write_file(&disk, dir(), (1, Format::Plain), std::iter::empty(), |_, _| {}));
+        assert_eq!(none.expect("in memory"), None);
+        assert_eq!(disk.list(dir()).expect("in memory"), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_rewrite_merges_and_drops() {
+        let (_, disk) = disk();
+        let (odd, even): (Vec<_>, Vec<_>) =
+            records(1..500, 100).into_iter().partition(|record| record.main % 2 == 1);
+        // One run is of an earlier version.
+        for (file, part) in [((1, Format::Plain), odd), ((2, Format::Compressed), even)] {
+            let written = write_file(&disk, dir(), file, part.into_iter(), |_, _| {});
+            block_on(written).expect("in memory");
+        }
+        let (first, second) = (open(&disk, 1), open(&disk, 2));
+        let both = [&first, &second];
+        let keep = |record: &Record| record.main % 3 != 0;
+        let mut pace = Pace::new(Arc::new(ManualClock::new()));
+        let writer = |id| {
+            DataFileWriter::new(disk.clone(), dir(), id, Format::Compressed).expect("in memory")
+        };
+        let merged = rewrite(writer(3), &both, keep, &mut pace);
+        let meta = block_on(merged).expect("in memory").expect("some are kept");
+        let expected: Vec<_> = records(1..500, 100).into_iter().filter(keep).collect();
+        assert_eq!(all(&open(&disk, 3)), expected);
+        assert_eq!(meta.records, expected.len() as u64);
+        let nothing = rewrite(writer(9), &both, |_| false, &mut pace);
+        assert_eq!(block_on(nothing).expect("in memory"), None);
+    }
+
+    #[test]
+    fn any_changed_byte_is_found() {
+        for format in [Format::Plain, Format::Compressed] {
+            finds_any_changed_byte(format);
+        }
+    }
+
+    fn finds_any_changed_byte(format: Format) {
+        let (mem, disk) = disk();
+        let written = records(1..40, 30);
+        let file = write_file(&disk, dir(), (1, format), written.iter().cloned(), |_, _| {});
+        block_on(file).expect("in memory");
+        let path = dir().join(data_file::file_name(1));
+        let bytes = mem.contents(&path).expect("it was written");
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1 << (at % 8);
+            mem.set_contents(&path, changed);
+            let read =
+                block_on(async { verify_file(&DataFile::open(&*disk, dir(), 1).await?).await });
+            assert!(read.is_err(), "byte {at} of {} changed", bytes.len());
+        }
+    }
+
+    #[test]
+    fn a_full_disk_gets_its_room_back() {
+        let (mem, disk) = disk();
+        mem.fail_after(2, std::io::ErrorKind::StorageFull);
+        let file = write_file(
+            &disk,
+            dir(),
+            (1, Format::Plain),
+            records(1..9000, 300).into_iter(),
+            |_, _| {},
+        );
+        let error = block_on(file).expect_err("the disk is full");
+        assert!(matches!(error, StorageError::NoSpace { .. }), "{error}");
+    }
+
+    proptest! {
+        #[test]
+        fn any_record_comes_back(
+            main: i64, sub: i64, before: i64, key: Vec<u8>, value: Vec<u8>,
+            numbers: (i64, i64, i64), tombstone: bool,
+        ) {
+            let (create_revision, version, lease) = if tombstone { (0, 0, 0) } else { numbers };
+            let value = if tombstone { Bytes::new() } else { Bytes::from(value) };
+            let key = Bytes::from(key);
+            let record =
+                Record { main, sub, tombstone, key, create_revision, version, lease, value };
+            let mut block = BytesMut::new();
+            let at = record.encode(&mut block, before);
+            let block = block.freeze();
+            let end = block.len();
+            prop_assert_eq!(Record::decode(&block, 0, before), Some((record.clone(), at, end)));
+            for cut in 0..end {
+                prop_assert_eq!(Record::decode(&block.slice(..cut), 0, before), None);
+            }
+        }
+
+        #[test]
+        fn no_bytes_make_the_decoder_panic(bytes: Vec<u8>, before: i64) {
+            let block = Bytes::from(bytes);
+            if let Some((_, value, next)) = Record::decode(&block, 0, before) {
+                prop_assert!(value <= next && next <= block.len());
+            }
+        }
+    }
+}

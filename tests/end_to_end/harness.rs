@@ -1,0 +1,265 @@
+//! Sends requests through a complete server, and checks its state after each way in which it is
+//! stored: log, checkpoint, restart, backup and restore. The fuzzer includes this file too.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use detcd_env::Env;
+use detcd_env::clock::{Clock, ManualClock};
+use detcd_env::disk::Disk;
+use detcd_env::mem_disk::MemDisk;
+use detcd_env::recorder::NoRecorder;
+use detcd_env::secrets::SeededSecrets;
+use detcd_proto::etcdserverpb::{AlarmRequest, HashKvResponse};
+use detcd_server::http::grpc::{self, Services};
+use detcd_server::server::Server;
+use detcd_server::service::handle::Caller;
+use detcd_server::startup::server_config::ServerConfig;
+use detcd_storage::restore::{BackupFile, RestoreOptions, restore};
+use futures::poll;
+use http_body_util::{BodyExt, Full};
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http;
+
+/// The calls that can be made. `MemberAdd` is missing: with a second voter that never starts,
+/// nothing more would be committed.
+pub const CALLS: [&str; 24] = [
+    "/etcdserverpb.KV/Put",
+    "/etcdserverpb.KV/Txn",
+    "/etcdserverpb.KV/DeleteRange",
+    "/etcdserverpb.KV/Compact",
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.Lease/LeaseGrant",
+    "/etcdserverpb.Lease/LeaseRevoke",
+    "/etcdserverpb.Lease/LeaseTimeToLive",
+    "/v3lockpb.Lock/Lock",
+    "/v3lockpb.Lock/Unlock",
+    "/v3electionpb.Election/Campaign",
+    "/v3electionpb.Election/Proclaim",
+    "/v3electionpb.Election/Leader",
+    "/v3electionpb.Election/Resign",
+    "/etcdserverpb.Cluster/MemberRemove",
+    "/etcdserverpb.Cluster/MemberUpdate",
+    "/etcdserverpb.Cluster/MemberPromote",
+    "/etcdserverpb.Cluster/MemberList",
+    "/etcdserverpb.Maintenance/Alarm",
+    "/etcdserverpb.Maintenance/HashKV",
+    "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Maintenance/MoveLeader",
+    "/etcdserverpb.Maintenance/Downgrade",
+    "/etcdserverpb.Maintenance/Status",
+];
+
+/// Longer inputs find nothing more.
+const CALLS_MAX: usize = 100;
+/// How long a caller waits for its answer. Without a limit, a call for a held lock would wait
+/// forever.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Limit for everything that a server does by itself.
+const SOON: Duration = Duration::from_secs(60);
+/// The clock moves by this much when no task has anything else to do.
+const STEP: Duration = Duration::from_millis(20);
+/// How often all tasks run before the clock moves.
+const TURNS: usize = 20;
+
+/// A machine with one member. Its clock runs only while a test waits.
+#[derive(Clone, Default)]
+pub struct Machine {
+    clock: ManualClock,
+    disk: MemDisk,
+}
+
+/// The state after an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct At {
+    index: u64,
+    hash: u64,
+}
+
+impl Machine {
+    /// Does some work while the clock runs. None if it takes longer than `limit`.
+    async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        let end = self.clock.now() + limit;
+        while self.clock.now() < end {
+            for _ in 0..TURNS {
+                if let Poll::Ready(done) = poll!(&mut work) {
+                    return Some(done);
+                }
+                tokio::task::yield_now().await;
+            }
+            self.clock.advance(STEP);
+        }
+        None
+    }
+
+    /// Does some work that must end within the limit `SOON`.
+    pub async fn soon<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
+        self.within(SOON, work).await.unwrap_or_else(|| panic!("not within {SOON:?}: {what}"))
+    }
+
+    /// Starts the member with the data in a directory, and waits until it has applied its log.
+    pub async fn start(&self, dir: &str) -> Server {
+        let config = ServerConfig {
+            data_dir: dir.into(),
+            election_ms: 100,
+            heartbeat_ms: 20,
+            segment_bytes: 1 << 20,
+            ..ServerConfig::default()
+        };
+        let env = Env {
+            clock: Arc::new(self.clock.clone()),
+            disk: Arc::new(self.disk.clone()),
+            seed: 7,
+            secrets: Arc::new(SeededSecrets::new(7)),
+            recorder: Arc::new(NoRecorder),
+        };
+        let started = self.soon("a start", Server::start(config, env)).await;
+        let server = started.unwrap_or_else(|error| panic!("{dir} does not start: {error}"));
+        self.soon("a member that is ready", server.ready()).await;
+        // Entries after a checkpoint are applied later.
+        let barrier = self.soon("a read", server.handle().linearizable_barrier()).await;
+        barrier.expect("a member alone always leads");
+        server
+    }
+
+    pub async fn stop(&self, server: Server) {
+        self.soon("a stop", async { server.stop() }).await;
+        // Its tasks end when they run next, and release the lock of the directory.
+        self.within(STEP, std::future::pending::<()>()).await;
+    }
+
+    /// Makes one call with any bytes as its message. None if no answer comes in time.
+    pub async fn call(
+        &self,
+        server: &Server,
+        path: &str,
+        message: &[u8],
+    ) -> Option<Result<Bytes, Status>> {
+        let services = Services::new(server.handle(), None);
+        let mut frame = BytesMut::new();
+        frame.put_u8(0);
+        frame.put_u32(u32::try_from(message.len()).expect("a message is short"));
+        frame.put_slice(message);
+        let body = Body::new(Full::new(frame.freeze()));
+        let request = http::Request::builder().method("POST").uri(path);
+        let request = request.header("content-type", "application/grpc").body(body);
+        let request = request.expect("a path and a body make a request");
+        let reply = async {
+            let response = grpc::respond(&services, request).await;
+            let (head, body) = response.into_parts();
+            let body = body.collect().await?;
+            let status = Status::from_header_map(&head.headers);
+            let status = status.or_else(|| Status::from_header_map(body.trailers()?));
+            match status.expect("every answer has a status") {
+                status if status.code() == tonic::Code::Ok => Ok(body.to_bytes().split_off(5)),
+                status => Err(status),
+            }
+        };
+        self.within(TIMEOUT, reply).await
+    }
+
+    /// Checks that the member's state is the same after a start from the log, after a start from a
+    /// checkpoint, and after the restore of a backup.
+    pub async fn check_every_recovery(&self, server: Server, dir: &str) {
+        let before = state_of(&server);
+        self.stop(server).await;
+        let server = self.start(dir).await;
+        assert_eq!(hash_at(&server, before.index), Some(before.hash), "from the log");
+
+        let applied = state_of(&server).index;
+        let handle = server.handle();
+        self.soon("a checkpoint", handle.shared().checkpoints.wait_for(applied)).await;
+        // An entry after the checkpoint, so that its hash is known after the start.
+        let caller = Caller::anonymous();
+        let request = handle.alarm(&caller, AlarmRequest::default());
+        self.soon("an answer", request).await.expect("alarms are always answered");
+        let before = state_of(&server);
+        self.stop(server).await;
+        let server = self.start(dir).await;
+        assert_eq!(hash_at(&server, before.index), Some(before.hash), "from a checkpoint");
+        self.back_up_and_restore(server).await;
+    }
+
+    async fn back_up_and_restore(&self, server: Server) {
+        let revision = server.handle().shared().state().store.revision();
+        let hash = server.handle().hash_kv(revision).expect("the revision is the newest");
+        let mut pieces =
+            server.handle().backup(&Caller::anonymous()).await.expect("nobody else takes one");
+        let file = async {
+            let mut file = Vec::new();
+            while let Some(piece) = pieces.recv().await {
+                file.extend_from_slice(&piece.expect("memory does not fail").bytes);
+            }
+            file
+        };
+        let file = self.soon("a backup", file).await;
+        self.stop(server).await;
+
+        let path = Path::new("/backup.db");
+        self.disk.set_contents(path, file);
+        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
+        let backup = BackupFile::open(&*disk, path, false).expect("a whole backup");
+        let ServerConfig { name, initial_cluster, initial_cluster_token, .. } =
+            ServerConfig::default();
+        let options = RestoreOptions {
+            initial_advertise_peer_urls: initial_cluster[0].1.clone(),
+            name,
+            initial_cluster,
+            initial_cluster_token,
+            data_dir: "/restored".into(),
+            wal_dir: None,
+            skip_hash_check: false,
+            bump_revision: None,
+        };
+        let restored = self.soon("a restore", restore(disk, &backup, &options)).await;
+        restored.expect("a backup can be restored");
+        let server = self.start("/restored").await;
+        let again = server.handle().hash_kv(revision).expect("the revision is there");
+        let known = |hash: HashKvResponse| (hash.hash, hash.compact_revision, hash.hash_revision);
+        assert_eq!(known(again), known(hash), "from a backup");
+        self.stop(server).await;
+    }
+}
+
+fn state_of(server: &Server) -> At {
+    let handle = server.handle();
+    let state = handle.shared().state();
+    At { index: state.applied().index, hash: state.state_hash() }
+}
+
+/// The state hash after an entry that was applied since the start.
+fn hash_at(server: &Server, index: u64) -> Option<u64> {
+    server.handle().shared().hashes().at(index)
+}
+
+/// Reads any bytes as a list of calls. Each has its number, the length of its message in two bytes,
+/// and the message.
+pub fn calls(mut bytes: &[u8]) -> Vec<(&'static str, &[u8])> {
+    let mut calls = Vec::new();
+    while let [number, low, high, rest @ ..] = bytes
+        && calls.len() < CALLS_MAX
+    {
+        let length = usize::from(u16::from_le_bytes([*low, *high])).min(rest.len());
+        let (message, behind) = rest.split_at(length);
+        calls.push((CALLS[usize::from(*number) % CALLS.len()], message));
+        bytes = behind;
+    }
+    calls
+}
+
+/// Makes all calls of an input one after the other, and then checks the state in all its stored
+/// forms.
+pub async fn end_to_end(bytes: &[u8]) {
+    let machine = Machine::default();
+    let server = machine.start("/data").await;
+    for (path, message) in calls(bytes) {
+        // Any answer is fine, and so is none.
+        drop(machine.call(&server, path, message).await);
+    }
+    machine.check_every_recovery(server, "/data").await;
+}

@@ -1,0 +1,157 @@
+//! A certificate authority for tests, and clients that use its certificates.
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
+    ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams,
+    SanType, SerialNumber, date_time_ymd,
+};
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
+
+/// Each step takes less time, unless it hangs.
+pub const LIMIT: Duration = Duration::from_secs(20);
+
+pub struct Ca(CertifiedIssuer<'static, KeyPair>);
+
+/// A certificate and its key, in PEM.
+pub struct Pair {
+    pub cert: String,
+    pub key: String,
+}
+
+impl Pair {
+    /// Writes both into a directory and returns their paths.
+    pub fn write(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+        let (cert, key) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
+        std::fs::write(&key, &self.key).expect("written");
+        std::fs::write(&cert, &self.cert).expect("written");
+        (cert, key)
+    }
+
+    pub fn der(&self) -> CertificateDer<'static> {
+        CertificateDer::from_pem_slice(self.cert.as_bytes()).expect("a certificate")
+    }
+}
+
+impl Ca {
+    pub fn new(name: &str) -> Ca {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let key = KeyPair::generate().expect("a key");
+        Ca(CertifiedIssuer::self_signed(params, key).expect("a certificate"))
+    }
+
+    pub fn pem(&self) -> String {
+        self.0.pem()
+    }
+
+    /// A certificate for this machine, with a SPIFFE id.
+    pub fn sign(&self, serial: u64, name: &str) -> Pair {
+        let host = SanType::DnsName("localhost".try_into().expect("ASCII"));
+        self.sign_for(serial, name, &[SanType::IpAddress(IpAddr::from([127, 0, 0, 1])), host])
+    }
+
+    /// A certificate for these hosts.
+    pub fn sign_for(&self, serial: u64, name: &str, hosts: &[SanType]) -> Pair {
+        let mut params = CertificateParams::default();
+        params.serial_number = Some(SerialNumber::from(serial));
+        params.distinguished_name.push(DnType::CommonName, name);
+        let id = format!("spiffe://example.org/{name}").try_into().expect("ASCII");
+        params.subject_alt_names = [hosts, &[SanType::URI(id)]].concat();
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let key = KeyPair::generate().expect("a key");
+        let cert = params.signed_by(&key, &self.0).expect("a certificate").pem();
+        Pair { cert, key: key.serialize_pem() }
+    }
+
+    /// A list of revoked certificates, in the binary form.
+    pub fn revoke(&self, serials: &[u64]) -> Vec<u8> {
+        let day = date_time_ymd(2020, 1, 1);
+        let revoked = serials.iter().map(|serial| RevokedCertParams {
+            serial_number: SerialNumber::from(*serial),
+            revocation_time: day,
+            reason_code: None,
+            invalidity_date: None,
+        });
+        let params = CertificateRevocationListParams {
+            this_update: day,
+            next_update: date_time_ymd(2100, 1, 1),
+            crl_number: SerialNumber::from(1),
+            issuing_distribution_point: None,
+            revoked_certs: revoked.collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        params.signed_by(&self.0).expect("a list").der().to_vec()
+    }
+}
+
+/// A client that trusts one authority, and may have a certificate.
+#[derive(Clone)]
+pub struct Client(pub ClientConfig);
+
+impl Client {
+    pub fn new(ca: &Ca, own: Option<&Pair>) -> Client {
+        Client::of_versions(ca, own, tokio_rustls::rustls::ALL_VERSIONS)
+    }
+
+    pub fn of_versions(
+        ca: &Ca,
+        own: Option<&Pair>,
+        versions: &[&'static SupportedProtocolVersion],
+    ) -> Client {
+        let mut roots = RootCertStore::empty();
+        roots.add(ca.0.der().clone()).expect("an authority");
+        #[expect(deprecated)]
+        let provider = Arc::new(ring::default_provider());
+        let builder = ClientConfig::builder_with_provider(provider);
+        let builder = builder.with_protocol_versions(versions).expect("known versions");
+        let builder = builder.with_root_certificates(roots);
+        Client(match own {
+            Some(pair) => {
+                let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).expect("a key");
+                builder.with_client_auth_cert(vec![pair.der()], key).expect("a pair")
+            }
+            None => builder.with_no_client_auth(),
+        })
+    }
+
+    /// Makes a handshake. With TLS 1.3, a refusal of the client shows with the first answer only.
+    pub async fn connect(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
+        let stream = TcpStream::connect(address).await?;
+        let name = ServerName::from(IpAddr::from([127, 0, 0, 1]));
+        TlsConnector::from(Arc::new(self.0.clone())).connect(name, stream).await
+    }
+
+    /// Sends these bytes. Returns what the server answers until it closes the connection.
+    pub async fn exchange(&self, address: &str, bytes: &[u8]) -> io::Result<Vec<u8>> {
+        let exchange = async {
+            let mut stream = self.connect(address).await?;
+            stream.write_all(bytes).await?;
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).await?;
+            Ok(response)
+        };
+        tokio::time::timeout(LIMIT, exchange).await.expect("it closes")
+    }
+
+    /// Whether this client is served.
+    pub async fn is_served(&self, address: &str) -> bool {
+        let request = b"GET /version HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+        let response = self.exchange(address, request).await.unwrap_or_default();
+        response.starts_with(b"HTTP/1.1 200")
+    }
+}
