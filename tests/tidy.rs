@@ -9,38 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The floors of `src/`, from the lowest up. Each name is a "room": a folder or a file. A room may
-/// import only from lower floors and from itself.
-const FLOORS: &[(u8, &[&str])] = &[
-    (1, &["raft", "env", "pb", "error", "metrics"]),
-    (2, &["storage", "mvcc", "lease", "access", "membership", "alarm", "config", "timeline"]),
-    (3, &["apply", "watch"]),
-    (4, &["server"]),
-    (5, &["api", "tls"]),
-    (6, &["http"]),
-    (7, &["main", "json_log", "local_cluster", "memory", "bin"]),
-];
+/// The crates that take inputs and return data. Storage reaches the disk only through `detcd-env`.
+const PURE: &[&str] = &["raft", "config", "state", "storage", "timeline"];
 
-/// Folders that have rooms of their own, from the lowest up. A room may import only from lower ones
-/// and from itself. Files directly in the folder stand above all of its rooms.
-const INNER_ROOMS: &[(&str, &[&str])] = &[
-    (
-        "src/server/",
-        &["runs", "member", "peers", "ring", "calls", "startup", "upkeep", "checkpoints"],
-    ),
-    ("sim/src/world/", &["book", "harness", "actors", "probes", "faults", "ending"]),
-];
-
-/// Rooms that must not import from each other, whatever their floors.
-const STRANGERS: &[(&str, &[&str])] = &[
-    ("raft", &["pb", "env", "error", "metrics"]),
-    ("mvcc", &["raft", "env", "metrics"]),
-    ("lease", &["raft", "env", "metrics"]),
-    ("env", &["raft", "pb", "error", "metrics"]),
-];
-
-/// Words that must not occur on floors 1 to 3, except in `env/`: the code there takes inputs and
-/// returns data.
+/// Words that must not occur in these crates.
 const IO: &[&str] = &[
     "tokio",
     "tonic",
@@ -66,11 +38,11 @@ const BANS: &[(&str, &[&str], &str)] = &[
     ("lazy_static", &[], "a field of whoever owns the state"),
     (
         "thread_local!",
-        &["env/wakes.rs", "server/member/lock_order.rs", "server/runs/block_reader.rs"],
+        &["env/wakes.rs", "server/member/lock_order.rs", "server/data_files/block_reader.rs"],
         "a field of whoever owns the state",
     ),
     ("LazyLock", &[], "a field of whoever owns the state"),
-    ("OnceLock", &["metrics.rs", "tls/p521.rs"], "a field of whoever owns the state"),
+    ("OnceLock", &["server/metrics.rs", "net/tls/p521.rs"], "a field of whoever owns the state"),
     ("futures::select", &[], "tokio::select! with biased;"),
     ("FuturesUnordered", &[], "one task with one inbox"),
     ("JoinSet", &[], "tasks with named owners (the simulator lacks it)"),
@@ -83,29 +55,38 @@ const BANS: &[(&str, &[&str], &str)] = &[
             "env/line_file.rs",
             "env/long_files.rs",
             "env/mem_disk.rs",
-            "http/threads.rs",
+            "server/http/threads.rs",
         ],
         "a task; blocking work goes through env",
     ),
     ("thread_rng", &[], "a stream seeded from env.seed"),
     ("rand::rng(", &[], "a stream seeded from env.seed"),
-    ("rand::random", &["main.rs"], "a stream seeded from env.seed"),
+    ("rand::random", &["server/daemon/mod.rs"], "a stream seeded from env.seed"),
     ("fastrand", &[], "a stream seeded from env.seed"),
     ("RandomState", &[], "BTreeMap, or a hasher with fixed keys"),
     ("ahash", &[], "BTreeMap, or a hasher with fixed keys"),
-    ("Instant", &["env/", "bin/"], "env.clock"),
-    ("SystemTime", &["env/", "bin/"], "env.clock"),
-    ("tokio::time", &["env/", "local_cluster.rs", "bin/"], "env.clock"),
-    ("spawn_blocking", &["env/", "http/gateway/", "http/aside.rs"], "env.disk"),
-    ("std::fs", &["env/", "http/", "tls/", "main.rs", "bin/"], "env.disk"),
-    ("println!", &["main.rs", "local_cluster.rs", "bin/"], "tracing"),
-    ("unsafe", &["env/", "local_cluster.rs", "memory.rs"], "safe code"),
-    ("cfg(madsim)", &["lib.rs"], "a wider seam in env/"),
-    ("cfg(not(madsim))", &["lib.rs"], "a wider seam in env/"),
+    ("Instant", &["env/", "ctl/", "client/"], "env.clock"),
+    ("SystemTime", &["env/", "ctl/", "client/"], "env.clock"),
+    ("tokio::time", &["env/", "server/daemon/local_cluster.rs", "ctl/", "client/"], "env.clock"),
+    (
+        "task::spawn_blocking",
+        &["env/", "server/http/gateway/", "server/http/offload.rs"],
+        "env.disk",
+    ),
+    (
+        "std::fs",
+        &["env/", "server/http/", "net/tls/", "jwt/", "server/daemon/mod.rs", "ctl/", "client/"],
+        "env.disk",
+    ),
+    ("println!", &["server/daemon/", "ctl/", "client/"], "tracing"),
+    ("unsafe", &["env/", "server/daemon/local_cluster.rs", "server/daemon/memory.rs"], "safe code"),
+    ("cfg(madsim)", &["server/lib.rs", "net/lib.rs"], "a wider seam in env/"),
+    ("cfg(not(madsim))", &["server/lib.rs", "net/lib.rs"], "a wider seam in env/"),
 ];
 
 /// The files in which the two builds may differ, and in how many places.
-const MADSIM_BUDGET: &[(&str, usize)] = &[("src/lib.rs", 2), ("sim/", 2), ("tests/", 1)];
+const MADSIM_BUDGET: &[(&str, usize)] =
+    &[("src/server/src/lib.rs", 4), ("src/net/src/lib.rs", 2), ("sim/", 2), ("tests/", 1)];
 
 const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
@@ -138,20 +119,15 @@ impl Source {
         Source { path, text, code, shipped }
     }
 
-    fn in_src(&self) -> Option<&str> {
-        self.path.strip_prefix("src/")
+    /// For a source of a crate below `src/`: the crate and the path in it, as in `env/clock.rs`.
+    fn in_src(&self) -> Option<String> {
+        let (name, path) = self.path.strip_prefix("src/")?.split_once("/src/")?;
+        Some(format!("{name}/{path}"))
     }
 
-    /// The path relative to the root of its crate (the server or the simulator), and that root.
+    /// The source folder of this file's crate, and the path below it.
     fn in_crate(&self) -> Option<(&str, &str)> {
-        let below = |root| Some((root, self.path.strip_prefix(root)?));
-        below("src/").or(below("sim/src/"))
-    }
-
-    /// The room of this file: its folder below `src/`, or its own name if it is directly in `src/`.
-    fn room(&self) -> Option<&str> {
-        let path = self.in_src()?;
-        Some(path.split('/').next().expect("split gives one part").trim_end_matches(".rs"))
+        Some(self.path.split_at(self.path.find("/src/")? + "/src/".len()))
     }
 
     fn line_of(&self, offset: usize) -> usize {
@@ -180,7 +156,7 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) {
 /// All our Rust files. Files of `src/` that contain only unit tests do not count as shipped.
 fn sources() -> Vec<Source> {
     let root = root();
-    let mut files = vec![root.join("build.rs")];
+    let mut files = Vec::new();
     for dir in ["src", "sim", "tests", "benches", "fuzz", "examples"] {
         collect(&root.join(dir), &mut files);
     }
@@ -271,45 +247,31 @@ fn assert_none(offences: Vec<String>) {
 
 /// The paths after each `crate::` and `super::` in a file's shipped code, as lists of names from
 /// the root of the crate. `use crate::{a, b}` gives two paths.
-fn imports(source: &Source) -> Vec<(usize, Vec<String>)> {
+fn imports(source: &Source) -> Vec<Vec<&str>> {
     let (Some((_, path)), code) = (source.in_crate(), &source.shipped) else { return Vec::new() };
-    let folder: Vec<&str> = path.split('/').collect();
-    let folder = &folder[..folder.len() - 1];
-    let above = &folder[..folder.len().saturating_sub(1)];
-    let parent = if path.ends_with("/mod.rs") { above } else { folder };
+    let mut parent: Vec<&str> = path.trim_end_matches("/mod.rs").split('/').collect();
+    parent.pop();
     let mut found = Vec::new();
-    for (word, base) in [("crate::", &[][..]), ("super::", parent)] {
+    for (word, base) in [("crate::", &[][..]), ("super::", &parent)] {
         for (at, _) in code.match_indices(word) {
-            if is_word(code.as_bytes(), at) || code[..at].ends_with(':') {
-                continue;
-            }
-            for names in branches(&code[at + word.len()..]) {
-                let base = base.iter().map(|name| name.to_string());
-                found.push((source.line_of(at), base.chain(names).collect()));
+            if !is_word(code.as_bytes(), at) && !code[..at].ends_with(':') {
+                let paths = branches(&code[at + word.len()..]);
+                found.extend(paths.iter().map(|names| [base, names].concat()));
             }
         }
     }
     found
 }
 
-/// The first two names of each path at the start of `code`: `a::b`, `{a::b, c}`, `a::{b, c}`.
-fn branches(code: &str) -> Vec<Vec<String>> {
-    let word = |text: &str| {
-        let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        text[..end.unwrap_or(text.len())].to_string()
-    };
+/// The names of each path at the start of `code`: `a::b`, `{a::b, c}`, `a::{b, c}`.
+fn branches(code: &str) -> Vec<Vec<&str>> {
     if let Some(inside) = code.strip_prefix('{') {
         return split_braces(inside).into_iter().flat_map(branches).collect();
     }
-    let first = word(code);
-    let Some(rest) = code[first.len()..].strip_prefix("::") else { return vec![vec![first]] };
-    match rest.strip_prefix('{') {
-        Some(inside) => split_braces(inside)
-            .into_iter()
-            .map(|branch| vec![first.clone(), word(branch)])
-            .collect(),
-        None => vec![vec![first.clone(), word(rest)]],
-    }
+    let end = code.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let (first, rest) = code.split_at(end.unwrap_or(code.len()));
+    let rests = rest.strip_prefix("::").map_or(vec![Vec::new()], branches);
+    rests.iter().map(|rest| [&[first], &rest[..]].concat()).collect()
 }
 
 /// Splits the inside of a list in braces at its commas. `inside` begins after the opening brace.
@@ -334,89 +296,49 @@ fn split_braces(inside: &str) -> Vec<&str> {
     parts
 }
 
-fn floor(room: &str) -> Option<u8> {
-    FLOORS.iter().find(|(_, rooms)| rooms.contains(&room)).map(|(floor, _)| *floor)
-}
-
+/// Cargo keeps the crates from depending on each other in a cycle; these are the other rules.
 #[test]
-fn nothing_imports_upward() {
-    let mut offences = Vec::new();
-    for source in sources() {
-        let Some(room) = source.room().filter(|room| *room != "lib") else { continue };
-        let Some(own) = floor(room) else {
-            offences.push(format!("{}: {room} stands on no floor", source.path));
-            continue;
-        };
-        for (line, names) in imports(&source) {
-            let target = names[0].as_str();
-            let Some(its) = floor(target).filter(|_| target != room) else { continue };
-            let strangers = STRANGERS.iter().find(|(of, _)| *of == room);
-            let strange = strangers.is_some_and(|(_, others)| others.contains(&target));
-            if its >= own || strange {
-                offences.push(format!("{}:{line}: {room} imports {target}", source.path));
-            }
-        }
+fn raft_stands_alone_and_clients_need_no_server() {
+    let rules = [
+        ("raft", "detcd-"),
+        ("net", "detcd-proto"),
+        ("client", "detcd-server"),
+        ("ctl", "detcd-server"),
+    ];
+    for (name, forbidden) in rules {
+        let manifest = fs::read_to_string(root().join(format!("src/{name}/Cargo.toml"))).unwrap();
+        let depends = manifest.lines().any(|line| line.starts_with(forbidden));
+        assert!(!depends, "{name} depends on {forbidden}");
     }
-    assert_none(offences);
 }
 
+/// Among the files and folders of one folder, imports run one way.
 #[test]
-fn inner_rooms_import_only_lower_ones() {
-    let mut offences = Vec::new();
-    let mut seen = 0;
-    for source in sources() {
-        let Some((root, _)) = source.in_crate() else { continue };
-        for (folder, rooms) in INNER_ROOMS {
-            let Some((room, _)) = source.path.strip_prefix(folder).and_then(|p| p.split_once('/'))
-            else {
-                continue;
-            };
-            let Some(own) = rooms.iter().position(|name| *name == room) else {
-                offences.push(format!("{}: {room} is not in the list of rooms", source.path));
-                continue;
-            };
-            let outer = folder[root.len()..].trim_end_matches('/');
-            for (line, names) in imports(&source) {
-                let [first, inner, ..] = &names[..] else { continue };
-                if first != outer || inner == room {
-                    continue;
-                }
-                seen += 1;
-                let its = rooms.iter().position(|name| name == inner);
-                if its.is_none_or(|its| its > own) {
-                    offences.push(format!("{}:{line}: {room} imports {inner}", source.path));
-                }
-            }
-        }
-    }
-    assert!(seen > 100, "only {seen} imports between rooms were found");
-    assert_none(offences);
-}
-
-#[test]
-fn no_files_import_in_circles() {
+fn no_modules_import_each_other() {
     let sources = sources();
     let mut edges: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let files: BTreeSet<&str> = sources.iter().map(|source| source.path.as_str()).collect();
     for source in &sources {
         let Some((root, _)) = source.in_crate() else { continue };
-        for (_, names) in imports(source) {
-            // The longest prefix of the path that is a file names the file. The other names are
-            // inside of it.
+        for names in imports(source) {
+            // The longest prefix of the path that is a file names the file.
             let files_of = |count: usize| {
                 let path = format!("{root}{}", names[..count].join("/"));
                 [format!("{path}.rs"), format!("{path}/mod.rs")]
             };
-            let candidates = (1..=names.len()).rev().flat_map(files_of);
-            let target = candidates.into_iter().find(|file| files.contains(file.as_str()));
-            if let Some(target) = target.filter(|target| *target != source.path) {
-                edges.entry(source.path.clone()).or_default().insert(target);
+            let mut candidates = (1..=names.len()).rev().flat_map(files_of);
+            let Some(target) = candidates.find(|file| files.contains(&**file)) else { continue };
+            let same = source.path.split('/').zip(target.split('/')).take_while(|(a, b)| a == b);
+            let depth = same.count() + 1;
+            let sibling = |path: &str| path.split('/').take(depth).collect::<Vec<_>>().join("/");
+            if target != source.path {
+                edges.entry(sibling(&source.path)).or_default().insert(sibling(&target));
             }
         }
     }
-    assert!(edges.len() > 200, "only {} files import anything", edges.len());
-    let circled = edges.keys().filter(|file| reaches(&edges, file, file));
-    let offences = circled.map(|file| {
+    assert!(edges.len() > 200, "only {} modules import anything", edges.len());
+    let in_cycle = edges.keys().filter(|file| reaches(&edges, file, file));
+    let offences = in_cycle.map(|file| {
         let others = edges[file].iter().filter(|other| reaches(&edges, other, file));
         format!("{file} imports itself by way of {:?}", others.collect::<Vec<_>>())
     });
@@ -449,32 +371,14 @@ fn occurs_at(code: &str, at: usize, word: &str) -> bool {
 }
 
 #[test]
-fn floors_1_to_3_know_no_io() {
-    let mut offences = Vec::new();
-    for source in sources() {
-        let room = source.room().unwrap_or("lib");
-        if floor(room).is_none_or(|floor| floor > 3) || ["env", "pb"].contains(&room) {
-            continue;
-        }
-        for word in IO {
-            for (at, _) in source.shipped.match_indices(word) {
-                if occurs_at(&source.shipped, at, word) {
-                    let line = source.line_of(at);
-                    offences.push(format!("{}:{line}: {word} on floor 1 to 3", source.path));
-                }
-            }
-        }
-    }
-    assert_none(offences);
-}
-
-#[test]
 fn what_is_banned_does_not_occur() {
     let mut offences = Vec::new();
     for source in sources() {
         let Some(path) = source.in_src() else { continue };
-        for (word, allowed, instead) in BANS {
-            if allowed.iter().any(|place| path.starts_with(place)) {
+        let is_pure = PURE.iter().any(|name| path.starts_with(name));
+        let io = IO.iter().filter(|_| is_pure).map(|word| (*word, &[][..], "no input or output"));
+        for (word, allowed, instead) in BANS.iter().copied().chain(io) {
+            if allowed.iter().any(|prefix| path.starts_with(prefix)) {
                 continue;
             }
             for (at, _) in source.shipped.match_indices(word) {
@@ -491,11 +395,16 @@ fn what_is_banned_does_not_occur() {
 #[test]
 fn a_test_can_replace_the_locks_of_the_server() {
     let mut offences = Vec::new();
-    let servers = sources().into_iter().filter(|source| source.path.starts_with("src/server/"));
-    for source in servers {
+    for source in sources() {
+        let path = source.in_src().unwrap_or_default();
+        let Some(path) = path.strip_prefix("server/") else { continue };
+        if ["api/", "http/", "daemon/", "metrics.rs"].iter().any(|prefix| path.starts_with(prefix))
+        {
+            continue;
+        }
         for (at, word) in source.shipped.match_indices("std::sync::") {
             let names = branches(&source.shipped[at + word.len()..]).concat();
-            if names.iter().any(|name| ["Mutex", "RwLock", "Condvar"].contains(&name.as_str())) {
+            if names.iter().any(|name| ["Mutex", "RwLock", "Condvar"].contains(name)) {
                 let line = source.line_of(at);
                 offences.push(format!("{}:{line}: write the locks of env/locks.rs", source.path));
             }
@@ -504,7 +413,6 @@ fn a_test_can_replace_the_locks_of_the_server() {
     assert_none(offences);
 }
 
-/// Without `biased;`, the order of the branches would differ between runs.
 /// `REWRITE=1` writes the page anew.
 #[test]
 fn the_page_of_settings_is_made_of_their_table() {
@@ -539,6 +447,7 @@ Each setting is a flag (`--data-dir`), a variable (`ETCD_DATA_DIR`), or a line i
     assert!(fs::read_to_string(&path).is_ok_and(|found| found == page), "run with REWRITE=1");
 }
 
+/// Without `biased;`, the order of the branches would differ between runs.
 #[test]
 fn every_select_is_biased() {
     let mut offences = Vec::new();
@@ -561,7 +470,7 @@ fn the_two_builds_differ_in_few_places() {
     for source in sources() {
         let uses = source.code.matches("cfg(madsim)").count()
             + source.code.matches("cfg(not(madsim))").count();
-        let budget = MADSIM_BUDGET.iter().find(|(place, _)| source.path.starts_with(place));
+        let budget = MADSIM_BUDGET.iter().find(|(prefix, _)| source.path.starts_with(prefix));
         let place = budget.map_or("elsewhere", |(place, _)| place);
         *counts.entry(place).or_default() += uses;
     }
@@ -672,11 +581,7 @@ fn blanking_keeps_lines_and_hides_words() {
 
 #[test]
 fn imports_are_found_in_every_shape() {
-    let two = |names: &[[&str; 2]]| {
-        names.iter().map(|pair| pair.map(str::to_string).to_vec()).collect::<Vec<_>>()
-    };
-    assert_eq!(branches("a::b::c;"), two(&[["a", "b"]]));
-    assert_eq!(branches("{a::b, c::{d, e::f}};"), two(&[["a", "b"], ["c", "d"], ["c", "e"]]));
-    assert_eq!(branches("a::{b, c};"), two(&[["a", "b"], ["a", "c"]]));
+    assert_eq!(branches("a::b::c;"), [["a", "b", "c"]]);
+    assert_eq!(branches("{a::b, c::{d, e}};"), [["a", "b"], ["c", "d"], ["c", "e"]]);
     assert_eq!(branches("a;"), [["a"]]);
 }
