@@ -146,11 +146,11 @@ pub struct Keys {
 fn done<M: Message>(
     options: &Options,
     name: &str,
-    answer: &M,
+    response: &M,
     header: Option<ResponseHeader>,
     text: String,
 ) {
-    options.output.print(name, answer, || text + "\n", |fields| fields.header(header.as_ref()));
+    options.output.print(name, response, || text + "\n", |fields| fields.header(header.as_ref()));
 }
 
 pub async fn authentication(args: Auth, options: &Options) -> Result<()> {
@@ -182,10 +182,10 @@ pub async fn authentication(args: Auth, options: &Options) -> Result<()> {
         }
         Auth::Status { words } => {
             let mut client = connect("status", words, &MISSING).await?;
-            let answer = client.call_without_failover(AuthStatusRequest {}).await?;
-            let (enabled, revision) = (answer.enabled, answer.auth_revision);
+            let response = client.call_without_failover(AuthStatusRequest {}).await?;
+            let (enabled, revision) = (response.enabled, response.auth_revision);
             let simple = || format!("Authentication Status: {enabled}\nAuthRevision: {revision}\n");
-            options.output.print("AuthStatusResponse", &answer, simple, |_| {});
+            options.output.print("AuthStatusResponse", &response, simple, |_| {});
         }
     }
     Ok(())
@@ -233,8 +233,14 @@ async fn add_user(args: AddUser, options: &Options) -> Result<()> {
         options: user_options,
         ..AuthUserAddRequest::default()
     };
-    let answer = options.call(request).await?;
-    done(options, "AuthUserAddResponse", &answer, answer.header, format!("User {name} created"));
+    let response = options.call(request).await?;
+    done(
+        options,
+        "AuthUserAddResponse",
+        &response,
+        response.header,
+        format!("User {name} created"),
+    );
     Ok(())
 }
 
@@ -246,44 +252,45 @@ pub async fn user(args: User, options: &Options) -> Result<()> {
         User::Delete { words } => {
             let name = only_name(words, "user", "delete")?;
             let request = AuthUserDeleteRequest { name: name.clone() };
-            let answer = options.call(request).await?;
+            let response = options.call(request).await?;
             let text = format!("User {name} deleted");
-            done(options, "AuthUserDeleteResponse", &answer, answer.header, text);
+            done(options, "AuthUserDeleteResponse", &response, response.header, text);
         }
         User::Get { words, detail } => {
             get_user(only_name(words, "user", "get")?, detail, options).await?
         }
         User::List { words } => {
             let [] = exactly(words, "user list command requires no arguments")?;
-            let answer =
+            let response =
                 options.connect().await?.call_without_failover(AuthUserListRequest {}).await?;
-            let simple = || answer.users.iter().map(|user| format!("{user}\n")).collect::<String>();
-            options.output.print("AuthUserListResponse", &answer, simple, |_| {});
+            let simple =
+                || response.users.iter().map(|user| format!("{user}\n")).collect::<String>();
+            options.output.print("AuthUserListResponse", &response, simple, |_| {});
         }
         User::Passwd { words, interactive } => {
             let name = only_name(words, "user", "passwd")?;
             let password = new_password(&name, interactive)?;
             let request =
                 AuthUserChangePasswordRequest { name, password, hashed_password: String::new() };
-            let answer = options.call(request).await?;
+            let response = options.call(request).await?;
             let text = "Password updated".to_string();
-            done(options, "AuthUserChangePasswordResponse", &answer, answer.header, text);
+            done(options, "AuthUserChangePasswordResponse", &response, response.header, text);
         }
         User::GrantRole { words } => {
             let refusal = "user grant command requires user name and role name as its argument";
             let [user, role] = exactly(words, refusal)?;
             let text = format!("Role {role} is granted to user {user}");
             let request = AuthUserGrantRoleRequest { user, role };
-            let answer = options.call(request).await?;
-            done(options, "AuthUserGrantRoleResponse", &answer, answer.header, text);
+            let response = options.call(request).await?;
+            done(options, "AuthUserGrantRoleResponse", &response, response.header, text);
         }
         User::RevokeRole { words } => {
             let refusal = "user revoke-role requires user name and role name as its argument";
             let [name, role] = exactly(words, refusal)?;
             let text = format!("Role {role} is revoked from user {name}");
             let request = AuthUserRevokeRoleRequest { name, role };
-            let answer = options.call(request).await?;
-            done(options, "AuthUserRevokeRoleResponse", &answer, answer.header, text);
+            let response = options.call(request).await?;
+            done(options, "AuthUserRevokeRoleResponse", &response, response.header, text);
         }
     }
     Ok(())
@@ -296,19 +303,19 @@ fn only_name(words: Vec<String>, noun: &str, verb: &str) -> Result<String> {
 
 async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<()> {
     let mut client = options.connect().await?;
-    let answer = client.call_without_failover(AuthUserGetRequest { name: name.clone() }).await?;
+    let response = client.call_without_failover(AuthUserGetRequest { name: name.clone() }).await?;
     if !with_roles {
-        let roles = || answer.roles.iter().map(|role| format!(" {role}")).collect::<String>();
+        let roles = || response.roles.iter().map(|role| format!(" {role}")).collect::<String>();
         let simple = || format!("User: {name}\nRoles:{}\n", roles());
-        options.output.print("AuthUserGetResponse", &answer, simple, |_| {});
+        options.output.print("AuthUserGetResponse", &response, simple, |_| {});
         return Ok(());
     }
     println!("User: {name}");
-    for role in answer.roles {
+    for role in response.roles {
         print!("\n");
-        let answer =
+        let response =
             client.call_without_failover(AuthRoleGetRequest { role: role.clone() }).await?;
-        print_role(options, &role, &answer);
+        print_role(options, &role, &response);
     }
     Ok(())
 }
@@ -345,29 +352,30 @@ pub async fn role(args: Role, options: &Options) -> Result<()> {
         Role::Add { words } => {
             let name = only_name(words, "role", "add")?;
             let text = format!("Role {name} created");
-            let answer = options.call(AuthRoleAddRequest { name }).await?;
-            done(options, "AuthRoleAddResponse", &answer, answer.header, text);
+            let response = options.call(AuthRoleAddRequest { name }).await?;
+            done(options, "AuthRoleAddResponse", &response, response.header, text);
         }
         Role::Delete { words } => {
             let role = only_name(words, "role", "delete")?;
             let text = format!("Role {role} deleted");
-            let answer = options.call(AuthRoleDeleteRequest { role }).await?;
-            done(options, "AuthRoleDeleteResponse", &answer, answer.header, text);
+            let response = options.call(AuthRoleDeleteRequest { role }).await?;
+            done(options, "AuthRoleDeleteResponse", &response, response.header, text);
         }
         Role::Get { words } => {
             let role = only_name(words, "role", "get")?;
             let request = AuthRoleGetRequest { role: role.clone() };
-            let answer = options.connect().await?.call_without_failover(request).await?;
-            print_role(options, &role, &answer);
+            let response = options.connect().await?.call_without_failover(request).await?;
+            print_role(options, &role, &response);
         }
         Role::List { words } => {
             let [] = exactly(words, "role list command requires no arguments")?;
-            let answer =
+            let response =
                 options.connect().await?.call_without_failover(AuthRoleListRequest {}).await?;
-            let simple = || answer.roles.iter().map(|role| format!("{role}\n")).collect::<String>();
-            options.output.print("AuthRoleListResponse", &answer, simple, |fields| {
-                fields.header(answer.header.as_ref());
-                let roles = answer.roles.iter().map(|role| format!("{role:?}"));
+            let simple =
+                || response.roles.iter().map(|role| format!("{role}\n")).collect::<String>();
+            options.output.print("AuthRoleListResponse", &response, simple, |fields| {
+                fields.header(response.header.as_ref());
+                let roles = response.roles.iter().map(|role| format!("{role:?}"));
                 fields.line("Roles", roles.collect::<Vec<_>>().join(" "));
             });
         }
@@ -394,8 +402,8 @@ async fn grant(args: Keys, options: &Options) -> Result<()> {
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
     let text = format!("Role {name} updated");
     let request = AuthRoleGrantPermissionRequest { name, perm };
-    let answer = options.call(request).await?;
-    done(options, "AuthRoleGrantPermissionResponse", &answer, answer.header, text);
+    let response = options.call(request).await?;
+    done(options, "AuthRoleGrantPermissionResponse", &response, response.header, text);
     Ok(())
 }
 
@@ -418,29 +426,29 @@ async fn revoke(args: Keys, options: &Options) -> Result<()> {
         end => format!("Permission of range [{shown}, {end}) is revoked from role {role}"),
     };
     let request = AuthRoleRevokePermissionRequest { role, key, range_end };
-    let answer = options.call(request).await?;
-    done(options, "AuthRoleRevokePermissionResponse", &answer, answer.header, text);
+    let response = options.call(request).await?;
+    done(options, "AuthRoleRevokePermissionResponse", &response, response.header, text);
     Ok(())
 }
 
-fn print_role(options: &Options, role: &str, answer: &AuthRoleGetResponse) {
+fn print_role(options: &Options, role: &str, response: &AuthRoleGetResponse) {
     let simple = || {
         let mut text = format!("Role {role}\n").into_bytes();
         for (title, kind) in [("KV Read:\n", Type::Read), ("KV Write:\n", Type::Write)] {
             text.extend(title.as_bytes());
-            if role == ROOT && answer.perm.is_empty() {
+            if role == ROOT && response.perm.is_empty() {
                 text.extend(b"\t[, <open ended>\n");
             }
             let allows = |perm: &&Permission| {
                 perm.perm_type() == kind || perm.perm_type() == Type::Readwrite
             };
-            answer.perm.iter().filter(allows).for_each(|perm| text.extend(shown(perm)));
+            response.perm.iter().filter(allows).for_each(|perm| text.extend(shown(perm)));
         }
         text
     };
-    options.output.print("AuthRoleGetResponse", answer, simple, |fields| {
-        fields.header(answer.header.as_ref());
-        for perm in &answer.perm {
+    options.output.print("AuthRoleGetResponse", response, simple, |fields| {
+        fields.header(response.header.as_ref());
+        for perm in &response.perm {
             fields.line("PermType", format_args!(" {}", perm.perm_type().as_str_name()));
             fields.quoted("Key", &perm.key);
             fields.quoted("RangeEnd", &perm.range_end);

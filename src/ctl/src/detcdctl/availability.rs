@@ -19,7 +19,7 @@ const START_THEM: &str = "Start the members that have stopped, on their own data
 pub fn diagnose(seen: &[Seen], report: &mut Report) {
     let has_named_the_silent = leader(seen, report);
     seen.iter().for_each(|one| state(one, report));
-    let is_blind = seen.iter().all(|one| one.answers.is_err());
+    let is_blind = seen.iter().all(|one| one.responses.is_err());
     let mut by_failure: BTreeMap<ConnectFailure, Vec<&Seen>> = BTreeMap::new();
     for (one, unreached) in unreached(seen) {
         if !is_silent_member(&one) {
@@ -34,7 +34,7 @@ pub fn diagnose(seen: &[Seen], report: &mut Report) {
                 let what = "I can't see the cluster: no endpoint serves clients.".to_string();
                 report.add(Unknown, page, what, remedy);
             }
-        } else if seen.iter().all(|one| one.answers.is_err() && !one.is_excused()) {
+        } else if seen.iter().all(|one| one.responses.is_err() && !one.is_excused()) {
             report.add(Unknown, page, format!("I can't see the cluster: {reasons}."), remedy);
         } else {
             report.add(Warning, page, format!("I can't examine {reasons}."), remedy);
@@ -46,12 +46,12 @@ pub fn diagnose(seen: &[Seen], report: &mut Report) {
 }
 
 fn unreached(seen: &[Seen]) -> impl Iterator<Item = (&Seen, &Unreached)> {
-    seen.iter().filter_map(|one| Some((one, one.answers.as_ref().err()?)))
+    seen.iter().filter_map(|one| Some((one, one.responses.as_ref().err()?)))
 }
 
 /// A listed member without any sign of life.
 fn is_silent_member(one: &&Seen) -> bool {
-    let may_be_down = one.answers.as_ref().is_err_and(|failed| failed.failure.may_be_down());
+    let may_be_down = one.responses.as_ref().is_err_and(|failed| failed.failure.may_be_down());
     one.member.is_some() && may_be_down && !one.responds()
 }
 
@@ -61,7 +61,7 @@ fn is_listed_voter(one: &&Seen) -> bool {
 
 fn reasons<'a>(group: impl Iterator<Item = &'a Seen>) -> String {
     let reason =
-        |one: &Seen| Some(format!("{} ({})", one.name(), one.answers.as_ref().err()?.text));
+        |one: &Seen| Some(format!("{} ({})", one.name(), one.responses.as_ref().err()?.text));
     group.filter_map(reason).collect::<Vec<_>>().join(", ")
 }
 
@@ -158,8 +158,8 @@ fn silent_members(seen: &[Seen], report: &mut Report) {
     let answering = voters - silent().filter(is_listed_voter).count();
     let with_leader = || seen.iter().filter(|one| one.has_leader() == Some(true));
     let connected = with_leader().filter_map(|one| Some(one.page.as_ref()?.connected_voters)).max();
-    let mut remedy = "See whether it runs, and what its log says. If it has stopped, start it again \
-                    on its own data directory.";
+    let mut remedy = "See whether it runs, and what its log says. If it has stopped, start it \
+                      again on its own data directory.";
     let outlook = match (connected, answering.checked_sub(voters / 2 + 1)) {
         (Some(connected), _) if connected > answering => {
             remedy = "Check the way from here to its client URL, or name it with --endpoints.";

@@ -106,21 +106,42 @@ pub async fn member(args: Members, options: &Options) -> Result<()> {
         }
         Members::Remove { words } => {
             let id = member_id(words)?;
-            let answer = options.call(MemberRemoveRequest { id }).await?;
+            let response = options.call(MemberRemoveRequest { id }).await?;
             let done = format!("Member {id:16x} removed from cluster");
-            show(options, "MemberRemoveResponse", &answer, answer.header, &answer.members, &done);
+            show(
+                options,
+                "MemberRemoveResponse",
+                &response,
+                response.header,
+                &response.members,
+                &done,
+            );
         }
         Members::Update { words, peer_urls } => {
             let (id, peer_ur_ls) = (member_id(words)?, split_urls(&peer_urls)?);
-            let answer = options.call(MemberUpdateRequest { id, peer_ur_ls }).await?;
+            let response = options.call(MemberUpdateRequest { id, peer_ur_ls }).await?;
             let done = format!("Member {id:16x} updated in cluster");
-            show(options, "MemberUpdateResponse", &answer, answer.header, &answer.members, &done);
+            show(
+                options,
+                "MemberUpdateResponse",
+                &response,
+                response.header,
+                &response.members,
+                &done,
+            );
         }
         Members::Promote { words } => {
             let id = member_id(words)?;
-            let answer = options.call(MemberPromoteRequest { id }).await?;
+            let response = options.call(MemberPromoteRequest { id }).await?;
             let done = format!("Member {id:16x} promoted in cluster");
-            show(options, "MemberPromoteResponse", &answer, answer.header, &answer.members, &done);
+            show(
+                options,
+                "MemberPromoteResponse",
+                &response,
+                response.header,
+                &response.members,
+                &done,
+            );
         }
     }
     Ok(())
@@ -130,7 +151,7 @@ pub async fn member(args: Members, options: &Options) -> Result<()> {
 fn show<M: Message>(
     options: &Options,
     name: &str,
-    answer: &M,
+    response: &M,
     header: Option<ResponseHeader>,
     members: &[Member],
     done: &str,
@@ -139,7 +160,7 @@ fn show<M: Message>(
         return print(in_hex(header, None, members).as_bytes());
     }
     let cluster = header.unwrap_or_default().cluster_id;
-    options.output.print(name, answer, || format!("{done} {cluster:16x}\n"), |_| {});
+    options.output.print(name, response, || format!("{done} {cluster:16x}\n"), |_| {});
 }
 
 /// JSON with the ids in hexadecimal.
@@ -176,16 +197,16 @@ async fn add(words: &[String], peer_urls: &str, is_learner: bool, options: &Opti
         return Err(Failure::misuse(format!("too many arguments{}", hints.collect::<String>())));
     }
     let request = MemberAddRequest { peer_ur_ls: split_urls(peer_urls)?, is_learner };
-    let answer = options.call(request).await?;
-    let added = answer.member.clone().unwrap_or_default();
+    let response = options.call(request).await?;
+    let added = response.member.clone().unwrap_or_default();
     if options.output.format == Format::Json && options.output.hex {
-        print(in_hex(answer.header, Some(&added), &answer.members).as_bytes());
+        print(in_hex(response.header, Some(&added), &response.members).as_bytes());
         return Ok(());
     }
     let simple = || {
         let learner = if added.is_learner { "as learner " } else { "" };
-        let cluster = answer.header.unwrap_or_default().cluster_id;
-        let all = answer.members.iter().flat_map(|member| {
+        let cluster = response.header.unwrap_or_default().cluster_id;
+        let all = response.members.iter().flat_map(|member| {
             let own = if member.id == added.id { name } else { &member.name };
             member.peer_ur_ls.iter().map(move |url| format!("{own}={url}"))
         });
@@ -198,27 +219,27 @@ async fn add(words: &[String], peer_urls: &str, is_learner: bool, options: &Opti
             peer_urls,
         )
     };
-    options.output.print("MemberAddResponse", &answer, simple, |_| {});
+    options.output.print("MemberAddResponse", &response, simple, |_| {});
     Ok(())
 }
 
 async fn list(consistency: &str, options: &Options) -> Result<()> {
     let linearizable = !is_serializable(consistency)?;
-    let answer = options.call(MemberListRequest { linearizable }).await?;
-    let rows: Vec<Vec<String>> = answer.members.iter().map(row).collect();
+    let response = options.call(MemberListRequest { linearizable }).await?;
+    let rows: Vec<Vec<String>> = response.members.iter().map(row).collect();
     match options.output.format {
         Format::Table => {
             let head = ["id", "status", "name", "peer addrs", "client addrs", "is learner"];
             print!("{}", table(&head, &rows));
         }
         Format::Json if options.output.hex => {
-            print(in_hex(answer.header, None, &answer.members).as_bytes());
+            print(in_hex(response.header, None, &response.members).as_bytes());
         }
         _ => {
             let simple = || rows.iter().map(|row| row.join(", ") + "\n").collect::<String>();
-            options.output.print("MemberListResponse", &answer, simple, |fields| {
-                fields.header(answer.header.as_ref());
-                for member in &answer.members {
+            options.output.print("MemberListResponse", &response, simple, |fields| {
+                fields.header(response.header.as_ref());
+                for member in &response.members {
                     fields.id("ID", member.id);
                     fields.quoted("Name", member.name.as_bytes());
                     member.peer_ur_ls.iter().for_each(|u| fields.quoted("PeerURL", u.as_bytes()));
@@ -254,10 +275,10 @@ pub async fn move_leader(args: MoveLeader, options: &Options) -> Result<()> {
         if status.header.is_none_or(|header| header.member_id != status.leader) {
             continue;
         }
-        let answer = client.call(MoveLeaderRequest { target_id }).await?;
+        let response = client.call(MoveLeaderRequest { target_id }).await?;
         let leader = status.leader;
         let simple = || format!("Leadership transferred from {leader:x} to {target_id:x}\n");
-        options.output.print("MoveLeaderResponse", &answer, simple, |_| {});
+        options.output.print("MoveLeaderResponse", &response, simple, |_| {});
         return Ok(());
     }
     let endpoints = options.client.endpoints.join(" ");
@@ -279,9 +300,9 @@ pub async fn downgrade(args: Downgrade, options: &Options) -> Result<()> {
     };
     let name = action.as_str_name().to_lowercase();
     let request = DowngradeRequest { action: action.into(), version };
-    let answer = options.call(request).await?;
-    let version = &answer.version;
+    let response = options.call(request).await?;
+    let version = &response.version;
     let simple = || format!("Downgrade {name} success, cluster version {version}\n");
-    options.output.print("DowngradeResponse", &answer, simple, |_| {});
+    options.output.print("DowngradeResponse", &response, simple, |_| {});
     Ok(())
 }

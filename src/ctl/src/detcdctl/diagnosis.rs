@@ -6,7 +6,7 @@ use crate::backups::table::size;
 use crate::finding::Severity::{Advice, Broken, Warning};
 use crate::finding::{Finding, Report};
 use crate::metrics::Metrics;
-use crate::probe::{Answers, Seen};
+use crate::probe::{Responses, Seen};
 use std::collections::BTreeSet;
 
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
@@ -54,8 +54,8 @@ pub fn diagnose(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Vec<Findi
     report.0
 }
 
-fn answering(seen: &[Seen]) -> impl Iterator<Item = (&Seen, &Answers)> {
-    seen.iter().filter_map(|one| Some((one, one.answers.as_ref().ok()?)))
+fn answering(seen: &[Seen]) -> impl Iterator<Item = (&Seen, &Responses)> {
+    seen.iter().filter_map(|one| Some((one, one.responses.as_ref().ok()?)))
 }
 
 fn is_voter(one: &&Seen) -> bool {
@@ -80,13 +80,13 @@ fn errors(seen: &[Seen], report: &mut Report) {
         && seen.iter().filter_map(|one| one.metrics.as_ref()).any(|it| it.has_alarm("CORRUPT"))
     {
         let what = "The alarm CORRUPT is raised: no majority of the members has the same data.";
-        let remedy = "Keep all data directories. Members that are verifying can be compared after a \
-                    start without InitialCorruptCheck.";
+        let remedy = "Keep all data directories. Members that are verifying can be compared after \
+                      a start without InitialCorruptCheck.";
         report.add(Broken, CORRUPTION, what.to_string(), remedy);
     }
     for one in seen {
         let name = one.name();
-        let mut errors = one.answers.iter().flat_map(|answers| &answers.status.errors);
+        let mut errors = one.responses.iter().flat_map(|responses| &responses.status.errors);
         // Earlier versions say the same in both cases.
         if errors.clone().any(|error| error.contains("serves no data")) {
             let what = format!(
@@ -109,16 +109,17 @@ fn corrupt_files(one: &Seen, metrics: &Metrics, report: &mut Report) {
     if metrics.value("detcd_damaged_runs").unwrap_or(0.0) == 0.0 {
         return;
     }
-    let (how, remedy) = match one.answers.as_ref().is_ok_and(|answers| answers.members.len() == 1) {
-        true => (
-            "there is no other member to repair them",
-            "Reads of the missing values fail. Restore them from a backup.",
-        ),
-        false => (
-            "not repaired yet",
-            "It fetches the missing values from the other members. Start those that are down.",
-        ),
-    };
+    let (how, remedy) =
+        match one.responses.as_ref().is_ok_and(|responses| responses.members.len() == 1) {
+            true => (
+                "there is no other member to repair them",
+                "Reads of the missing values fail. Restore them from a backup.",
+            ),
+            false => (
+                "not repaired yet",
+                "It fetches the missing values from the other members. Start those that are down.",
+            ),
+        };
     report.add(
         Broken,
         CORRUPTION,
@@ -140,13 +141,13 @@ fn violations(one: &Seen, metrics: &Metrics, report: &mut Report) {
 
 /// A term has one leader, so members that name different ones have different histories.
 fn two_leaders(seen: &[Seen], report: &mut Report) {
-    let led = || answering(seen).filter(|(_, answers)| answers.status.leader != 0);
-    for (one, Answers { status, .. }) in led() {
-        let rival = led().find(|(other, answers)| {
-            let is_same_term = answers.status.raft_term == status.raft_term;
+    let led = || answering(seen).filter(|(_, responses)| responses.status.leader != 0);
+    for (one, Responses { status, .. }) in led() {
+        let rival = led().find(|(other, responses)| {
+            let is_same_term = responses.status.raft_term == status.raft_term;
             is_same_term
                 && other.cluster_id() == one.cluster_id()
-                && answers.status.leader != status.leader
+                && responses.status.leader != status.leader
         });
         if let Some((other, _)) = rival {
             let (one, other, term) = (one.name(), other.name(), status.raft_term);
@@ -160,15 +161,15 @@ fn two_leaders(seen: &[Seen], report: &mut Report) {
 
 /// All members have about the same data, so one of them speaks for all.
 fn space(seen: &[Seen], report: &mut Report) {
-    let share = |answers: &Answers| {
-        let (used, quota) = (answers.status.db_size, answers.status.db_size_quota);
+    let share = |responses: &Responses| {
+        let (used, quota) = (responses.status.db_size, responses.status.db_size_quota);
         if quota > 0 { used as f64 / quota as f64 } else { 0.0 }
     };
     let fullest = answering(seen).max_by(|a, b| share(a.1).total_cmp(&share(b.1)));
-    let Some((one, answers)) = fullest else { return };
-    let share = share(answers);
+    let Some((one, responses)) = fullest else { return };
+    let share = share(responses);
     if share > QUOTA_SHARE_MAX && share < 1.0 {
-        let used = size(u64::try_from(answers.status.db_size).unwrap_or(0));
+        let used = size(u64::try_from(responses.status.db_size).unwrap_or(0));
         let what = format!("{}: {:.0}% of the quota is used ({used}).", one.name(), share * 100.0);
         let remedy =
             "Keep less history (--auto-compaction-retention), or raise --quota-backend-bytes.";
@@ -245,8 +246,8 @@ fn differences(seen: &[Seen], report: &mut Report) {
         report.add(Warning, UPGRADES, what, remedy);
     }
     let newest = all().map(|(_, a)| a.status.raft_index).max().unwrap_or(0);
-    for (one, answers) in all() {
-        let lag = newest.saturating_sub(answers.status.raft_applied_index);
+    for (one, responses) in all() {
+        let lag = newest.saturating_sub(responses.status.raft_applied_index);
         if lag > LAG_ENTRIES_MAX {
             let what = format!("{} is {lag} entries behind the others.", one.name());
             let remedy = "A member that was down catches up by itself. Else look at its disk.";
@@ -292,7 +293,7 @@ fn exposure(seen: &[Seen], needs_login: Option<bool>, report: &mut Report) {
                     (detcdctl auth enable).";
         report.add(Advice, USERS, what, remedy);
     }
-    let open = answering(seen).filter(|(_, answers)| !answers.is_secure);
+    let open = answering(seen).filter(|(_, responses)| !responses.is_secure);
     let open: Vec<&str> = open.map(|(one, _)| one.name()).collect();
     if !open.is_empty() {
         let what = format!("Connections to {} are not encrypted.", open.join(", "));
@@ -315,7 +316,7 @@ mod tests {
         Seen {
             address: String::new(),
             member: Some(Member { id, name: format!("m{id}"), ..Member::default() }),
-            answers: Ok(Answers { status, members: Vec::new(), is_secure: true }),
+            responses: Ok(Responses { status, members: Vec::new(), is_secure: true }),
             page: None,
             metrics: Some(Metrics::parse(metrics)),
             clock_ahead: Some(0.0),
@@ -366,7 +367,7 @@ mod tests {
             let says = seen.iter_mut().zip(conditions).map(|(one, it)| put_into(one, it));
             let is_leaderless = says.filter(|says| *says).count() > 0;
             // Without answers there is no list of members.
-            if mix >= 12_usize.pow(3) || seen.iter().all(|one| one.answers.is_err()) {
+            if mix >= 12_usize.pow(3) || seen.iter().all(|one| one.responses.is_err()) {
                 seen.iter_mut().for_each(|one| one.member = None);
             }
             let findings = diagnose(&seen, Some(true), 0.0);
@@ -434,7 +435,7 @@ mod tests {
     }
 
     fn status(seen: &mut Seen) -> &mut StatusResponse {
-        &mut seen.answers.as_mut().expect("it answers").status
+        &mut seen.responses.as_mut().expect("it answers").status
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     let seen = look(options).await?;
     let mut needs_login = None;
     // This call needs a leader.
-    for one in seen.iter().filter(|one| one.answers.is_ok() && one.has_leader() == Some(true)) {
+    for one in seen.iter().filter(|one| one.responses.is_ok() && one.has_leader() == Some(true)) {
         let Ok(mut client) = Client::connect_once(options.client.with_endpoint(&one.address)).await
         else {
             continue;

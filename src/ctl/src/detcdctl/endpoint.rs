@@ -165,9 +165,9 @@ async fn health_of(address: &str, options: &Options) -> Health {
         Ok((begin.elapsed(), client.call(list_alarms()).await))
     });
     let (took, error) = match asked.await {
-        Ok((took, Ok(answer))) if answer.alarms.is_empty() => (took, String::new()),
-        Ok((took, Ok(answer))) => {
-            let names = answer.alarms.iter().map(|alarm| alarm.alarm().as_str_name());
+        Ok((took, Ok(response))) if response.alarms.is_empty() => (took, String::new()),
+        Ok((took, Ok(response))) => {
+            let names = response.alarms.iter().map(|alarm| alarm.alarm().as_str_name());
             let names: String = names.map(|name| format!("{name} ")).collect();
             (took, format!("Active Alarm(s): {names}"))
         }
@@ -184,24 +184,24 @@ async fn ask_each<R: Rpc>(
     what: &str,
     request: R,
 ) -> (Vec<(String, R::Response)>, Option<Failure>) {
-    let (mut answers, mut failure) = (Vec::new(), None);
+    let (mut responses, mut failure) = (Vec::new(), None);
     for address in addresses {
         match call_at(address, options, request.clone()).await {
-            Ok(answer) => answers.push((address.clone(), answer)),
+            Ok(response) => responses.push((address.clone(), response)),
             Err(reason) => {
                 eprintln!("Failed to get the {what} of endpoint {address} ({})", reason.text);
                 failure = Some(reason);
             }
         }
     }
-    (answers, failure)
+    (responses, failure)
 }
 
 /// A list in JSON as Go writes it: an empty one is `null`.
-fn listed(name: &str, answers: impl Iterator<Item = (String, String)>) -> String {
-    let all: Vec<String> = answers
-        .map(|(address, answer)| {
-            json::object(&[("Endpoint", json::string(&address)), (name, answer)])
+fn listed(name: &str, responses: impl Iterator<Item = (String, String)>) -> String {
+    let all: Vec<String> = responses
+        .map(|(address, response)| {
+            json::object(&[("Endpoint", json::string(&address)), (name, response)])
         })
         .collect();
     if all.is_empty() { "null".to_string() } else { json::list(all.into_iter()) }
@@ -212,18 +212,18 @@ async fn call_at<R: Rpc>(address: &str, options: &Options, request: R) -> Result
 }
 
 async fn status(addresses: &[String], options: &Options) -> Result<()> {
-    let (answers, failure) = ask_each(addresses, options, "status", StatusRequest {}).await;
-    let rows: Vec<Vec<String>> = answers.iter().map(status_row).collect();
+    let (responses, failure) = ask_each(addresses, options, "status", StatusRequest {}).await;
+    let rows: Vec<Vec<String>> = responses.iter().map(status_row).collect();
     match options.output.format {
         Format::Json => {
-            let all = answers.iter().map(|(address, status)| {
+            let all = responses.iter().map(|(address, status)| {
                 (address.clone(), json::message("StatusResponse", status))
             });
             println!("{}", listed("Status", all));
         }
         Format::Table => print!("{}", table(&STATUS_HEAD, &rows)),
         Format::Fields => {
-            for (address, status) in &answers {
+            for (address, status) in &responses {
                 let show = |fields: &mut Fields| {
                     status_fields(fields, address, status);
                 };
@@ -301,26 +301,27 @@ fn status_fields(fields: &mut Fields, address: &str, status: &StatusResponse) {
 }
 
 async fn hash(revision: i64, addresses: &[String], options: &Options) -> Result<()> {
-    let (answers, failure) = ask_each(addresses, options, "hash", HashKvRequest { revision }).await;
-    let row = |(address, answer): &(String, HashKvResponse)| {
-        vec![address.clone(), answer.hash.to_string(), answer.hash_revision.to_string()]
+    let (responses, failure) =
+        ask_each(addresses, options, "hash", HashKvRequest { revision }).await;
+    let row = |(address, response): &(String, HashKvResponse)| {
+        vec![address.clone(), response.hash.to_string(), response.hash_revision.to_string()]
     };
-    let rows: Vec<Vec<String>> = answers.iter().map(row).collect();
+    let rows: Vec<Vec<String>> = responses.iter().map(row).collect();
     match options.output.format {
         Format::Json => {
-            let all = answers.iter().map(|(address, answer)| {
-                (address.clone(), json::message("HashKVResponse", answer))
+            let all = responses.iter().map(|(address, response)| {
+                (address.clone(), json::message("HashKVResponse", response))
             });
             println!("{}", listed("HashKV", all));
         }
         Format::Table => print!("{}", table(&["endpoint", "hash", "hash revision"], &rows)),
         Format::Fields => {
-            for (address, answer) in &answers {
-                options.output.print("HashKVResponse", answer, String::new, |fields| {
-                    fields.header(answer.header.as_ref());
+            for (address, response) in &responses {
+                options.output.print("HashKVResponse", response, String::new, |fields| {
+                    fields.header(response.header.as_ref());
                     fields.quoted("Endpoint", address.as_bytes());
-                    fields.line("Hash", answer.hash);
-                    fields.line("HashRevision", answer.hash_revision);
+                    fields.line("Hash", response.hash);
+                    fields.line("HashRevision", response.hash_revision);
                     fields.end();
                 });
             }
@@ -360,10 +361,10 @@ pub async fn alarm(args: Alarm, options: &Options) -> Result<()> {
     };
     let [] = exactly(words, &format!("alarm {name} command accepts no arguments"))?;
     let mut client = options.connect().await?;
-    let mut answer = client.call(list_alarms()).await?;
+    let mut response = client.call(list_alarms()).await?;
     if name == "disarm" {
-        let raised = std::mem::take(&mut answer.alarms);
-        answer.header = None;
+        let raised = std::mem::take(&mut response.alarms);
+        response.header = None;
         for one in raised {
             let request = AlarmRequest {
                 action: AlarmAction::Deactivate.into(),
@@ -371,8 +372,8 @@ pub async fn alarm(args: Alarm, options: &Options) -> Result<()> {
                 alarm: one.alarm,
             };
             let mut ended = client.call(request).await?;
-            answer.header = ended.header;
-            answer.alarms.append(&mut ended.alarms);
+            response.header = ended.header;
+            response.alarms.append(&mut ended.alarms);
         }
     }
     let kind = |alarm: i32| AlarmType::try_from(alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
@@ -380,11 +381,11 @@ pub async fn alarm(args: Alarm, options: &Options) -> Result<()> {
         let line = |alarm: &detcd_proto::etcdserverpb::AlarmMember| {
             format!("memberID:{} alarm:{} \n", alarm.member_id, kind(alarm.alarm))
         };
-        answer.alarms.iter().map(line).collect::<String>()
+        response.alarms.iter().map(line).collect::<String>()
     };
-    options.output.print("AlarmResponse", &answer, simple, |fields| {
-        fields.header(answer.header.as_ref());
-        for alarm in &answer.alarms {
+    options.output.print("AlarmResponse", &response, simple, |fields| {
+        fields.header(response.header.as_ref());
+        for alarm in &response.alarms {
             fields.id("MemberID", alarm.member_id);
             fields.line("AlarmType", kind(alarm.alarm));
             fields.end();

@@ -66,28 +66,28 @@ async fn read(mut client: Client, key: Bytes) -> Result<Vec<Event>> {
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
-        let mut answers = client.watch(create).await?;
+        let mut responses = client.watch(create).await?;
         let mut events: Vec<Event> = Vec::new();
         loop {
-            let Some(answer) = answers.message().await? else {
+            let Some(response) = responses.message().await? else {
                 return Err(Failure::of("the server has ended the watch"));
             };
-            if answer.canceled && answer.compact_revision > 0 {
-                start_revision = answer.compact_revision;
+            if response.canceled && response.compact_revision > 0 {
+                start_revision = response.compact_revision;
                 break;
             }
-            if answer.canceled {
-                return Err(Failure::of(answer.cancel_reason));
+            if response.canceled {
+                return Err(Failure::of(response.cancel_reason));
             }
-            let reached = answer.header.map_or(0, |header| header.revision);
-            let is_report = answer.events.is_empty() && !answer.created;
-            events.extend(answer.events);
+            let reached = response.header.map_or(0, |header| header.revision);
+            let is_report = response.events.is_empty() && !response.created;
+            events.extend(response.events);
             let newest = events.last().and_then(|event| event.kv.as_ref());
             let has_last = newest.is_some_and(|kv| Some(kv.mod_revision) >= last && last.is_some());
             if has_last || is_report && reached >= revision {
                 return Ok(events);
             }
-            answers.request_progress();
+            responses.request_progress();
         }
     }
 }

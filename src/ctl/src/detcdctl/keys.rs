@@ -235,22 +235,22 @@ pub async fn get(args: Get, options: &Options) -> Result<()> {
     }
     output.refuse_table()?;
     let mut client = options.connect().await?;
-    let answer = if args.stream {
+    let response = if args.stream {
         streamed(&mut client, request).await?
     } else {
         client.call(request).await?
     };
-    print_range(output, &answer, args.print_value_only);
+    print_range(output, &response, args.print_value_only);
     Ok(())
 }
 
-pub fn print_range(output: Output, answer: &RangeResponse, values_only: bool) {
+pub fn print_range(output: Output, response: &RangeResponse, values_only: bool) {
     let simple = || {
         let mut texts = Texts { values_only, ..Texts::new(output) };
-        texts.range(answer);
+        texts.range(response);
         texts.bytes
     };
-    output.print("RangeResponse", answer, simple, |fields| fields.range(answer));
+    output.print("RangeResponse", response, simple, |fields| fields.range(response));
 }
 
 /// Puts the pieces of an answer together.
@@ -311,9 +311,9 @@ pub fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest> {
 pub async fn put(args: Put, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = put_request(args, true)?;
-    let answer = options.call(request).await?;
-    let simple = || Texts::of(options.output, Texts::put, &answer);
-    options.output.print("PutResponse", &answer, simple, |fields| fields.put(&answer));
+    let response = options.call(request).await?;
+    let simple = || Texts::of(options.output, Texts::put, &response);
+    options.output.print("PutResponse", &response, simple, |fields| fields.put(&response));
     Ok(())
 }
 
@@ -343,9 +343,9 @@ pub async fn del(args: Del, options: &Options) -> Result<()> {
         );
         tokio::time::sleep(CONFIRM_DELAY).await;
     }
-    let answer = options.call(request).await?;
-    let simple = || Texts::of(options.output, Texts::deletion, &answer);
-    options.output.print("DeleteRangeResponse", &answer, simple, |f| f.deletion(&answer));
+    let response = options.call(request).await?;
+    let simple = || Texts::of(options.output, Texts::deletion, &response);
+    options.output.print("DeleteRangeResponse", &response, simple, |f| f.deletion(&response));
     Ok(())
 }
 

@@ -82,23 +82,23 @@ async fn grant(words: Vec<String>, options: &Options) -> Result<()> {
     let ttl = parse_decimal(&ttl).map_err(|text| Failure::misuse(format!("bad TTL ({text})")))?;
     let mut client = options.connect().await?;
     let request = LeaseGrantRequest { ttl, id: 0 };
-    let answer = client.call(request).await;
-    let answer =
-        answer.map_err(|error| Failure::from(error).within("failed to grant lease ({})"))?;
+    let response = client.call(request).await;
+    let response =
+        response.map_err(|error| Failure::from(error).within("failed to grant lease ({})"))?;
     if options.output.format == Format::Json {
         let fields = [
-            ("ID", answer.id.to_string()),
-            ("TTL", answer.ttl.to_string()),
-            ("Error", json::string(&answer.error)),
+            ("ID", response.id.to_string()),
+            ("TTL", response.ttl.to_string()),
+            ("Error", json::string(&response.error)),
         ];
-        print(flat(answer.header.as_ref(), &fields).as_bytes());
+        print(flat(response.header.as_ref(), &fields).as_bytes());
         return Ok(());
     }
-    let simple = || format!("lease {:016x} granted with TTL({}s)\n", answer.id, answer.ttl);
-    options.output.print("LeaseGrantResponse", &answer, simple, |fields| {
-        fields.header(answer.header.as_ref());
-        fields.lease("ID", answer.id);
-        fields.line("TTL", answer.ttl);
+    let simple = || format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl);
+    options.output.print("LeaseGrantResponse", &response, simple, |fields| {
+        fields.header(response.header.as_ref());
+        fields.lease("ID", response.id);
+        fields.line("TTL", response.ttl);
     });
     Ok(())
 }
@@ -106,13 +106,13 @@ async fn grant(words: Vec<String>, options: &Options) -> Result<()> {
 async fn revoke(words: Vec<String>, options: &Options) -> Result<()> {
     let id = id(words, "lease revoke command needs 1 argument")?;
     let mut client = options.connect().await?;
-    let answer = client.call(LeaseRevokeRequest { id }).await;
-    let answer =
-        answer.map_err(|error| Failure::from(error).within("failed to revoke lease ({})"))?;
+    let response = client.call(LeaseRevokeRequest { id }).await;
+    let response =
+        response.map_err(|error| Failure::from(error).within("failed to revoke lease ({})"))?;
     let simple = || format!("lease {id:016x} revoked\n");
     options
         .output
-        .print("LeaseRevokeResponse", &answer, simple, |f| f.header(answer.header.as_ref()));
+        .print("LeaseRevokeResponse", &response, simple, |f| f.header(response.header.as_ref()));
     Ok(())
 }
 
@@ -120,62 +120,62 @@ async fn time_to_live(words: Vec<String>, keys: bool, options: &Options) -> Resu
     let id = id(words, "lease timetolive command needs lease ID as argument")?;
     let mut client = options.connect().await?;
     let request = LeaseTimeToLiveRequest { id, keys };
-    let answer = client.call(request).await.map_err(bad_connection)?;
+    let response = client.call(request).await.map_err(bad_connection)?;
     if options.output.format == Format::Json {
-        let keys = json::list(answer.keys.iter().map(|key| json::base64(key)));
+        let keys = json::list(response.keys.iter().map(|key| json::base64(key)));
         let fields = [
-            ("id", answer.id.to_string()),
-            ("ttl", answer.ttl.to_string()),
-            ("granted-ttl", answer.granted_ttl.to_string()),
-            ("keys", if answer.keys.is_empty() { "null".to_string() } else { keys }),
+            ("id", response.id.to_string()),
+            ("ttl", response.ttl.to_string()),
+            ("granted-ttl", response.granted_ttl.to_string()),
+            ("keys", if response.keys.is_empty() { "null".to_string() } else { keys }),
         ];
-        print(flat(answer.header.as_ref(), &fields).as_bytes());
+        print(flat(response.header.as_ref(), &fields).as_bytes());
         return Ok(());
     }
     let simple = || {
-        if answer.granted_ttl == 0 && answer.ttl == -1 {
-            return format!("lease {:016x} already expired\n", answer.id).into_bytes();
+        if response.granted_ttl == 0 && response.ttl == -1 {
+            return format!("lease {:016x} already expired\n", response.id).into_bytes();
         }
         let mut text = format!(
             "lease {:016x} granted with TTL({}s), remaining({}s)",
-            answer.id, answer.granted_ttl, answer.ttl
+            response.id, response.granted_ttl, response.ttl
         )
         .into_bytes();
         if keys {
-            let keys = answer.keys.join(&b' ');
+            let keys = response.keys.join(&b' ');
             text.extend([b", attached keys([", &keys[..], b"])"].concat());
         }
         text.push(b'\n');
         text
     };
-    options.output.print("LeaseTimeToLiveResponse", &answer, simple, |fields| {
-        fields.header(answer.header.as_ref());
-        fields.lease("ID", answer.id);
-        fields.line("TTL", answer.ttl);
-        fields.line("GrantedTTL", answer.granted_ttl);
-        answer.keys.iter().for_each(|key| fields.quoted("Key", key));
+    options.output.print("LeaseTimeToLiveResponse", &response, simple, |fields| {
+        fields.header(response.header.as_ref());
+        fields.lease("ID", response.id);
+        fields.line("TTL", response.ttl);
+        fields.line("GrantedTTL", response.granted_ttl);
+        response.keys.iter().for_each(|key| fields.quoted("Key", key));
     });
     Ok(())
 }
 
 async fn list(options: &Options) -> Result<()> {
     let mut client = options.connect().await?;
-    let answer = client.call(LeaseLeasesRequest {}).await.map_err(bad_connection)?;
+    let response = client.call(LeaseLeasesRequest {}).await.map_err(bad_connection)?;
     if options.output.format == Format::Json {
-        let leases = answer.leases.iter();
+        let leases = response.leases.iter();
         let leases = leases.map(|lease| json::object(&[("id", lease.id.to_string())]));
         let fields = [("leases", json::list(leases))];
-        print(flat(answer.header.as_ref(), &fields).as_bytes());
+        print(flat(response.header.as_ref(), &fields).as_bytes());
         return Ok(());
     }
     let simple = || {
-        let mut text = format!("found {} leases\n", answer.leases.len());
-        answer.leases.iter().for_each(|lease| text.push_str(&format!("{:016x}\n", lease.id)));
+        let mut text = format!("found {} leases\n", response.leases.len());
+        response.leases.iter().for_each(|lease| text.push_str(&format!("{:016x}\n", lease.id)));
         text
     };
-    options.output.print("LeaseLeasesResponse", &answer, simple, |fields| {
-        fields.header(answer.header.as_ref());
-        answer.leases.iter().for_each(|lease| fields.lease("ID", lease.id));
+    options.output.print("LeaseLeasesResponse", &response, simple, |fields| {
+        fields.header(response.header.as_ref());
+        response.leases.iter().for_each(|lease| fields.lease("ID", lease.id));
     });
     Ok(())
 }
@@ -184,16 +184,17 @@ async fn keep_alive(words: Vec<String>, once: bool, options: &Options) -> Result
     let id = id(words, "lease keep-alive command needs lease ID as argument")?;
     let output = options.output;
     let mut client = options.connect().await?;
-    let show = |answer: &LeaseKeepAliveResponse| {
+    let show = |response: &LeaseKeepAliveResponse| {
         if output.format == Format::Json {
-            let fields = [("ID", answer.id.to_string()), ("TTL", answer.ttl.to_string())];
-            return print(flat(answer.header.as_ref(), &fields).as_bytes());
+            let fields = [("ID", response.id.to_string()), ("TTL", response.ttl.to_string())];
+            return print(flat(response.header.as_ref(), &fields).as_bytes());
         }
-        let simple = || format!("lease {:016x} keepalived with TTL({})\n", answer.id, answer.ttl);
-        output.print("LeaseKeepAliveResponse", answer, simple, |fields| {
-            fields.header(answer.header.as_ref());
-            fields.lease("ID", answer.id);
-            fields.line("TTL", answer.ttl);
+        let simple =
+            || format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl);
+        output.print("LeaseKeepAliveResponse", response, simple, |fields| {
+            fields.header(response.header.as_ref());
+            fields.lease("ID", response.id);
+            fields.line("TTL", response.ttl);
         });
     };
     if once {

@@ -100,11 +100,11 @@ async fn stopped() {
 /// Prints a key as `get` does.
 async fn show(client: &mut Client, key: &Bytes, lost: &str, output: Output) -> Result<()> {
     let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    let answer = client.call(request).await?;
-    if answer.kvs.is_empty() {
+    let response = client.call(request).await?;
+    if response.kvs.is_empty() {
         return Err(Failure::new(ERROR, lost));
     }
-    print_range(output, &answer, false);
+    print_range(output, &response, false);
     Ok(())
 }
 
@@ -197,8 +197,8 @@ async fn observe(client: &Client, name: Bytes, output: Output) -> Result<()> {
         };
         let Some(leader) = leader else { return Err(Failure::of("elect: observer lost")) };
         let kvs = leader.kv.into_iter().collect();
-        let answer = RangeResponse { header: leader.header, kvs, ..RangeResponse::default() };
-        print_range(output, &answer, false);
+        let response = RangeResponse { header: leader.header, kvs, ..RangeResponse::default() };
+        print_range(output, &response, false);
     }
 }
 

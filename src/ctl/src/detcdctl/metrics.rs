@@ -16,10 +16,10 @@ impl Metrics {
     }
 
     pub async fn read(connector: &Connector) -> Result<Metrics, Box<dyn Error + Send + Sync>> {
-        let answer = connector.get("/metrics", usize::MAX).await?;
-        let date = answer.headers().get("date").and_then(|date| date.to_str().ok());
+        let response = connector.get("/metrics", usize::MAX).await?;
+        let date = response.headers().get("date").and_then(|date| date.to_str().ok());
         let date = date.map(str::to_string);
-        Ok(Metrics { text: String::from_utf8_lossy(answer.body()).into_owned(), date })
+        Ok(Metrics { text: String::from_utf8_lossy(response.body()).into_owned(), date })
     }
 
     /// All values of a metric, each with its labels.

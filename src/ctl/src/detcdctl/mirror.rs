@@ -166,13 +166,13 @@ impl Mirror {
                 start_revision: next,
                 ..WatchCreateRequest::default()
             };
-            if let Ok(mut answers) = client.watch(create).await {
-                while let Ok(Some(answer)) = answers.message().await {
-                    if answer.canceled {
+            if let Ok(mut responses) = client.watch(create).await {
+                while let Ok(Some(response)) = responses.message().await {
+                    if response.canceled {
                         let text = "etcdserver: mvcc: required revision has been compacted";
                         return Err(Failure::of(text));
                     }
-                    let changes = answer.events.into_iter();
+                    let changes = response.events.into_iter();
                     let changes: Vec<_> = changes
                         .map(|event| {
                             let is_put = event.r#type() == EventType::Put;

@@ -22,7 +22,7 @@ pub struct Seen {
     /// From the list of members; unknown if no member could be asked for it.
     pub member: Option<Member>,
     /// Its answers by gRPC, or the reason why there are none.
-    pub answers: std::result::Result<Answers, Unreached>,
+    pub responses: std::result::Result<Responses, Unreached>,
     /// These two need no login and no leader, so they may be there without the answers.
     pub page: Option<StatusPage>,
     pub metrics: Option<Metrics>,
@@ -30,7 +30,7 @@ pub struct Seen {
     pub clock_ahead: Option<f64>,
 }
 
-pub struct Answers {
+pub struct Responses {
     pub status: StatusResponse,
     pub members: Vec<Member>,
     pub is_secure: bool,
@@ -49,7 +49,7 @@ impl Seen {
         Seen {
             address: address.to_string(),
             member: None,
-            answers: Err(Unreached { failure, text: text.to_string() }),
+            responses: Err(Unreached { failure, text: text.to_string() }),
             page: None,
             metrics: None,
             clock_ahead: None,
@@ -69,12 +69,12 @@ impl Seen {
 
     /// The id that the server at this address gives itself.
     fn own_id(&self) -> Option<u64> {
-        let header = self.answers.as_ref().ok().and_then(|answers| answers.status.header);
+        let header = self.responses.as_ref().ok().and_then(|responses| responses.status.header);
         header.map(|header| header.member_id).or_else(|| id(&self.page.as_ref()?.member_id))
     }
 
     pub fn cluster_id(&self) -> Option<u64> {
-        let header = self.answers.as_ref().ok().and_then(|answers| answers.status.header);
+        let header = self.responses.as_ref().ok().and_then(|responses| responses.status.header);
         header.map(|header| header.cluster_id).or_else(|| id(&self.page.as_ref()?.cluster_id))
     }
 
@@ -90,8 +90,8 @@ impl Seen {
 
     /// What the member itself says; `None` if it says nothing, or is in no position to know.
     pub fn has_leader(&self) -> Option<bool> {
-        match (&self.answers, &self.page) {
-            (Ok(answers), _) => Some(answers.status.leader != 0),
+        match (&self.responses, &self.page) {
+            (Ok(responses), _) => Some(responses.status.leader != 0),
             (Err(_), Some(page)) => {
                 let has_left = ["removed", "stopping", "stopped"].contains(&page.state.as_str());
                 let has_leader = id(&page.leader)? != 0;
@@ -110,10 +110,10 @@ pub async fn look(options: &Options) -> Result<Vec<Seen>> {
     let given = Connector::all(&options.client)?;
     let mut seen = join_all(given.iter().map(|connector| ask(connector, options))).await;
     // A member that is cut off may have an old list.
-    let answers = seen.iter().filter_map(|one| one.answers.as_ref().ok());
-    let answers = answers.filter(|answers| !answers.members.is_empty());
-    let newest = answers.rev().max_by_key(|answers| answers.status.raft_applied_index);
-    let members = newest.map(|answers| answers.members.clone()).unwrap_or_default();
+    let responses = seen.iter().filter_map(|one| one.responses.as_ref().ok());
+    let responses = responses.filter(|responses| !responses.members.is_empty());
+    let newest = responses.rev().max_by_key(|responses| responses.status.raft_applied_index);
+    let members = newest.map(|responses| responses.members.clone()).unwrap_or_default();
     for one in &mut seen {
         let is_here = |member: &&Member| match one.own_id() {
             Some(id) => member.id == id,
@@ -125,7 +125,7 @@ pub async fn look(options: &Options) -> Result<Vec<Seen>> {
     let others = join_all(others.map(|member| ask_member(member, options))).await;
     seen.extend(others);
     // One member may have several addresses. One at which it answers counts.
-    seen.sort_by_key(|one| (one.answers.is_err(), !one.responds()));
+    seen.sort_by_key(|one| (one.responses.is_err(), !one.responds()));
     let (mut ids, mut clusters) = (BTreeSet::new(), BTreeSet::new());
     seen.retain(|one| {
         let is_new_cluster = one.cluster_id().is_some_and(|id| clusters.insert(id));
@@ -161,7 +161,7 @@ async fn ask_member(member: &Member, options: &Options) -> Seen {
         }
     });
     let asked = join_all(asked).await.into_iter();
-    let best = asked.min_by_key(|one| (one.answers.is_err(), !one.responds()));
+    let best = asked.min_by_key(|one| (one.responses.is_err(), !one.responds()));
     let peer_urls = member.peer_ur_ls.join(",");
     let unstarted =
         || Seen::unreached(&peer_urls, ConnectFailure::NotStarted, "it has not started yet");
@@ -178,14 +178,14 @@ async fn ask(connector: &Connector, options: &Options) -> Seen {
         let mut page = pin!(async { timeout(limit, StatusPage::read(connector)).await.ok()? });
         let mut calls = pin!(calls);
         // A member that does not serve may hold the connection of the calls for a while.
-        let (page, answers) = tokio::select! {
+        let (page, responses) = tokio::select! {
             biased;
             page = &mut page => (page, None),
-            answers = &mut calls => (page.await, Some(answers)),
+            responses = &mut calls => (page.await, Some(responses)),
         };
-        match (page.as_ref().and_then(StatusPage::refusal), answers) {
+        match (page.as_ref().and_then(StatusPage::refusal), responses) {
             (Some(text), _) => (Err(Unreached { failure: ConnectFailure::NotServing, text }), page),
-            (None, Some(answers)) => (answers, page),
+            (None, Some(responses)) => (responses, page),
             (None, None) => (calls.await, page),
         }
     };
@@ -194,14 +194,14 @@ async fn ask(connector: &Connector, options: &Options) -> Seen {
         let metrics = timeout(limit, Metrics::read(connector)).await.ok()?.ok()?;
         Some((ahead(&metrics, begin), metrics))
     };
-    let ((answers, page), metrics) = join(status, metrics).await;
+    let ((responses, page), metrics) = join(status, metrics).await;
     let (clock_ahead, metrics) = metrics.unzip();
     let (address, clock_ahead) = (connector.address().to_string(), clock_ahead.flatten());
-    Seen { address, member: None, answers, page, metrics, clock_ahead }
+    Seen { address, member: None, responses, page, metrics, clock_ahead }
 }
 
 /// Makes each call once, so that its own error shows.
-async fn call(address: &str, options: &Options) -> Result<Answers> {
+async fn call(address: &str, options: &Options) -> Result<Responses> {
     let mut client = Client::connect_once(options.client.with_endpoint(address)).await?;
     let status = client.call_without_failover(StatusRequest {}).await?;
     let listed = client.call_without_failover(MemberListRequest { linearizable: false }).await;
@@ -210,7 +210,7 @@ async fn call(address: &str, options: &Options) -> Result<Answers> {
         Err(_) if status.is_learner => Vec::new(),
         listed => listed?.members,
     };
-    Ok(Answers { status, members, is_secure: client.connector().is_secure() })
+    Ok(Responses { status, members, is_secure: client.connector().is_secure() })
 }
 
 /// Compares the member's clock with the one here. HTTP writes whole seconds, so half a second is

@@ -133,7 +133,7 @@ fn check_login(seen: &[Seen]) -> Result<()> {
         if let Err(Unreached {
             failure: ConnectFailure::Login | ConnectFailure::Permission,
             text,
-        }) = &one.answers
+        }) = &one.responses
         {
             return Err(Failure::of(format!("{}: {text}; log in with --user", one.address)));
         }
@@ -150,13 +150,13 @@ async fn count_changes(options: Options, changes: Changes, refusal: Arc<Mutex<St
         let all = Bytes::from_static(b"\0");
         let (key, range_end) = (all.clone(), all);
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-        let mut answers = client.watch(create).await?;
-        while let Some(answer) = answers.message().await? {
-            if answer.canceled {
-                return Err(Failure::of(answer.cancel_reason));
+        let mut responses = client.watch(create).await?;
+        while let Some(response) = responses.message().await? {
+            if response.canceled {
+                return Err(Failure::of(response.cancel_reason));
             }
             let mut changes = changes.lock().expect(EXPECTATION);
-            for KeyValue { key, .. } in answer.events.into_iter().filter_map(|event| event.kv) {
+            for KeyValue { key, .. } in response.events.into_iter().filter_map(|event| event.kv) {
                 *changes.entry(beginning(&key).to_vec()).or_default() += 1;
             }
         }
@@ -186,7 +186,8 @@ fn screen(
         false => text,
     };
     let mut text = String::new();
-    let statuses = || seen.iter().filter_map(|one| Some((one, &one.answers.as_ref().ok()?.status)));
+    let statuses =
+        || seen.iter().filter_map(|one| Some((one, &one.responses.as_ref().ok()?.status)));
     let leader = statuses().map(|(_, status)| status.leader).find(|leader| *leader != 0);
     let led_by = leader.and_then(|id| seen.iter().find(|one| one.id() == id));
     let says_none = seen.iter().any(|one| one.has_leader() == Some(false));
@@ -214,15 +215,15 @@ fn screen(
     writeln!(text, "{}", paint("7", head)).expect(STRING);
     for one in seen {
         let name: String = one.name().chars().take(13).collect();
-        let answers = match &one.answers {
-            Ok(answers) => answers,
+        let responses = match &one.responses {
+            Ok(responses) => responses,
             Err(reason) => {
                 let line = format!("{name:<14}{}", reason.text.lines().next().unwrap_or_default());
                 writeln!(text, "{}", paint("31", line)).expect(STRING);
                 continue;
             }
         };
-        let status = &answers.status;
+        let status = &responses.status;
         let role = match (status.leader == one.id(), status.is_learner) {
             (true, _) => "leader",
             (_, true) => "learner",

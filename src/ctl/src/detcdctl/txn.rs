@@ -57,9 +57,9 @@ pub async fn txn(args: Txn, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "txn command does not accept argument")?;
     options.output.refuse_table()?;
     let request = read(&mut std::io::stdin().lock(), args.interactive)?;
-    let answer = options.call(request).await?;
-    let simple = || Texts::of(options.output, Texts::transaction, &answer);
-    options.output.print("TxnResponse", &answer, simple, |fields| fields.transaction(&answer));
+    let response = options.call(request).await?;
+    let simple = || Texts::of(options.output, Texts::transaction, &response);
+    options.output.print("TxnResponse", &response, simple, |fields| fields.transaction(&response));
     Ok(())
 }
 

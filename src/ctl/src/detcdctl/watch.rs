@@ -144,8 +144,8 @@ async fn follow(
     mut asked: Option<mpsc::UnboundedReceiver<()>>,
 ) -> Result<()> {
     loop {
-        let mut answers = match client.watch(wanted.create.clone()).await {
-            Ok(answers) => answers,
+        let mut responses = match client.watch(wanted.create.clone()).await {
+            Ok(responses) => responses,
             Err(Error::Status(status)) if status.code() == Code::Unavailable => {
                 client.reconnect().await;
                 continue;
@@ -153,33 +153,33 @@ async fn follow(
             Err(error) => return Err(error.into()),
         };
         loop {
-            let answer = tokio::select! {
+            let response = tokio::select! {
                 biased;
                 Some(()) = async { asked.as_mut()?.recv().await }, if asked.is_some() => {
                     // If the stream has ended, the next one reports its progress by itself.
-                    answers.request_progress();
+                    responses.request_progress();
                     continue;
                 }
-                answer = answers.message() => answer,
+                response = responses.message() => response,
             };
-            let Ok(Some(answer)) = answer else { break };
-            if answer.canceled {
-                show_end(&answer);
-                show(output, &answer);
+            let Ok(Some(response)) = response else { break };
+            if response.canceled {
+                show_end(&response);
+                show(output, &response);
                 return Ok(());
             }
-            if answer.created && answer.events.is_empty() {
-                let revision = answer.header.map_or(0, |header| header.revision);
+            if response.created && response.events.is_empty() {
+                let revision = response.header.map_or(0, |header| header.revision);
                 if wanted.create.start_revision == 0 {
                     wanted.create.start_revision = revision + 1;
                 }
                 continue;
             }
-            show(output, &answer);
+            show(output, &response);
             if !wanted.program.is_empty() {
-                run(&wanted.program, &answer)?;
+                run(&wanted.program, &response)?;
             }
-            if let Some(last) = answer.events.last().and_then(|event| event.kv.as_ref()) {
+            if let Some(last) = response.events.last().and_then(|event| event.kv.as_ref()) {
                 wanted.create.start_revision = last.mod_revision + 1;
             }
         }
@@ -188,65 +188,67 @@ async fn follow(
 }
 
 /// Says why the server ended a watch.
-fn show_end(answer: &WatchResponse) {
-    let reason = match answer.compact_revision {
-        0 if answer.cancel_reason.is_empty() => {
+fn show_end(response: &WatchResponse) {
+    let reason = match response.compact_revision {
+        0 if response.cancel_reason.is_empty() => {
             "etcdserver: mvcc: required revision is a future revision".to_string()
         }
-        0 => answer.cancel_reason.clone(),
+        0 => response.cancel_reason.clone(),
         _ => "etcdserver: mvcc: required revision has been compacted".to_string(),
     };
     eprintln!("watch was canceled ({reason})");
 }
 
-fn show(output: Output, answer: &WatchResponse) {
-    let revision = answer.header.map_or(0, |header| header.revision);
-    let is_report = answer.events.is_empty() && !answer.canceled;
+fn show(output: Output, response: &WatchResponse) {
+    let revision = response.header.map_or(0, |header| header.revision);
+    let is_report = response.events.is_empty() && !response.canceled;
     if is_report && output.format != Format::Protobuf {
         println!("progress notify: {revision}");
     }
     match output.format {
         Format::Simple => {
             let mut texts = Texts::new(output);
-            for event in &answer.events {
+            for event in &response.events {
                 texts.line(event.r#type().as_str_name().as_bytes());
                 event.prev_kv.iter().chain(&event.kv).for_each(|kv| texts.key_value(kv));
             }
             print(&texts.bytes);
         }
-        Format::Json => println!("{}", shown_as_json(answer)),
-        Format::Protobuf => print(&answer.encode_to_vec()),
-        Format::Fields | Format::Table => output.print("WatchResponse", answer, String::new, |f| {
-            f.header(answer.header.as_ref());
-            for event in &answer.events {
-                f.line("Type", event.r#type().as_str_name());
-                event.prev_kv.iter().for_each(|kv| f.key_value("Prev", kv));
-                event.kv.iter().for_each(|kv| f.key_value("", kv));
-            }
-        }),
+        Format::Json => println!("{}", shown_as_json(response)),
+        Format::Protobuf => print(&response.encode_to_vec()),
+        Format::Fields | Format::Table => {
+            output.print("WatchResponse", response, String::new, |f| {
+                f.header(response.header.as_ref());
+                for event in &response.events {
+                    f.line("Type", event.r#type().as_str_name());
+                    event.prev_kv.iter().for_each(|kv| f.key_value("Prev", kv));
+                    event.kv.iter().for_each(|kv| f.key_value("", kv));
+                }
+            })
+        }
     }
 }
 
 /// etcdctl prints a type of its library here, whose fields have other names.
-fn shown_as_json(answer: &WatchResponse) -> String {
-    let header = json::message("ResponseHeader", &answer.header.unwrap_or_default());
-    let events = WatchResponse { events: answer.events.clone(), ..WatchResponse::default() };
+fn shown_as_json(response: &WatchResponse) -> String {
+    let header = json::message("ResponseHeader", &response.header.unwrap_or_default());
+    let events = WatchResponse { events: response.events.clone(), ..WatchResponse::default() };
     let events = json::message("WatchResponse", &events);
     let events = events.strip_prefix("{\"events\":").and_then(|rest| rest.strip_suffix('}'));
     json::object(&[
         ("Header", header),
         ("Events", events.unwrap_or("null").to_string()),
-        ("CompactRevision", answer.compact_revision.to_string()),
-        ("Canceled", answer.canceled.to_string()),
-        ("Created", answer.created.to_string()),
-        ("CancelReason", json::string(&answer.cancel_reason)),
+        ("CompactRevision", response.compact_revision.to_string()),
+        ("Canceled", response.canceled.to_string()),
+        ("Created", response.created.to_string()),
+        ("CancelReason", json::string(&response.cancel_reason)),
     ])
 }
 
 /// Runs the program once for each event.
-fn run(program: &[OsString], answer: &WatchResponse) -> Result<()> {
-    let revision = answer.header.map_or(0, |header| header.revision);
-    for Event { kv, r#type, .. } in &answer.events {
+fn run(program: &[OsString], response: &WatchResponse) -> Result<()> {
+    let revision = response.header.map_or(0, |header| header.revision);
+    for Event { kv, r#type, .. } in &response.events {
         let kv = kv.clone().unwrap_or_default();
         let kind = EventType::try_from(*r#type).unwrap_or_default().as_str_name();
         let status = std::process::Command::new(&program[0])

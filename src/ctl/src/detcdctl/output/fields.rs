@@ -64,28 +64,28 @@ impl Fields {
 
 /// Answers that are also parts of a transaction's answer.
 impl Fields {
-    pub fn range(&mut self, answer: &RangeResponse) {
-        self.header(answer.header.as_ref());
-        answer.kvs.iter().for_each(|kv| self.key_value("", kv));
-        self.line("More", answer.more);
-        self.line("Count", answer.count);
+    pub fn range(&mut self, response: &RangeResponse) {
+        self.header(response.header.as_ref());
+        response.kvs.iter().for_each(|kv| self.key_value("", kv));
+        self.line("More", response.more);
+        self.line("Count", response.count);
     }
 
-    pub fn put(&mut self, answer: &PutResponse) {
-        self.header(answer.header.as_ref());
-        answer.prev_kv.iter().for_each(|kv| self.key_value("Prev", kv));
+    pub fn put(&mut self, response: &PutResponse) {
+        self.header(response.header.as_ref());
+        response.prev_kv.iter().for_each(|kv| self.key_value("Prev", kv));
     }
 
-    pub fn deletion(&mut self, answer: &DeleteRangeResponse) {
-        self.header(answer.header.as_ref());
-        self.line("Deleted", answer.deleted);
-        answer.prev_kvs.iter().for_each(|kv| self.key_value("Prev", kv));
+    pub fn deletion(&mut self, response: &DeleteRangeResponse) {
+        self.header(response.header.as_ref());
+        self.line("Deleted", response.deleted);
+        response.prev_kvs.iter().for_each(|kv| self.key_value("Prev", kv));
     }
 
-    pub fn transaction(&mut self, answer: &TxnResponse) {
-        self.header(answer.header.as_ref());
-        self.line("Succeeded", answer.succeeded);
-        for op in &answer.responses {
+    pub fn transaction(&mut self, response: &TxnResponse) {
+        self.header(response.header.as_ref());
+        self.line("Succeeded", response.succeeded);
+        for op in &response.responses {
             match &op.response {
                 Some(Response::ResponseRange(range)) => self.range(range),
                 Some(Response::ResponsePut(put)) => self.put(put),

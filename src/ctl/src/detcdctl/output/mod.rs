@@ -70,7 +70,7 @@ impl Output {
     pub fn print<M: Message, S: Into<Vec<u8>>>(
         self,
         name: &str,
-        answer: &M,
+        response: &M,
         simple: impl FnOnce() -> S,
         fields: impl FnOnce(&mut Fields),
     ) {
@@ -81,8 +81,8 @@ impl Output {
                 fields(&mut lines);
                 print(lines.text.as_bytes());
             }
-            Format::Json => print(format!("{}\n", json::message(name, answer)).as_bytes()),
-            Format::Protobuf => print(&answer.encode_to_vec()),
+            Format::Json => print(format!("{}\n", json::message(name, response)).as_bytes()),
+            Format::Protobuf => print(&response.encode_to_vec()),
             Format::Table => unreachable!("it was refused before the request"),
         }
     }

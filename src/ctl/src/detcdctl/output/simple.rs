@@ -19,9 +19,9 @@ impl Texts {
     }
 
     /// The text that `write` makes of a response.
-    pub fn of<M>(output: Output, write: fn(&mut Texts, &M), answer: &M) -> Vec<u8> {
+    pub fn of<M>(output: Output, write: fn(&mut Texts, &M), response: &M) -> Vec<u8> {
         let mut texts = Texts::new(output);
-        write(&mut texts, answer);
+        write(&mut texts, response);
         texts.bytes
     }
 
@@ -46,23 +46,23 @@ impl Texts {
         self.shown(&kv.value);
     }
 
-    pub fn range(&mut self, answer: &RangeResponse) {
-        answer.kvs.iter().for_each(|kv| self.key_value(kv));
+    pub fn range(&mut self, response: &RangeResponse) {
+        response.kvs.iter().for_each(|kv| self.key_value(kv));
     }
 
-    pub fn put(&mut self, answer: &PutResponse) {
+    pub fn put(&mut self, response: &PutResponse) {
         self.line(b"OK");
-        answer.prev_kv.iter().for_each(|kv| self.key_value(kv));
+        response.prev_kv.iter().for_each(|kv| self.key_value(kv));
     }
 
-    pub fn deletion(&mut self, answer: &DeleteRangeResponse) {
-        self.line(answer.deleted.to_string().as_bytes());
-        answer.prev_kvs.iter().for_each(|kv| self.key_value(kv));
+    pub fn deletion(&mut self, response: &DeleteRangeResponse) {
+        self.line(response.deleted.to_string().as_bytes());
+        response.prev_kvs.iter().for_each(|kv| self.key_value(kv));
     }
 
-    pub fn transaction(&mut self, answer: &TxnResponse) {
-        self.line(if answer.succeeded { b"SUCCESS" } else { b"FAILURE" });
-        for op in &answer.responses {
+    pub fn transaction(&mut self, response: &TxnResponse) {
+        self.line(if response.succeeded { b"SUCCESS" } else { b"FAILURE" });
+        for op in &response.responses {
             self.line(b"");
             match &op.response {
                 Some(Response::ResponseRange(range)) => self.range(range),
