@@ -1,19 +1,11 @@
 //! Sends the same random requests to detcd and to a real etcd, and compares the answers.
-//!
-//! `cargo test --features compat --test differential -- --etcd PATH [--requests N] [--seed S]
-//! [--users FILE]`
 
-mod generate;
-mod raw;
-mod side;
-mod users;
-mod watches;
-
-use generate::{Call, Generator};
-use side::{Reply, Side};
+use crate::generate::{Call, Generator};
+use crate::settings::{self, tool, value};
+use crate::side::{Reply, Side};
+use crate::{Outcome, no_faults, users, watches};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::path::Path;
 use std::time::Instant;
 
 /// After this many differences the two states are so different that more differences mean nothing.
@@ -21,90 +13,29 @@ const DIFFERENCES_MAX: usize = 5;
 /// Longer requests and answers are cut when they are printed.
 const TEXT_MAX: usize = 1500;
 
-/// The command line.
-struct Options {
-    etcd: PathBuf,
-    /// The server compared with etcd: detcd, or another one to check the test itself.
-    other: PathBuf,
-    requests: u64,
-    seed: u64,
-    leases: bool,
-    /// The number of rounds that compare watches; 0 skips them.
-    watch_rounds: u64,
-    /// Compares users, roles and permissions too, with the answers in this file.
-    users: Option<PathBuf>,
+/// Compares the responses to requests, and then watches of the history that they have made.
+pub async fn run() -> Outcome {
+    let mut etcd = Side::start("etcd", &tool("DETCD_ETCD")?).await?;
+    let mut other = Side::start("detcd", &settings::server()).await?;
+    let (seed, rounds) = (value("DETCD_SEED", 1), value("DETCD_WATCH_ROUNDS", 5));
+    no_faults(requests(seed, &mut etcd, &mut other).await as u64)?;
+    no_faults(watches::rounds(seed, rounds, &mut etcd, &mut other).await as u64)
 }
 
-fn options() -> Result<Options, String> {
-    let mut options = Options {
-        etcd: std::env::var_os("DETCD_ETCD").map(PathBuf::from).unwrap_or_default(),
-        other: PathBuf::from(env!("CARGO_BIN_EXE_detcd")),
-        requests: 100_000,
-        seed: 1,
-        leases: true,
-        watch_rounds: 0,
-        users: None,
-    };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
-        let number = |text: String| text.parse::<u64>().map_err(|error| format!("{text}: {error}"));
-        match word.as_str() {
-            "--etcd" => options.etcd = PathBuf::from(value()?),
-            "--other" => options.other = PathBuf::from(value()?),
-            "--requests" => options.requests = number(value()?)?,
-            "--seed" => options.seed = number(value()?)?,
-            "--watch-rounds" => options.watch_rounds = number(value()?)?,
-            "--users" => options.users = Some(PathBuf::from(value()?)),
-            "--no-leases" => options.leases = false,
-            unknown => return Err(format!("no option {unknown}")),
-        }
-    }
-    if options.etcd.as_os_str().is_empty() {
-        return Err("name a real etcd: --etcd PATH, or DETCD_ETCD".to_string());
-    }
-    Ok(options)
-}
-
-fn main() -> ExitCode {
-    let run = async {
-        let options = options()?;
-        let mut etcd = Side::start("etcd", &options.etcd).await?;
-        let mut other = Side::start("detcd", &options.other).await?;
-        let mut differences = requests(&options, &mut etcd, &mut other).await;
-        if options.watch_rounds > 0 && differences == 0 {
-            let seed = options.seed;
-            differences += watches::rounds(seed, options.watch_rounds, &mut etcd, &mut other).await;
-        }
-        if let Some(file) = &options.users {
-            let other = Side::start("detcd", &options.other).await?;
-            differences += users::compare(&other, file).await?;
-        }
-        Ok::<usize, String>(differences)
-    };
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build().expect("a runtime");
-    match runtime.block_on(run) {
-        Ok(0) => ExitCode::SUCCESS,
-        Ok(differences) => {
-            println!("{differences} differences");
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::FAILURE
-        }
-    }
+/// Compares users, roles and permissions with responses that were recorded from etcd.
+pub async fn users() -> Outcome {
+    let side = Side::start("detcd", &settings::server()).await?;
+    no_faults(users::compare(&side, Path::new("tests/compat/testdata/users.txt")).await? as u64)
 }
 
 /// Sends all requests one after the other to both servers. Returns the number of differences.
-async fn requests(options: &Options, etcd: &mut Side, other: &mut Side) -> usize {
-    let mut generator = Generator::new(options.seed, options.leases);
+async fn requests(seed: u64, etcd: &mut Side, other: &mut Side) -> usize {
+    let mut generator = Generator::new(seed, value("DETCD_LEASES", true));
     let mut responses: BTreeMap<String, u64> = BTreeMap::new();
     let mut differences = 0;
     let begin = Instant::now();
-    let mut sent = 0;
-    while sent < options.requests && differences < DIFFERENCES_MAX {
+    let (mut sent, requests) = (0, value("DETCD_REQUESTS", 20_000));
+    while sent < requests && differences < DIFFERENCES_MAX {
         let call = generator.call();
         sent += 1;
         if generator.chance(1) {
@@ -122,7 +53,7 @@ async fn requests(options: &Options, etcd: &mut Side, other: &mut Side) -> usize
         println!("{count:>8} {label}");
     }
     let took = begin.elapsed().as_secs_f64();
-    println!("seed {}: {sent} requests in {took:.1} s, {differences} differences", options.seed);
+    println!("seed {seed}: {sent} requests in {took:.1} s, {differences} differences");
     differences
 }
 

@@ -1,17 +1,15 @@
 //! Runs every command of etcdctl in every output format, with etcdctl and with detcdctl, on etcd
 //! and on detcd. All four outputs must be equal, but for ids and times.
 //!
-//! `cargo test --features compat --test formats -- --etcd PATH --etcdctl PATH` compares the outcome
-//! with the table in `docs/compatibility.md`, which has a column for each version of etcdctl.
-//! `REWRITE=1` writes the column anew, and `--verbose` prints the differences.
+//! The outcome is compared with the table in `docs/compatibility.md`, which has a column for each
+//! version of etcdctl. `REWRITE=1` rewrites the column.
 
-mod script;
-mod wire;
-
+use crate::settings::{tool, value};
+use crate::{script, text};
 use process::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::Path;
+use std::process::Command;
 
 const FORMATS: [&str; 5] = ["simple", "table", "json", "fields", "protobuf"];
 const PAGE: &str = "docs/compatibility.md";
@@ -24,27 +22,9 @@ const GROUPS: [&str; 9] =
 /// For each command, in the order of the script, the formats whose outputs differ.
 type Outcome = Vec<(String, BTreeSet<&'static str>)>;
 
-fn main() -> ExitCode {
-    match run() {
-        Ok(commands) => {
-            println!("test result: ok. {commands} passed; 0 failed;");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            println!("{error}\ntest result: FAILED. 0 passed; 1 failed;");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn run() -> Result<usize, String> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let value = |name: &str| {
-        let at = words.iter().position(|word| word == name).ok_or(format!("{name} is missing"))?;
-        words.get(at + 1).map(PathBuf::from).ok_or(format!("{name} needs a value"))
-    };
-    let (etcd, etcdctl) = (value("--etcd")?, value("--etcdctl")?);
-    let outcome = compare(&etcd, &etcdctl, words.iter().any(|word| word == "--verbose"))?;
+pub fn run() -> Result<(), String> {
+    let (etcd, etcdctl) = (tool("DETCD_ETCD")?, tool("DETCD_ETCDCTL")?);
+    let outcome = compare(&etcd, &etcdctl, value("DETCD_VERBOSE", false))?;
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
     let page = std::fs::read_to_string(&path).map_err(text)?;
     let updated = with_column(&page, &version(&etcdctl)?, &outcome)?;
@@ -53,7 +33,7 @@ fn run() -> Result<usize, String> {
     } else if let Some((old, new)) = page.lines().zip(updated.lines()).find(|(a, b)| a != b) {
         return Err(format!("{PAGE} has\n{old}\nbut it should have\n{new}"));
     }
-    Ok(outcome.len())
+    Ok(())
 }
 
 /// Runs the script four times in each format.
@@ -161,8 +141,4 @@ fn with_column(page: &str, version: &str, outcome: &Outcome) -> Result<String, S
     }
     let table: Vec<String> = table.iter().map(|row| format!("| {} |", row.join(" | "))).collect();
     Ok(format!("{}{}{}", &page[..start], table.join("\n"), &page[start + length..]))
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
 }

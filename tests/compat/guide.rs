@@ -1,20 +1,18 @@
 //! Tests what an operator types: everyday commands, and the procedures for three incidents (no
 //! leader, space exceeded, damaged data), step by step on three real members.
 //!
-//! `cargo test --features compat --test guide -- --etcdctl PATH` needs an etcdctl that can still
-//! restore backups (up to 3.5).
+//! The etcdctl must be one that can still restore backups (up to 3.5).
 
+use crate::{Outcome, text};
 use process::{Cluster, free_ports, scratch_dir};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 const READY_MAX: Duration = Duration::from_secs(60);
 const STEP_MAX: Duration = Duration::from_secs(60);
 /// Small enough that a few hundred puts fill it.
 const QUOTA: &str = "--quota-backend-bytes=8388608";
-
-type Outcome<T> = Result<T, String>;
 
 /// A name, shell commands, and texts that they must print.
 type Step = (&'static str, &'static str, &'static [&'static str]);
@@ -139,34 +137,23 @@ const RESTORED: Step = (
     &["is healthy", "/registry/pods/default/my-pod\nrunning", "OK", "started, m2"],
 );
 
-fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let outcome = match words.as_slice() {
-        [option, etcdctl] if option == "--etcdctl" => run(Path::new(etcdctl)),
-        _ => Err("name an etcdctl: --etcdctl PATH".to_string()),
-    };
-    match outcome {
-        Ok(steps) => {
-            println!("test result: ok. {steps} passed; 0 failed;");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            println!("{error}\ntest result: FAILED. 0 passed; 1 failed;");
-            ExitCode::FAILURE
-        }
-    }
+/// Runs all steps with `detcdctl` under the name `etcdctl`.
+pub fn with_detcdctl() -> Outcome {
+    let dir = scratch_dir("etcdctl").map_err(text)?;
+    std::os::unix::fs::symlink(process::binary("detcdctl"), dir.join("etcdctl")).map_err(text)?;
+    run(&dir.join("etcdctl"))?;
+    std::fs::remove_dir_all(dir).map_err(text)
 }
 
 /// A shell for a cluster, with `etcdctl` in its path and the endpoints in its environment.
 struct Shell<'a> {
     etcdctl: &'a Path,
     dir: PathBuf,
-    done: usize,
 }
 
 impl Shell<'_> {
     /// Runs a step. An error contains what the commands printed.
-    fn step(&mut self, cluster: &Cluster, (name, script, expected): Step) -> Outcome<()> {
+    fn step(&self, cluster: &Cluster, (name, script, expected): Step) -> Outcome<()> {
         let path = std::env::var("PATH").unwrap_or_default();
         let tools = self.etcdctl.parent().unwrap_or(Path::new(".")).display();
         let ports = free_ports(2).map_err(text)?;
@@ -197,13 +184,12 @@ impl Shell<'_> {
                 return Err(format!("{name}: {part:?} was not printed"));
             }
         }
-        self.done += 1;
         Ok(())
     }
 
     /// The last incident: stops all members, and replaces the data directory of each by one that is
     /// restored from the backup.
-    fn restore(&mut self, cluster: &mut Cluster) -> Outcome<()> {
+    fn restore(&self, cluster: &mut Cluster) -> Outcome<()> {
         for index in 0..cluster.members.len() {
             cluster.terminate(index).map_err(text)?;
         }
@@ -247,11 +233,11 @@ fn start(cluster: &mut Cluster, indexes: &[usize]) -> Outcome<()> {
     Ok(())
 }
 
-/// Runs all steps. Returns their number.
-fn run(etcdctl: &Path) -> Outcome<usize> {
+/// Runs all steps.
+pub fn run(etcdctl: &Path) -> Outcome {
     let detcd = Path::new(env!("CARGO_BIN_EXE_detcd"));
     let dir = scratch_dir("guide").map_err(text)?;
-    let mut shell = Shell { etcdctl, dir, done: 0 };
+    let shell = Shell { etcdctl, dir };
     let mut cluster = Cluster::start(detcd, 3, &[]).map_err(text)?;
     for step in EVERYDAY {
         shell.step(&cluster, step)?;
@@ -270,10 +256,5 @@ fn run(etcdctl: &Path) -> Outcome<usize> {
     shell.step(&cluster, SAVE)?;
     shell.restore(&mut cluster)?;
     shell.step(&cluster, RESTORED)?;
-    std::fs::remove_dir_all(&shell.dir).map_err(text)?;
-    Ok(shell.done)
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
+    std::fs::remove_dir_all(&shell.dir).map_err(text)
 }

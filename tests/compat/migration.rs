@@ -1,12 +1,11 @@
 //! Moves one state from etcd to detcd and back, with backups and restores, and compares what the
 //! servers report about it after each step.
 //!
-//! `cargo test --features compat --test migration -- --etcd PATH --etcdctl PATH`: etcdctl creates
-//! etcd's data directories from backups, so it must still be able to do that (up to 3.5). `--keys
-//! 1000000` moves this many keys, and prints the time and the memory of each step.
+//! The etcdctl must be one that can still restore backups (up to 3.5). `DETCD_KEYS=1000000` moves
+//! this many keys. Each step prints its time and memory.
 
-mod three_members;
-
+use crate::settings::{tool, value};
+use crate::{Outcome, three_members};
 use detcd_proto::etcdserverpb as pb;
 use futures::{StreamExt, TryStreamExt};
 use pb::auth_client::AuthClient;
@@ -14,8 +13,8 @@ use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use process::{Cluster, scratch_dir, usage};
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 use tonic::transport::{Channel, Endpoint};
 
@@ -24,45 +23,6 @@ const READY_MAX: Duration = Duration::from_secs(60);
 const KEYS: u64 = 1_500;
 /// The number of concurrent puts while the state is created.
 const WRITERS: usize = 200;
-
-type Outcome<T> = Result<T, String>;
-
-fn main() -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a runtime");
-    match options().and_then(|options| runtime.block_on(run(&options))) {
-        Ok(()) => {
-            println!("test result: ok. 1 passed; 0 failed;");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            println!("{error}\ntest result: FAILED. 0 passed; 1 failed;");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-struct Options {
-    etcd: PathBuf,
-    etcdctl: PathBuf,
-    keys: u64,
-}
-
-fn options() -> Outcome<Options> {
-    let (mut etcd, mut etcdctl, mut keys) = (None, None, KEYS);
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        let value = words.next().ok_or_else(|| format!("{word} needs a value"))?;
-        match word.as_str() {
-            "--etcd" => etcd = Some(PathBuf::from(value)),
-            "--etcdctl" => etcdctl = Some(PathBuf::from(value)),
-            "--keys" => keys = value.parse().map_err(|error| format!("--keys: {error}"))?,
-            unknown => return Err(format!("no option {unknown}")),
-        }
-    }
-    let both = etcd.zip(etcdctl).map(|(etcd, etcdctl)| Options { etcd, etcdctl, keys });
-    both.ok_or_else(|| "name a real etcd and its etcdctl: --etcd PATH --etcdctl PATH".to_string())
-}
 
 /// The facts about a state that must not change.
 #[derive(Debug, PartialEq)]
@@ -75,14 +35,14 @@ struct Facts {
     compacted: String,
 }
 
-async fn run(options: &Options) -> Outcome<()> {
-    let (etcd, etcdctl) = (options.etcd.as_path(), options.etcdctl.as_path());
+pub async fn run() -> Outcome {
+    let (etcd, etcdctl) = (&*tool("DETCD_ETCD")?, &*tool("DETCD_ETCDCTL")?);
     let detcd = Path::new(env!("CARGO_BIN_EXE_detcd"));
     let detcdutl = Path::new(process::binary("detcdutl"));
     let dir = scratch_dir("migration").map_err(|error| error.to_string())?;
     let cluster = Cluster::start(etcd, 1, &QUOTA).map_err(|error| error.to_string())?;
     let channel = connect(&cluster).await?;
-    fill(&channel, options.keys).await?;
+    fill(&channel, value("DETCD_KEYS", KEYS)).await?;
     let mut before = facts(&channel).await?;
     let mut file = dir.join("0.db");
     save(&channel, &file).await?;
@@ -104,7 +64,7 @@ async fn run(options: &Options) -> Outcome<()> {
         file = dir.join(format!("{}.db", step + 1));
         save(&channel, &file).await?;
     }
-    log_elsewhere(options, &file, &before).await?;
+    log_elsewhere(etcdctl, &file, &before).await?;
     three_members::run(etcd, etcdctl, &dir).map_err(|error| error.to_string())?;
     std::fs::remove_dir_all(&dir).map_err(|error| error.to_string())
 }
@@ -146,13 +106,13 @@ fn restored_by(tool: &Path, cluster: &Cluster, file: &Path, flags: &[&str]) -> O
 
 /// A directory that etcd's tool restored with `--wal-dir` is accepted if both directories are
 /// given. If one is missing, the error says what to do.
-async fn log_elsewhere(options: &Options, file: &Path, before: &Facts) -> Outcome<()> {
+async fn log_elsewhere(etcdctl: &Path, file: &Path, before: &Facts) -> Outcome<()> {
     let failed = |error: std::io::Error| error.to_string();
     let detcd = Path::new(env!("CARGO_BIN_EXE_detcd"));
     let mut cluster = Cluster::prepare(detcd, 1, &QUOTA).map_err(failed)?;
     let wal = cluster.members[0].dir.with_extension("wal");
     let flag = format!("--wal-dir={}", wal.display());
-    restored_by(&options.etcdctl, &cluster, file, &[&flag])?;
+    restored_by(etcdctl, &cluster, file, &[&flag])?;
     let other = format!("--wal-dir={}.other", wal.display());
     for flags in [&[][..], &[other.as_str()][..]] {
         cluster.spawn_with(0, flags).map_err(failed)?;

@@ -1,8 +1,5 @@
 //! Lets a real Prometheus watch real members. It runs every query of the dashboard. Alerts must
 //! fire and end: members stop, the space runs out, a disk is slow, a certificate ends soon.
-//!
-//! `cargo test --features compat --test monitoring -- --prometheus PATH`; `promtool`, which comes
-//! with it, must stand beside it. Both are in Debian's package.
 
 use process::certificates::Certificates;
 use process::{Cluster, faults, scratch_dir};
@@ -10,7 +7,7 @@ use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const ALERTS: &str = "packaging/prometheus/alerts.yaml";
@@ -19,25 +16,6 @@ const DASHBOARD: &str = "packaging/prometheus/dashboard.json";
 const EMPTY: &str = "Calls that fail";
 /// How long an alert may take. The real ones wait for minutes.
 const ALERT_MAX: Duration = Duration::from_secs(60);
-
-fn main() -> ExitCode {
-    let mut words = std::env::args().skip(1);
-    let (Some("--prometheus"), Some(path)) = (words.next().as_deref(), words.next()) else {
-        eprintln!("name a real Prometheus: --prometheus PATH");
-        return ExitCode::FAILURE;
-    };
-    match run(Path::new(&path)) {
-        Ok(()) => {
-            println!("test result: ok. 1 passed; 0 failed;");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("{error}");
-            println!("test result: FAILED. 0 passed; 1 failed;");
-            ExitCode::FAILURE
-        }
-    }
-}
 
 /// A running Prometheus, which ends with this value.
 struct Prometheus {
@@ -162,7 +140,7 @@ fn ctl(cluster: &Cluster, words: &[&str]) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-fn run(binary: &Path) -> Result<(), String> {
+pub fn run(binary: &Path) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
     let checked = Command::new(binary.with_file_name("promtool"))
         .args(["test", "rules", "packaging/prometheus/alerts_test.yaml"])

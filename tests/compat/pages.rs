@@ -1,16 +1,15 @@
 //! Types the commands of the documentation, and looks for the output that it shows.
 //!
-//! `cargo test --features compat --test pages -- --etcd PATH --etcdctl PATH [PAGE...]`. Blocks of
-//! code that are marked `sh` are commands. Each line of a block marked `text` must be in the output
-//! of the commands before it; `...` stands for anything. Each page is one shell, in a directory, a
-//! network and a list of processes of its own.
+//! Blocks of code that are marked `sh` are commands. Each line of a block marked `text` must be in
+//! the output of the commands before it; `...` stands for anything. Each page is one shell, in a
+//! directory, a network and a list of processes of its own.
 
+use crate::settings::tool;
 use process::scratch_dir;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
-use std::time::Instant;
+use std::process::{Command, Stdio};
 
-const PAGES: [&str; 7] =
+pub const PAGES: [&str; 7] =
     ["first-cluster", "secure", "backups", "members", "upgrades", "diagnose", "migration"];
 /// This line is printed between the outputs of two blocks.
 const MARK: &str = "=== next block ===";
@@ -22,39 +21,8 @@ struct Step {
     expected: Vec<String>,
 }
 
-fn main() -> ExitCode {
-    let mut binaries = Vec::new();
-    let mut pages = Vec::new();
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--etcd" | "--etcdctl" => binaries.extend(words.next().map(PathBuf::from)),
-            _ => pages.push(word),
-        }
-    }
-    if pages.is_empty() {
-        pages = PAGES.map(str::to_string).to_vec();
-    }
-    let (mut passed, mut failed) = (0, 0);
-    for page in pages {
-        let begin = Instant::now();
-        match check(&page, &binaries) {
-            Ok(()) => {
-                println!("docs/{page}.md works, {:.1?}", begin.elapsed());
-                passed += 1;
-            }
-            Err(error) => {
-                println!("error: docs/{page}.md: {error}");
-                failed += 1;
-            }
-        }
-    }
-    let verdict = if failed == 0 { "ok" } else { "FAILED" };
-    println!("test result: {verdict}. {passed} passed; {failed} failed;");
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-fn check(page: &str, binaries: &[PathBuf]) -> Result<(), String> {
+pub fn check(page: &str) -> Result<(), String> {
+    let binaries = [tool("DETCD_ETCD")?, tool("DETCD_ETCDCTL")?];
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/{page}.md"));
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
     let steps = steps(&text);
@@ -62,7 +30,7 @@ fn check(page: &str, binaries: &[PathBuf]) -> Result<(), String> {
         return Err("it has no commands".to_string());
     }
     let dir = scratch_dir("page").map_err(|error| error.to_string())?;
-    let outcome = run(&steps, &dir, binaries);
+    let outcome = run(&steps, &dir, &binaries);
     std::fs::remove_dir_all(dir).map_err(|error| error.to_string())?;
     outcome
 }

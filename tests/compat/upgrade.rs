@@ -3,10 +3,8 @@
 //! No acknowledged write may be lost, all members must have the same data at the end, and
 //! operations that the older build does not know must be refused until the last member is upgraded.
 //! One member also goes back to the older build and forward again.
-//!
-//! `cargo test --features compat --test upgrade -- --old PATH` needs the program of an older build;
-//! `.ci/run` shows how to build one.
 
+use crate::{Outcome, runtime, text};
 use detcd_proto::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
@@ -14,7 +12,6 @@ use pb::maintenance_client::MaintenanceClient;
 use process::Cluster;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{Builder, JoinHandle, sleep};
@@ -28,34 +25,8 @@ const WRITES: usize = 50;
 const PREFIX: &str = "load/";
 const NEW: &str = env!("CARGO_BIN_EXE_detcd");
 
-type Outcome<T> = Result<T, String>;
-
-fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let outcome = match words.as_slice() {
-        [option, old] if option == "--old" => run(Path::new(old)),
-        _ => Err("name the program of an older build: --old PATH".to_string()),
-    };
-    match outcome {
-        Ok(writes) => {
-            println!("{writes} writes were acknowledged meanwhile, and none was lost");
-            println!("test result: ok. 1 passed; 0 failed;");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            println!("{error}\ntest result: FAILED. 0 passed; 1 failed;");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
-}
-
-fn run(old: &Path) -> Outcome<usize> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(text)?;
+pub fn run(old: &Path) -> Outcome {
+    let runtime = runtime();
     let mut cluster = Cluster::start(old, 3, &[]).map_err(text)?;
     let urls = cluster.endpoints();
     let load = Load::start(urls.clone())?;
@@ -76,7 +47,8 @@ fn run(old: &Path) -> Outcome<usize> {
     runtime.block_on(add_user(&urls[0])).map_err(|error| format!("all are new: {error}"))?;
     let acknowledged = load.stop();
     runtime.block_on(compare(&urls, &acknowledged))?;
-    Ok(acknowledged.len())
+    println!("{} writes were acknowledged, and none was lost", acknowledged.len());
+    Ok(())
 }
 
 /// Ends a member as an operator does, and starts another program with its data.
@@ -153,10 +125,8 @@ impl Load {
     fn start(urls: Vec<String>) -> Outcome<Load> {
         let (ended, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let (told, counted) = (ended.clone(), count.clone());
-        let writing = Builder::new().spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.expect("a runtime for one thread").block_on(write(&urls, &told, &counted))
-        });
+        let writing =
+            Builder::new().spawn(move || runtime().block_on(write(&urls, &told, &counted)));
         Ok(Load { ended, count, writing: writing.map_err(text)? })
     }
 

@@ -1,9 +1,9 @@
 //! Sends the same odd requests one after the other to one etcd and one detcd. If etcd refuses a
 //! request, detcd must refuse it with the same code and text.
 
-use crate::draw::{Form, Fuzzed, Generator};
-use crate::wire::{Reply, Wire};
-use crate::{Options, monitor};
+use super::draw::{Form, Fuzzed, Generator};
+use super::wire::{Reply, Wire};
+use super::{Options, monitor};
 use process::Cluster;
 use prost::bytes::Bytes;
 use prost_reflect::DynamicMessage;

@@ -1,6 +1,6 @@
 //! Generates odd requests as they are sent: by gRPC or in JSON, and some of them invalid.
 
-use crate::json;
+use super::json;
 use prost::Message;
 use prost::bytes::Bytes;
 use prost_reflect::{DynamicMessage, MethodDescriptor, ReflectMessage};

@@ -1,10 +1,11 @@
 //! Runs many odd clients and some ordinary ones on a cluster at the same time, and judges the
 //! result.
 
-use crate::draw::{Fuzzed, Generator};
-use crate::ordinary::{self, Observations};
-use crate::wire::{Reply, Wire};
-use crate::{Options, monitor, runtime};
+use super::draw::{Fuzzed, Generator};
+use super::ordinary::{self, Observations};
+use super::wire::{Reply, Wire};
+use super::{Options, monitor};
+use crate::runtime;
 use process::{Cluster, usage};
 use sim::odd::Known;
 use std::collections::{BTreeMap, VecDeque};
@@ -235,7 +236,8 @@ impl<'a> Storm<'a> {
             std::thread::sleep(LOOK);
             if let Ok(Some(index)) = cluster.find_ended() {
                 println!("ENDS A MEMBER: {}\n  {}", fuzzed.describe(), last_words(&cluster, index));
-                println!("  again: --seed {} --from {number} --requests 1", self.options.seed);
+                let seed = self.options.seed;
+                println!("  again: DETCD_SEED={seed} DETCD_FROM={number} DETCD_REQUESTS=1");
                 cluster = start()?;
             }
         }

@@ -1,6 +1,6 @@
 //! Sends generated requests unchanged by gRPC and by HTTP, and returns the answers as bytes.
 
-use crate::draw::{Form, Fuzzed};
+use super::draw::{Form, Fuzzed};
 use crate::raw::Raw;
 use futures::{StreamExt, stream};
 use prost::bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Starts the members of one cluster, each in its network namespace, and asks for their status.
 
-use crate::network;
+use super::network;
 use detcd_proto::etcdserverpb as pb;
 use pb::maintenance_client::MaintenanceClient;
 use process::Cluster;

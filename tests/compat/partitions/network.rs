@@ -2,7 +2,6 @@
 //! bridge between them, and packet filters that drop packets in one direction.
 
 use std::net::Ipv4Addr;
-use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 /// The highest number of members.
@@ -16,12 +15,11 @@ const SCRATCH: &str = "DETCD_TEST_DIR";
 /// A cut link from the first place to the second: the second loses all packets from the first.
 pub type Cut = (usize, usize);
 
-/// Restarts this program with the arguments `words`, in a new network namespace and a new mount
-/// namespace. Returns only if that fails.
+/// The command that starts this binary in a new network namespace and a new mount namespace.
 ///
 /// Everything that `build` creates exists only there. The kernel removes it when the last process
 /// in the namespaces ends, for whatever reason.
-pub fn enter(words: &[String]) -> String {
+pub fn in_namespaces() -> Result<Command, String> {
     let unshare = |word: &str| {
         let mut command = Command::new("unshare");
         command.args(["--mount", "--net", word]);
@@ -30,11 +28,11 @@ pub fn enter(words: &[String]) -> String {
     let tried = unshare("true").output();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
         let why = tried.map(|output| String::from_utf8_lossy(&output.stderr).into_owned());
-        return format!(
+        return Err(format!(
             "This test makes network namespaces, which needs root. Run it as root, or under \
              `unshare --map-root-user`. {}",
             why.unwrap_or_else(|error| error.to_string())
-        );
+        ));
     }
     let binary = std::env::current_exe().expect("a program knows its own path");
     let binary = binary.to_str().expect("the path is text");
@@ -43,10 +41,10 @@ pub fn enter(words: &[String]) -> String {
         // The data directories then also disappear with the namespaces.
         command.env(SCRATCH, "/run");
     }
-    format!("{binary}: {}", command.args(words).exec())
+    Ok(command)
 }
 
-/// Creates the namespaces and links inside of the namespaces from `enter`.
+/// Creates the namespaces and links inside of the namespaces from `in_namespaces`.
 pub fn build() -> Result<(), String> {
     // `ip netns` keeps the names of namespaces in /run. Mount a new one, so that the system's own
     // /run does not change.

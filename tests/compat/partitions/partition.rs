@@ -1,6 +1,6 @@
 //! The kinds of partitions: which links each one cuts, and which members must still accept writes.
 
-use crate::network::{CLIENTS, Cut};
+use super::network::{CLIENTS, Cut};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Partition {

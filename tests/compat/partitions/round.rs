@@ -1,14 +1,17 @@
 //! Runs one partition on a new cluster. The store begins empty, because the judge expects that.
 
-use crate::clients::{self, Observations};
-use crate::members::Members;
-use crate::partition::Partition;
-use crate::{Options, network, runtime, watchers};
+use super::clients::{self, Observations};
+use super::members::Members;
+use super::partition::Partition;
+use super::{network, watchers};
+use crate::runtime;
+use crate::settings::{self, value};
 use sim::checker::{linearizability, watch};
 use sim::histories::Written;
 use sim::history::{History, Operation, Outcome};
 use sim::random::Stream;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// How long a partition lasts.
@@ -20,13 +23,14 @@ const WRITABLE_MAX: Duration = Duration::from_secs(4);
 const LOOK: Duration = Duration::from_millis(20);
 
 /// Runs a partition as often as requested. Returns its faults.
-pub fn run(partition: Partition, options: &Options) -> Result<Vec<String>, String> {
+pub fn run(partition: Partition) -> Result<Vec<String>, String> {
+    let (server, seed) = (settings::server(), value("DETCD_SEED", 1));
     network::cut(&[])?;
-    let mut members = runtime().block_on(Members::start(&options.binary, partition.members()))?;
+    let mut members = runtime().block_on(Members::start(&server, partition.members()))?;
     let observations = Observations::new();
     let mut faults = std::thread::scope(|scope| {
-        scope.spawn(|| clients::run(&members.urls, options.seed, &observations));
-        let rounds = (0..options.rounds as u64).map(|round| options.seed + round);
+        scope.spawn(|| clients::run(&members.urls, seed, &observations));
+        let rounds = seed..seed + value("DETCD_ROUNDS", 2);
         let rounds = rounds.map(|seed| cut_and_heal(partition, seed, &members, &observations));
         let faults: Vec<String> = rounds.filter_map(Result::err).collect();
         observations.stop();
@@ -40,10 +44,10 @@ pub fn run(partition: Partition, options: &Options) -> Result<Vec<String>, Strin
         Err(fault) => faults.push(fault),
     }
     let settled = check(&history).map_err(|fault| faults.push(fault)).ok();
-    if let Some(dir) = &options.histories {
+    if let Some(dir) = &std::env::var_os("DETCD_HISTORIES").map(PathBuf::from) {
         std::fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         let history = settled.as_ref().unwrap_or(&history);
-        Written::default().add(dir, partition.name(), history, false, options.seed)?;
+        Written::default().add(dir, partition.name(), history, false, seed)?;
     }
     Ok(faults)
 }

@@ -1,6 +1,6 @@
 //! Watchers that ask each member for all changes since the store was empty.
 
-use crate::clients::Observations;
+use super::clients::Observations;
 use crate::runtime;
 use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;

@@ -1,0 +1,95 @@
+//! Tests that need foreign tools, root or minutes. Plain `cargo test` ignores them, and
+//! `cargo compat [FILTER]` runs them. `cargo xtask` fetches the tools.
+//!
+//! | variable | names |
+//! |---|---|
+//! | `DETCD_ETCD`, `DETCD_ETCDCTL` | a real etcd and its client |
+//! | `DETCD_PYTHON` | a Python with the packages of `python/requirements.txt` |
+//! | `DETCD_CLIENT` | the binary of `go/` or `rust/` |
+//! | `DETCD_PROMETHEUS` | Prometheus, with `promtool` beside it |
+//! | `DETCD_OLD` | an older build of detcd |
+//! | `DETCD_PROGRAM` | a server in the place of this build: an optimised one, or etcd |
+//! | `DETCD_SEED`, `DETCD_REQUESTS` | the random requests |
+//! | `DETCD_VERBOSE=true` | print each fuzzed request, and the outputs of clients |
+//!
+//! `differential`, `fuzzed` and `partitions` have more variables of their own.
+
+mod clients;
+mod differential;
+mod formats;
+mod fuzzed;
+mod generate;
+mod guide;
+mod held;
+mod migration;
+mod monitoring;
+mod pages;
+mod partitions;
+mod raw;
+mod script;
+mod settings;
+mod side;
+mod three_members;
+mod upgrade;
+mod users;
+mod watches;
+mod wire;
+
+use libtest_mimic::{Arguments, Trial};
+use std::process::ExitCode;
+
+type Outcome<T = ()> = Result<T, String>;
+
+fn main() -> ExitCode {
+    if let Ok(name) = std::env::var(partitions::INSIDE) {
+        return partitions::run_inside(&name);
+    }
+    let mut trials = vec![
+        trial("clients::binary", clients::binary),
+        trial("clients::etcdctl", clients::etcdctl),
+        trial("clients::python", clients::python),
+        trial("differential::requests", || runtime().block_on(differential::run())),
+        trial("differential::users", || runtime().block_on(differential::users())),
+        trial("formats", formats::run),
+        trial("fuzzed::errors", fuzzed::errors),
+        trial("fuzzed::storm", fuzzed::storm),
+        trial("guide::detcdctl", guide::with_detcdctl),
+        trial("guide::etcdctl", || guide::run(&settings::tool("DETCD_ETCDCTL")?)),
+        trial("migration::both_ways", || runtime().block_on(migration::run())),
+        trial("monitoring", || monitoring::run(&settings::tool("DETCD_PROMETHEUS")?)),
+        trial("upgrade::rolling", || upgrade::run(&settings::tool("DETCD_OLD")?)),
+    ];
+    trials.extend(pages::PAGES.map(|page| trial(&format!("pages::{page}"), || pages::check(page))));
+    for name in partitions::names() {
+        trials.push(trial(&format!("partitions::{name}"), || partitions::run(name)));
+    }
+    let mut arguments = Arguments::from_args();
+    // The tests have time limits, and their output is not captured.
+    arguments.test_threads.get_or_insert(1);
+    libtest_mimic::run(&arguments, trials).exit_code()
+}
+
+fn trial(name: &str, test: impl FnOnce() -> Outcome + Send + 'static) -> Trial {
+    let run = || {
+        // Cargo may have to build the tools. That must not happen beside running members.
+        process::binary("detcdctl");
+        process::binary("detcdutl");
+        Ok(test()?)
+    };
+    Trial::test(name, run).with_ignored_flag(true)
+}
+
+/// A runtime that only uses the calling thread.
+fn runtime() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().expect("a runtime")
+}
+
+fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+/// Fails unless the count of faults, which were printed before, is zero.
+fn no_faults(count: u64) -> Outcome {
+    if count == 0 { Ok(()) } else { Err(format!("{count} faults; see the output above")) }
+}

@@ -1,0 +1,42 @@
+//! Tests partitions of a real network: members are processes in network namespaces with packet
+//! filters between them, and the history of their clients is checked.
+//!
+//! A connected quorum must accept writes within a time limit. After the partition has healed, all
+//! members must accept writes and have the same state, each member must report all changes to a
+//! watcher, and the history must be linearizable. The test needs Linux, root and iproute2.
+//!
+//! `DETCD_HISTORIES` names a directory for the histories, which `tests/compat/judge` can check.
+//! `DETCD_ROUNDS` says how often each partition is repeated. If `DETCD_TEST_DIR` and
+//! `DETCD_TEST_KEEP` are set, the data and the logs of the members are kept there.
+
+mod clients;
+mod members;
+mod network;
+mod partition;
+mod round;
+mod watchers;
+
+use crate::Outcome;
+use partition::Partition;
+use std::process::ExitCode;
+
+/// The variable that names the partition to a process that runs in its own namespaces.
+pub const INSIDE: &str = "DETCD_INSIDE_PARTITION";
+
+pub fn names() -> [&'static str; 6] {
+    Partition::ALL.map(Partition::name)
+}
+
+/// Tests one partition, in a copy of this process that calls `run_inside`.
+pub fn run(name: &str) -> Outcome {
+    let status = network::in_namespaces()?.env(INSIDE, name).status().map_err(crate::text)?;
+    status.success().then_some(()).ok_or(format!("{status}; see the output above"))
+}
+
+pub fn run_inside(name: &str) -> ExitCode {
+    let partition = Partition::ALL.into_iter().find(|partition| partition.name() == name);
+    let faults = network::build().and_then(|()| round::run(partition.expect("it has this name")));
+    let faults = faults.unwrap_or_else(|error| vec![error]);
+    faults.iter().for_each(|fault| println!("FAILED: {name}: {fault}"));
+    if faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
