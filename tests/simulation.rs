@@ -11,12 +11,7 @@ const SEEDS: &str = "5000";
 #[test]
 fn the_everyday_sweep_holds_all_guarantees() {
     let seeds = env::var("SIM_SEEDS").unwrap_or_else(|_| SEEDS.to_string());
-    let mut arguments = vec!["everyday", "--seeds", &seeds, "sim/trace-hashes.toml"];
-    // On a slow machine, a sweep can be given a time instead.
-    let minutes = env::var("SIM_MINUTES").ok();
-    if let Some(minutes) = &minutes {
-        arguments.extend(["--minutes", minutes]);
-    }
+    let arguments = ["everyday", "--seeds", &seeds, "sim/trace-hashes.toml"];
     let mut command = simulator(Path::new(env!("CARGO_MANIFEST_DIR")), &arguments);
     let status = command.status().expect("cargo is there, for it runs this test");
     assert!(status.success(), "the simulation failed; the seeds to repeat are printed above");

@@ -5,7 +5,7 @@
 //! that is rare on a real machine soon comes up here. A call that waits forever fails the test too,
 //! because the number of steps is limited.
 //!
-//! `cargo test --lib --features shuttle thread_orders`
+//! `cargo xtask nightly thread-orders` runs them.
 
 use crate::member::shared::Limits;
 use crate::server::Server;

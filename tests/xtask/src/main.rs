@@ -1,0 +1,62 @@
+//! `cargo xtask`: runs the checks of the project, and installs the tools that they need.
+
+mod package;
+mod runner;
+mod stages;
+mod tools;
+
+use runner::Stage;
+use std::env;
+use std::error::Error;
+use std::path::Path;
+use std::process::ExitCode;
+use xshell::{Shell, cmd};
+
+const USAGE: &str = "\
+cargo xtask ci [--list | STAGE...]       what must hold on every change
+cargo xtask nightly [--list | STAGE...]  the slow checks, and those with many foreign tools
+cargo xtask sweep [ARGUMENT...]          cargo sim run
+cargo xtask mutants [ARGUMENT...]        cargo sim mutants";
+
+type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    match run(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
+        Ok(code) => code,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(arguments: &[&str]) -> Result<ExitCode> {
+    env::set_current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))?;
+    let sh = Shell::new()?;
+    match arguments {
+        ["ci", names @ ..] => return run_set(stages::CI, names),
+        ["nightly", names @ ..] => return run_set(stages::NIGHTLY, names),
+        ["sweep", rest @ ..] => runner::forward(cmd!(sh, "cargo sim run {rest...}").into())?,
+        ["mutants", rest @ ..] => runner::forward(cmd!(sh, "cargo sim mutants {rest...}").into())?,
+        [runner::CHILD, name] => {
+            let mut all = stages::CI.iter().chain(stages::NIGHTLY);
+            (all.find(|stage| stage.name == *name).ok_or("no such stage")?.run)(&sh)?;
+        }
+        [package::CHILD] => package::in_namespaces(&sh)?,
+        _ => return Err(format!("the commands are\n{USAGE}").into()),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs the named stages of a set, or all of them.
+fn run_set(set: &[Stage], names: &[&str]) -> Result<ExitCode> {
+    if names == ["--list"] {
+        set.iter().for_each(|stage| println!("{}", stage.name));
+        return Ok(ExitCode::SUCCESS);
+    }
+    if let Some(name) = names.iter().find(|name| set.iter().all(|stage| stage.name != **name)) {
+        return Err(format!("this set has no stage {name}; --list prints its stages").into());
+    }
+    runner::run(set.iter().filter(|stage| names.is_empty() || names.contains(&stage.name)))
+}

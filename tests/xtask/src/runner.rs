@@ -1,0 +1,174 @@
+//! Runs each stage in a child process with a time limit, and adds up the results.
+
+use crate::Result;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{self, Command, ExitCode, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{env, fmt, thread};
+use xshell::Shell;
+
+/// The internal command that runs one stage.
+pub(crate) const CHILD: &str = "run-stage";
+/// The variable that names the temporary directory of a run. The tests read it too.
+pub(crate) const WORK_DIR: &str = "DETCD_TEST_DIR";
+/// The exit status of a skipped stage, as in Automake. Its last line of output is the reason.
+const SKIPPED: i32 = 77;
+/// Cargo's lines of progress, which are not printed.
+const PROGRESS: [&str; 4] = ["Compiling ", "Checking ", "Downloaded ", "Downloading "];
+
+/// One check. It counts as one test, unless its output has the totals of `cargo test`.
+pub(crate) struct Stage {
+    pub(crate) name: &'static str,
+    /// Enough for a build from nothing on two slow cores.
+    pub(crate) minutes_max: u64,
+    pub(crate) run: fn(&Shell) -> Result,
+}
+
+/// Ends the current stage as skipped, because the machine lacks a tool or a kernel feature.
+pub(crate) fn skip(reason: impl fmt::Display) -> ! {
+    println!("\n{reason}");
+    process::exit(SKIPPED)
+}
+
+/// Runs all stages, also after a failure. The last lines repeat the failures and give the totals.
+pub(crate) fn run<'a>(stages: impl Iterator<Item = &'a Stage>) -> Result<ExitCode> {
+    let interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGHUP, SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, interrupted.clone())?;
+    }
+    let (xtask, begin) = (env::current_exe()?, Instant::now());
+    // It is removed when it is dropped.
+    let work = Shell::new()?.create_temp_dir()?;
+    let (mut passed, mut failed, mut failures, mut skipped) = (0, 0, Vec::new(), Vec::new());
+    for stage in stages {
+        let (name, start) = (stage.name, Instant::now());
+        println!("== {name}");
+        let (status, log) = run_child(&xtask, stage, work.path(), &interrupted)?;
+        let seconds = start.elapsed().as_secs();
+        if status == Some(SKIPPED) {
+            let line = format!("== {name}: skipped, {}", log.last().map_or("", String::as_str));
+            println!("{line}");
+            skipped.push(line);
+            continue;
+        }
+        let counts = count(&log, status == Some(0));
+        (passed, failed) = (passed + counts.0, failed + counts.1);
+        if counts.1 > 0 {
+            failures.push(format!("== FAILED: {name}"));
+            failures.extend(excerpt(&log));
+        }
+        println!("== {name}: {} passed, {} failed, {seconds} s", counts.0, counts.1);
+    }
+    failures.iter().chain(&skipped).for_each(|line| println!("{line}"));
+    println!("all stages: {} s, {} skipped", begin.elapsed().as_secs(), skipped.len());
+    println!("{passed} passed, {failed} failed");
+    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Replaces this process by the command. Returns only if that fails.
+pub(crate) fn forward(mut command: Command) -> Result {
+    Err(without_cargo_variables(&mut command).exec().into())
+}
+
+/// Removes what `cargo run` has set for us. Build scripts watch some of these variables, so that an
+/// inner cargo would rebuild most dependencies.
+fn without_cargo_variables(command: &mut Command) -> &mut Command {
+    for (name, _) in env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG") || text.starts_with("CARGO_MANIFEST") {
+            command.env_remove(&name);
+        }
+    }
+    command.env_remove("CARGO").env_remove("LD_LIBRARY_PATH")
+}
+
+/// Runs a stage and prints its output. Returns its exit status, unless it was killed, and the
+/// output. The output goes through a file, because a stray process could keep a pipe open.
+fn run_child(
+    xtask: &Path,
+    stage: &Stage,
+    work: &Path,
+    interrupted: &AtomicBool,
+) -> Result<(Option<i32>, Vec<String>)> {
+    let path = work.join(format!("{}.log", stage.name));
+    let file = File::create(&path)?;
+    let mut output = BufReader::new(File::open(&path)?);
+    let mut child = without_cargo_variables(&mut Command::new(xtask))
+        .args([CHILD, stage.name])
+        .env(WORK_DIR, work)
+        .envs([("CARGO_INCREMENTAL", "0"), ("CARGO_TERM_COLOR", "never")])
+        .stdin(Stdio::null())
+        .stdout(file.try_clone()?)
+        .stderr(file)
+        .process_group(0)
+        .spawn()?;
+    let deadline = Instant::now() + Duration::from_secs(stage.minutes_max * 60);
+    let (mut log, mut line, mut is_over) = (Vec::new(), Vec::new(), false);
+    while !is_over {
+        thread::sleep(Duration::from_millis(100));
+        is_over = child.try_wait()?.is_some()
+            || Instant::now() > deadline
+            || interrupted.load(Ordering::Relaxed);
+        while output.read_until(b'\n', &mut line)? > 0 && (is_over || line.ends_with(b"\n")) {
+            let text = String::from_utf8_lossy(&line).trim_end().to_string();
+            line.clear();
+            if !PROGRESS.iter().any(|word| text.trim_start().starts_with(word)) {
+                println!("{text}");
+                log.push(text);
+            }
+        }
+    }
+    // SAFETY: the call takes no pointers. It also ends what a finished stage has left running.
+    unsafe { libc::killpg(child.id().try_into()?, libc::SIGKILL) };
+    let status = child.wait()?.code();
+    fs::remove_file(path)?;
+    if interrupted.load(Ordering::Relaxed) {
+        return Err("interrupted".into());
+    }
+    if status.is_none() {
+        log.push(format!("error: killed; the limit is {} minutes", stage.minutes_max));
+    }
+    Ok((status, log))
+}
+
+/// The numbers of passed and failed tests. A filter that matches no test is a failure.
+fn count(log: &[String], is_success: bool) -> (u64, u64) {
+    let totals: Vec<_> = log.iter().filter(|line| line.starts_with("test result: ")).collect();
+    let sum = |word: usize| -> u64 {
+        totals.iter().filter_map(|line| line.split(' ').nth(word)?.parse::<u64>().ok()).sum()
+    };
+    let passed = if totals.is_empty() { is_success.into() } else { sum(3) };
+    (passed, sum(5).max((!is_success || passed == 0).into()))
+}
+
+/// The lines of a failed stage that say most about the failure.
+fn excerpt(log: &[String]) -> impl Iterator<Item = String> {
+    let errors = log.iter().filter(|line| line.contains("FAILED") || line.starts_with("error"));
+    let is_failure = |line: &String| line.contains("panicked at") || line.starts_with("---- ");
+    let starts = (0..log.len()).filter(move |at| is_failure(&log[*at]));
+    let details = starts.flat_map(|at| log[at..].iter().take(16));
+    let last = &log[log.len().saturating_sub(12)..];
+    errors.take(20).chain(details.take(64)).chain(last).map(|line| line.chars().take(400).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::count;
+
+    #[test]
+    fn a_stage_passes_only_with_success_and_a_test_that_ran() {
+        let totals = |p: u8, f: u8| format!("test result: ok. {p} passed; {f} failed; 7 ignored");
+        assert_eq!(count(&[], true), (1, 0));
+        assert_eq!(count(&[], false), (0, 1));
+        assert_eq!(count(&[totals(3, 0), totals(0, 0)], true), (3, 0));
+        assert_eq!(count(&[totals(3, 0)], false), (3, 1));
+        assert_eq!(count(&[totals(3, 2), totals(1, 1)], false), (4, 3));
+        assert_eq!(count(&[totals(0, 0)], true), (0, 1));
+    }
+}

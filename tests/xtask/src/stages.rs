@@ -1,0 +1,225 @@
+//! The two sets of stages.
+//!
+//! The tests of real processes all use the build of plain `cargo test`. Another list of packages or
+//! features would rebuild the dependencies.
+
+use crate::runner::Stage;
+use crate::tools::{self, require, require_binaries, work};
+use crate::{Result, package};
+use std::thread;
+use xshell::{Shell, cmd};
+
+const fn stage(name: &'static str, minutes_max: u64, run: fn(&Shell) -> Result) -> Stage {
+    Stage { name, minutes_max, run }
+}
+
+/// What must hold on every change.
+pub(crate) const CI: &[Stage] = &[
+    stage("format", 2, |sh| Ok(cmd!(sh, "cargo fmt --all -- --check").run()?)),
+    stage("lints", 20, |sh| {
+        Ok(cmd!(sh, "cargo clippy --workspace --all-targets --all-features -- -D warnings")
+            .run()?)
+    }),
+    stage("docs", 15, |sh| {
+        let doc = cmd!(sh, "cargo doc --workspace --no-deps");
+        Ok(doc.env("RUSTDOCFLAGS", "-D warnings").run()?)
+    }),
+    // Before the tests, so that they do not build the simulator beside running members.
+    stage("determinism", 45, |sh| {
+        cmd!(sh, "cargo sim twice --seed 1").run()?;
+        Ok(cmd!(sh, "cargo sim hashes sim/trace-hashes.toml").run()?)
+    }),
+    // With this profile, the build scripts and macros of the stage before are used again.
+    stage("lints-simulated", 15, |sh| {
+        Ok(cmd!(sh, "cargo clippy --profile simulated {SIMULATOR...} -- -D warnings").run()?)
+    }),
+    stage("tests", 75, |sh| {
+        Ok(cmd!(sh, "cargo test --no-fail-fast").env("SIM_SEEDS", "2000").run()?)
+    }),
+    stage("differential", 20, |sh| against_etcd(sh, "differential::")),
+    stage("chains", 20, |sh| {
+        tools::etcd(sh)?;
+        Ok(cmd!(sh, "cargo test --test tls chains_are_judged").run()?)
+    }),
+    stage("formats", 20, |sh| against_etcd(sh, "formats")),
+    stage("migration", 20, |sh| against_etcd(sh, "migration::")),
+    stage("pages", 20, |sh| {
+        require_binaries(&["python3", "curl", "openssl"]);
+        require(cmd!(sh, "unshare --user --map-root-user --net --pid --fork --mount-proc true"));
+        against_etcd(sh, "pages::")
+    }),
+    stage("guide", 20, |sh| {
+        require_binaries(&["python3", "curl"]);
+        against_etcd(sh, "guide::")
+    }),
+];
+
+/// The slow checks, and those that need many foreign tools.
+pub(crate) const NIGHTLY: &[Stage] = &[
+    stage("deny", 30, |sh| {
+        let deny = tools::cargo_deny(sh);
+        Ok(cmd!(sh, "{deny} --workspace check bans licenses sources").run()?)
+    }),
+    stage("advisories", 30, |sh| {
+        let deny = tools::cargo_deny(sh);
+        require(cmd!(sh, "{deny} fetch db"));
+        Ok(cmd!(sh, "{deny} --workspace check advisories").run()?)
+    }),
+    stage("fuzzed-clients", 25, |sh| {
+        // On two cores, a member would serve its connections from its only thread.
+        sh.set_var("ETCD_CONNECTION_THREADS", "2");
+        // The default of 100 ms is for an optimised server.
+        sh.set_var("DETCD_VERSION_MS_MAX", "1000");
+        compat(sh, "fuzzed::storm")
+    }),
+    stage("thread-orders", 25, |sh| {
+        let packages = ["--package=detcd-env", "--package=detcd-server"];
+        Ok(cmd!(sh, "cargo test {packages...} --lib --features shuttle thread_orders").run()?)
+    }),
+    stage("upgrade", 30, upgrade),
+    stage("monitoring", 20, |sh| {
+        sh.set_var("DETCD_PROMETHEUS", tools::debian(sh, "prometheus", "prometheus")?);
+        compat(sh, "monitoring")
+    }),
+    stage("etcdctl", 20, |sh| against_etcd(sh, "clients::etcdctl")),
+    stage("python-client", 20, |sh| {
+        let packages = ["-r", "tests/compat/python/requirements.txt"];
+        sh.set_var("DETCD_PYTHON", tools::python(sh, "python", &packages));
+        against_etcd(sh, "clients::python")
+    }),
+    stage("go-client", 25, |sh| {
+        sh.set_var("DETCD_CLIENT", tools::go(sh, "go")?);
+        against_etcd(sh, "clients::binary")
+    }),
+    stage("rust-client", 25, rust_client),
+    // A checker that shares no code with ours reads what the clients of 200 seeds saw.
+    stage("histories", 45, |sh| {
+        let (checker, dir) = (tools::go(sh, "judge")?, work("histories"));
+        cmd!(sh, "cargo sim histories --seeds 200 --mode lite {dir}").run()?;
+        Ok(cmd!(sh, "{checker} {dir}").run()?)
+    }),
+    stage("partitions", 25, partitions),
+    stage("package", 30, package::run),
+    // An unoptimised build must give the traces whose hashes an optimised one wrote.
+    stage("determinism-debug", 25, |sh| {
+        Ok(cmd!(sh, "cargo run {SIMULATOR...} -- hashes sim/trace-hashes.toml").run()?)
+    }),
+    stage("own-service", 45, |sh| {
+        cmd!(sh, "cargo simulated lock-holder").run()?;
+        let careless = cmd!(sh, "cargo simulated lock-holder careless").run();
+        Ok(careless
+            .err()
+            .map(drop)
+            .ok_or("the simulator misses the bug of the careless service")?)
+    }),
+    // The whole sweep of `cargo test`, of which the stage `tests` runs a part.
+    stage("sweep", 90, |sh| Ok(cmd!(sh, "cargo test --test simulation").run()?)),
+    stage("fuzz", 75, fuzz),
+];
+
+/// The arguments of the alias `cargo sim`, without its profile.
+const SIMULATOR: [&str; 3] = [
+    "--package=detcd-sim",
+    "--target-dir=target/sim",
+    "--config=build.rustflags=['--cfg','madsim']",
+];
+
+/// Runs the tests of `tests/compat` whose names contain the filter.
+fn compat(sh: &Shell, filter: &str) -> Result {
+    Ok(cmd!(sh, "cargo compat {filter}").run()?)
+}
+
+fn against_etcd(sh: &Shell, filter: &str) -> Result {
+    tools::etcd(sh)?;
+    compat(sh, filter)
+}
+
+fn upgrade(sh: &Shell) -> Result {
+    /// The last commit without authentication.
+    const OLD: &str = "6497e64bcea3895f832de9b32682d76c0e38f7b8";
+    // A shallow clone lacks it.
+    require(cmd!(sh, "git cat-file -e {OLD}"));
+    let dir = sh.create_dir(work("old"))?;
+    cmd!(sh, "git archive --output {dir}.tar {OLD}").run()?;
+    cmd!(sh, "tar -xf {dir}.tar -C {dir}").run()?;
+    let build = cmd!(sh, "cargo build --locked --bin detcd --manifest-path {dir}/Cargo.toml");
+    build.arg("--target-dir=target/old").run()?;
+    sh.set_var("DETCD_OLD", sh.current_dir().join("target/old/debug/detcd"));
+    compat(sh, "upgrade::")
+}
+
+fn rust_client(sh: &Shell) -> Result {
+    // The build of this client needs protoc, and a Python package has one.
+    let (python, protoc) = (tools::python(sh, "protoc", &["grpcio-tools"]), work("protoc.sh"));
+    let script = format!("#!/bin/sh\nexec {} -m grpc_tools.protoc \"$@\"\n", python.display());
+    sh.write_file(&protoc, script)?;
+    cmd!(sh, "chmod +x {protoc}").run()?;
+    let manifest = "--manifest-path=tests/compat/rust/Cargo.toml";
+    require(cmd!(sh, "cargo fetch {manifest}"));
+    cmd!(sh, "cargo build {manifest} --target-dir target/compat").env("PROTOC", protoc).run()?;
+    sh.set_var("DETCD_CLIENT", sh.current_dir().join("target/compat/debug/compat-rust"));
+    against_etcd(sh, "clients::binary")
+}
+
+fn partitions(sh: &Shell) -> Result {
+    /// Everything that the test needs of the kernel.
+    const PROBE: &str = "mount -t tmpfs tmpfs /run; ip netns add m0; \
+        ip link add bridge type bridge; ip link add port0 type veth peer name eth0 netns m0; \
+        tc qdisc add dev bridge clsact; tc filter add dev bridge ingress protocol ip pref 1 \
+        handle 1 bpf direct-action bytecode '1,6 0 0 0'; \
+        nsenter --net=/run/netns/m0 setpriv --pdeathsig KILL true";
+    require(cmd!(sh, "unshare --mount --net sh -ec {PROBE}"));
+    let dir = work("partitions");
+    sh.set_var("ETCD_CONNECTION_THREADS", "2");
+    sh.set_var("DETCD_HISTORIES", &dir);
+    compat(sh, "partitions::")?;
+    let checker = tools::go(sh, "judge")?;
+    Ok(cmd!(sh, "{checker} {dir}").run()?)
+}
+
+/// An address sanitizer finds nothing in safe code, and one unit for each crate leaves a core idle.
+const FUZZ_BUILD: [&str; 2] = ["--sanitizer=none", "--codegen-units=16"];
+
+/// Runs each fuzzer for a minute, two at a time.
+fn fuzz(sh: &Shell) -> Result {
+    tools::cargo_install(sh, "cargo-fuzz");
+    if !cmd!(sh, "rustup toolchain list").read().is_ok_and(|list| list.contains("nightly")) {
+        require(cmd!(sh, "rustup toolchain install nightly --profile minimal"));
+    }
+    cmd!(sh, "cargo +nightly fuzz build {FUZZ_BUILD...}").run()?;
+    // The seed changes only with src/, so that a failure can be repeated.
+    let tree = cmd!(sh, "git rev-parse HEAD:src").read().ok();
+    let seed = tree.and_then(|tree| u32::from_str_radix(tree.get(..7)?, 16).ok()).unwrap_or(1);
+    let targets = cmd!(sh, "cargo +nightly fuzz list").read()?;
+    let targets: Vec<&str> = targets.lines().collect();
+    assert!(!targets.is_empty(), "there are fuzz targets");
+    // The scope panics if one of its threads does.
+    thread::scope(|scope| {
+        for half in targets.chunks(targets.len().div_ceil(2)) {
+            scope.spawn(move || {
+                let failed = |target: &&&str| fuzz_one(target, seed).is_err();
+                let failed: Vec<_> = half.iter().filter(failed).collect();
+                assert!(failed.is_empty(), "these fuzzers FAILED: {failed:?}");
+            });
+        }
+    });
+    Ok(())
+}
+
+fn fuzz_one(target: &str, seed: u32) -> Result {
+    let sh = Shell::new()?;
+    // New inputs go into the first directory, so that the corpus in the tree does not change.
+    let new = sh.create_dir(work(target))?;
+    let output = cmd!(sh, "cargo +nightly fuzz run {FUZZ_BUILD...} {target}")
+        .arg(new)
+        .args([format!("fuzz/corpus/{target}"), "--".to_string(), format!("-seed={seed}")])
+        .args(["-max_total_time=60", "-timeout=120", "-rss_limit_mb=4096"])
+        .ignore_status()
+        .output()?;
+    // Without the lines of progress, and the dictionary that libFuzzer recommends.
+    let log = String::from_utf8_lossy(&output.stderr);
+    let lines = log.lines().filter(|line| !line.starts_with(['#', '"']));
+    let lines: Vec<&str> = lines.filter(|line| !line.contains("NEW_FUNC")).collect();
+    println!("{}\n{target}: {}", lines.join("\n"), output.status);
+    Ok(output.status.success().then_some(()).ok_or("failed")?)
+}

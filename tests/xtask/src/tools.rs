@@ -1,0 +1,94 @@
+//! Fetches foreign tools, each with its own package manager. If a tool can't be fetched, the stage
+//! is skipped.
+
+use crate::Result;
+use crate::runner::{WORK_DIR, skip};
+use std::env;
+use std::path::PathBuf;
+use xshell::{Cmd, Shell, cmd};
+
+/// A path in the temporary directory that all stages of a run share.
+pub(crate) fn work(name: &str) -> PathBuf {
+    PathBuf::from(env::var_os(WORK_DIR).expect("the runner sets it")).join(name)
+}
+
+/// Skips the stage if the command fails.
+pub(crate) fn require(command: Cmd) {
+    if command.run().is_err() {
+        skip(format_args!("`{command}` fails here"));
+    }
+}
+
+fn is_installed(binary: &str) -> bool {
+    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join(binary).exists())
+}
+
+/// Skips the stage unless all of these binaries are installed.
+pub(crate) fn require_binaries(binaries: &[&str]) {
+    if let Some(missing) = binaries.iter().find(|binary| !is_installed(binary)) {
+        skip(format_args!("{missing} is not installed"));
+    }
+}
+
+/// Unpacks a Debian package without touching the system. Returns the path of a binary in it.
+pub(crate) fn debian(sh: &Shell, package: &str, binary: &str) -> Result<PathBuf> {
+    let dir = sh.create_dir(work(package))?;
+    let path = dir.join("usr/bin").join(binary);
+    if !path.exists() {
+        let _dir = sh.push_dir(&dir);
+        if cmd!(sh, "apt-get -qq download {package}").run().is_err() {
+            require(cmd!(sh, "apt-get -qq update"));
+            require(cmd!(sh, "apt-get -qq download {package}"));
+        }
+        let deb = sh.read_dir(".")?.pop().ok_or("apt-get has left no file")?;
+        cmd!(sh, "dpkg -x {deb} .").run()?;
+    }
+    Ok(path)
+}
+
+/// Names Debian's etcd and etcdctl to the tests.
+pub(crate) fn etcd(sh: &Shell) -> Result {
+    let etcd = debian(sh, "etcd-server", "etcd")?;
+    require(cmd!(sh, "{etcd} --version"));
+    sh.set_var("DETCD_ETCD", etcd);
+    sh.set_var("DETCD_ETCDCTL", debian(sh, "etcd-client", "etcdctl")?);
+    Ok(())
+}
+
+/// Creates a Python environment with these arguments of `pip install`. Returns its interpreter.
+pub(crate) fn python(sh: &Shell, name: &str, packages: &[&str]) -> PathBuf {
+    let dir = work(name);
+    require(cmd!(sh, "python3 -m venv {dir}"));
+    require(cmd!(sh, "{dir}/bin/pip -q install {packages...}"));
+    dir.join("bin/python")
+}
+
+/// Builds the Go module in a directory of `tests/compat`. Returns the binary.
+pub(crate) fn go(sh: &Shell, dir: &str) -> Result<PathBuf> {
+    let (binary, _dir) = (work(dir), sh.push_dir(format!("tests/compat/{dir}")));
+    require(cmd!(sh, "go mod download"));
+    cmd!(sh, "go build -buildvcs=false -o {binary} .").run()?;
+    Ok(binary)
+}
+
+/// Installs a tool from crates.io, as `NAME` or `NAME@VERSION`, unless it is installed.
+pub(crate) fn cargo_install(sh: &Shell, tool: &str) {
+    if !is_installed(tool.split_once('@').map_or(tool, |(name, _)| name)) {
+        // Full optimisation would take minutes, and the tool runs for seconds.
+        let settings = [("LTO", "off"), ("OPT_LEVEL", "1"), ("CODEGEN_UNITS", "16")];
+        let quick = settings.map(|(name, value)| (format!("CARGO_PROFILE_RELEASE_{name}"), value));
+        require(cmd!(sh, "cargo install --quiet --locked {tool}").envs(quick));
+    }
+}
+
+/// The binary of cargo-deny. Conda-forge has it built, which saves minutes.
+pub(crate) fn cargo_deny(sh: &Shell) -> PathBuf {
+    let dir = work("conda");
+    let create = cmd!(sh, "micromamba create -q -y -p {dir} -c conda-forge cargo-deny");
+    let binary = dir.join("bin/cargo-deny");
+    if binary.exists() || !is_installed("cargo-deny") && create.run().is_ok() {
+        return binary;
+    }
+    cargo_install(sh, "cargo-deny");
+    PathBuf::from("cargo-deny")
+}
