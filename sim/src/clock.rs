@@ -3,7 +3,7 @@
 //! The simulator owns the clock, so it continues while the node is down. When the rate changes, all
 //! tasks that sleep on the clock are woken and compute their remaining time again.
 
-use crate::random::Stream;
+use crate::random::SimRng;
 use crate::timer::{Alarm, Timer};
 use detcd_env::clock::{Clock, Mono};
 use futures::future::BoxFuture;
@@ -35,7 +35,7 @@ pub struct SimClock {
 
 /// Decides when other tasks run between two steps of a call.
 struct Interruptions {
-    chance: Stream,
+    rng: SimRng,
     per_mille: u64,
 }
 
@@ -73,7 +73,7 @@ impl Line {
     }
 
     /// Begins a new line at the present time.
-    fn bend(&mut self) {
+    fn rebase(&mut self) {
         let passed = self.passed();
         self.since = self.present();
         self.local += passed;
@@ -114,7 +114,7 @@ impl SimClock {
             sleepers: BTreeMap::new(),
             next_sleeper: 0,
         };
-        let interruptions = Interruptions { chance: Stream::new(0, "none"), per_mille: 0 };
+        let interruptions = Interruptions { rng: SimRng::new(0, "none"), per_mille: 0 };
         SimClock {
             line: Arc::new(Mutex::new(line)),
             on_work: Arc::default(),
@@ -123,8 +123,8 @@ impl SimClock {
     }
 
     /// Lets other tasks run at this share of the points where a call may be interrupted.
-    pub fn interrupt(&self, chance: Stream, per_mille: u64) {
-        *self.interruptions() = Interruptions { chance, per_mille };
+    pub fn interrupt(&self, rng: SimRng, per_mille: u64) {
+        *self.interruptions() = Interruptions { rng, per_mille };
     }
 
     fn interruptions(&self) -> MutexGuard<'_, Interruptions> {
@@ -146,12 +146,12 @@ impl SimClock {
         assert!(rate > 0, "a clock that stands still never wakes anybody");
         let sleepers: Vec<Arc<Alarm>> = {
             let mut line = self.line();
-            line.bend();
+            line.rebase();
             line.rate = rate;
             line.changes += 1;
             line.sleepers.values().cloned().collect()
         };
-        sleepers.iter().for_each(|sleeper| sleeper.ring());
+        sleepers.iter().for_each(|sleeper| sleeper.notify());
     }
 
     pub fn rate(&self) -> u64 {
@@ -166,7 +166,7 @@ impl SimClock {
     /// Makes the wall clock jump back, at most to the Unix epoch.
     pub fn jump_back(&self, by: Duration) {
         let mut line = self.line();
-        line.bend();
+        line.rebase();
         line.wall = line.wall.saturating_sub(by);
     }
 }
@@ -193,9 +193,9 @@ impl Clock for SimClock {
     }
 
     fn interruption(&self) -> Option<Duration> {
-        let Interruptions { chance, per_mille } = &mut *self.interruptions();
-        let is_due = *per_mille > 0 && chance.chance(*per_mille);
-        is_due.then(|| Duration::from_micros(chance.log_between(1, INTERRUPTION_US_MAX)))
+        let Interruptions { rng, per_mille } = &mut *self.interruptions();
+        let is_due = *per_mille > 0 && rng.chance(*per_mille);
+        is_due.then(|| Duration::from_micros(rng.log_between(1, INTERRUPTION_US_MAX)))
     }
 }
 
@@ -221,7 +221,7 @@ impl Future for SimSleep {
         let SimSleep { clock, at, timer } = &mut *self;
         // Most polls are caused by something else that the task waits for.
         if let Some(set) = timer
-            && !set.timer.has_rung()
+            && !set.timer.has_fired()
             && Pin::new(&mut set.timer).poll(context).is_pending()
         {
             return Poll::Pending;

@@ -2,7 +2,7 @@
 //! that causes them.
 
 /// Texts for faults.
-pub mod words;
+pub mod describe;
 
 use serde::{Deserialize, Serialize};
 
@@ -90,14 +90,14 @@ pub enum Fault {
         for_ms: u64,
     },
     /// The clock of the target is slow. First it receives no messages from other members, then it
-    /// can't send any either. Answers that were sent before it lost its followers arrive only after
-    /// the next leader has committed a write.
+    /// can't send any either. Responses that were sent before it lost its followers arrive only
+    /// after the next leader has committed a write.
     LateAnswers {
         target: Target,
         per_mille: u64,
         /// How long the target can still send while it receives nothing.
         deaf_ms: u64,
-        /// The time from the next leader's first write until the answers arrive.
+        /// The time from the next leader's first write until the responses arrive.
         late_ms: u64,
         /// The longest time that all of this may take.
         for_ms: u64,
@@ -226,7 +226,7 @@ pub enum Fault {
     },
 
     /// The disk of the target is copied, as by a snapshot of its virtual machine. At the end of the
-    /// run it goes back to that copy (`world/ending/rollback.rs`).
+    /// run it goes back to that copy (`world/post_heal/rollback.rs`).
     Rollback {
         target: Target,
     },
@@ -245,32 +245,33 @@ pub enum Fault {
         #[serde(default)]
         unwritten: bool,
     },
-    /// A bit of a run or a manifest of the target flips, mostly while the target works.
+    /// A bit of a data file or a manifest of the target flips, mostly while the target works.
     RunRot {
         target: Target,
     },
-    /// A bit flips in a value that only a new run of the target holds. Then a client overwrites
-    /// that value and asks for the old one. Nothing happens if there is no such run within
-    /// `within_ms`.
+    /// A bit flips in a value that only a new data file of the target holds. Then a client
+    /// overwrites that value and asks for the old one. Nothing happens if there is no such data
+    /// file within `within_ms`.
     ValueRot {
         target: Target,
         within_ms: u64,
     },
-    /// A bit flips in a run that another member has just sent to the target, before the target
-    /// loads it. Nothing happens if none arrives within `within_ms`. With `down_ms`, the target's
-    /// own checkpoints are damaged first while it is down, so that it needs another member's.
+    /// A bit flips in a data file that another member has just sent to the target, before the
+    /// target loads it. Nothing happens if none arrives within `within_ms`. With `down_ms`, the
+    /// target's own checkpoints are corrupt first while it is down, so that it needs another
+    /// member's.
     InstallRot {
         target: Target,
         within_ms: u64,
         down_ms: Option<u64>,
     },
-    /// A bit flips at the end of a run of the target, when the target leads and another member asks
-    /// for its state. Nothing happens if none asks within `within_ms`.
+    /// A bit flips at the end of a data file of the target, when the target leads and another
+    /// member asks for its state. Nothing happens if none asks within `within_ms`.
     OfferRot {
         target: Target,
         within_ms: u64,
     },
-    /// A bit flips in every manifest or in every run of the target while it is down.
+    /// A bit flips in every manifest or in every data file of the target while it is down.
     CheckpointRot {
         target: Target,
         down_ms: u64,

@@ -2,12 +2,12 @@
 //! (`tests/compat/judge`): what the clients saw in a run, and a falsified copy of it. Each file
 //! contains our own verdict.
 
-use crate::checker::linearizability::{self, Ruling};
+use crate::checker::linearizability::{self, Verdict};
 use crate::history::{History, Operation, Outcome};
-use crate::model::{Answer, Model, Reply, Request};
+use crate::model::{Model, Reply, ReplyBody, Request};
 use crate::options::MANY_KEYS;
 use crate::plan::Plan;
-use crate::random::Stream;
+use crate::random::SimRng;
 use crate::run;
 use crate::sweep::Plans;
 use serde_json::{Value, json};
@@ -69,7 +69,7 @@ impl Written {
         };
         *count += 1;
         save(dir, &format!("{name}-true"), verdict, history)?;
-        let Ok((Ruling::Consistent, model)) = linearizability::replay(history, &BTreeMap::new())
+        let Ok((Verdict::Consistent, model)) = linearizability::replay(history, &BTreeMap::new())
         else {
             return Ok(());
         };
@@ -79,12 +79,12 @@ impl Written {
                 self.refuted += 1;
                 "violated"
             }
-            Ok(Ruling::Inconclusive) => {
+            Ok(Verdict::Inconclusive) => {
                 self.inconclusive += 1;
                 "inconclusive"
             }
             // A write of unknown outcome may have made it true.
-            Ok(Ruling::Consistent) => {
+            Ok(Verdict::Consistent) => {
                 self.possible += 1;
                 "consistent"
             }
@@ -96,10 +96,10 @@ impl Written {
 /// The plan without clients whose writes are no plain requests, because the other checker could not
 /// know them. It has too few keys for large transactions, which read in the order of creation.
 fn plain(mut plan: Plan) -> Plan {
-    (plan.workload.lessees, plan.workload.lockers) = (0, 0);
+    (plan.workload.lease_clients, plan.workload.lock_clients) = (0, 0);
     let workload = &mut plan.workload;
-    (workload.impatient, workload.crowd) = (0, 0);
-    (workload.wild, workload.guards) = (0, 0);
+    (workload.retrying_lock_clients, workload.lock_waiters) = (0, 0);
+    (workload.fuzz_clients, workload.auth_clients) = (0, 0);
     plan.workload.keys = plan.workload.keys.min(MANY_KEYS - 1);
     plan
 }
@@ -137,15 +137,15 @@ fn operation(operation: &Operation) -> Option<Value> {
 /// The same history with one read that is wrong: it saw the state before a write that had been
 /// acknowledged when it was called, or it missed a key.
 fn falsify(history: &History, model: &Model, seed: u64) -> Option<History> {
-    let mut chance = Stream::new(seed, "falsify");
+    let mut rng = SimRng::new(seed, "falsify");
     let acknowledged_before = |called: u64| {
         let wrote = history.operations.iter().filter(move |o| o.returned < called);
         wrote.filter_map(|o| match &o.outcome {
-            Outcome::Done(reply) if reply.answer.wrote() => Some(reply.revision),
+            Outcome::Done(reply) if reply.body.wrote() => Some(reply.revision),
             _ => None,
         })
     };
-    let stale = chance.chance(500);
+    let stale = rng.chance(500);
     let mut wrong = Vec::new();
     for (i, o) in history.operations.iter().enumerate() {
         let (Request::Range(range), Outcome::Done(reply)) = (&o.request, &o.outcome) else {
@@ -156,21 +156,21 @@ fn falsify(history: &History, model: &Model, seed: u64) -> Option<History> {
         }
         let reply = if stale {
             let Some(newest) = acknowledged_before(o.called).max() else { continue };
-            Reply { revision: newest - 1, answer: model.range_at(range, newest - 1) }
+            Reply { revision: newest - 1, body: model.range_at(range, newest - 1) }
         } else {
-            match &reply.answer {
-                Answer::Range { kvs, .. } if !kvs.is_empty() => {}
+            match &reply.body {
+                ReplyBody::Range { kvs, .. } if !kvs.is_empty() => {}
                 _ => continue,
             }
-            let answer = Answer::Range { kvs: Vec::new(), count: 0, more: false };
-            Reply { revision: reply.revision, answer }
+            let body = ReplyBody::Range { kvs: Vec::new(), count: 0, more: false };
+            Reply { revision: reply.revision, body }
         };
         wrong.push((i, reply));
     }
     if wrong.is_empty() {
         return None;
     }
-    let (i, reply) = chance.pick(&wrong).clone();
+    let (i, reply) = rng.pick(&wrong).clone();
     let mut falsified = history.clone();
     falsified.operations[i].outcome = Outcome::Done(reply);
     // Later requests can't make the read correct, and would only cost the checker time.

@@ -23,7 +23,7 @@ const PAGES: &str = "target/timelines";
 
 /// The directory for the plans of failures.
 const FAILURES: &str = "target/failures";
-/// The longest time for making a failing plan smaller.
+/// The longest time for shrinking a failing plan.
 const SHRINK_MAX: Duration = Duration::from_secs(120);
 
 /// A plan with its story.
@@ -48,11 +48,15 @@ impl Incident {
         let text = std::fs::read_to_string(&path).map_err(|e| format!("{shown}: {e}"))?;
         let plan = Plan::from_toml(&text).map_err(|e| format!("{shown}: {e}"))?;
         let stem = path.file_stem().map_or("incident".into(), |stem| stem.to_string_lossy());
-        Ok(Incident { name: stem.into_owned(), story: told(&text), plan })
+        Ok(Incident { name: stem.into_owned(), story: parse_story(&text), plan })
     }
 
     /// Returns the story of the run, and writes its page. Also returns the path of the page.
-    pub fn tell(&self, outcome: &Outcome, page: Option<&str>) -> Result<(String, PathBuf), String> {
+    pub fn render(
+        &self,
+        outcome: &Outcome,
+        page: Option<&str>,
+    ) -> Result<(String, PathBuf), String> {
         let Some(mut record) = outcome.record.clone() else {
             let what = outcome.violation.as_ref().map_or(String::new(), ToString::to_string);
             return Err(format!("the run ended with a panic, and nothing of it is left: {what}"));
@@ -71,7 +75,7 @@ impl Incident {
 }
 
 /// Replays every incident of a directory, to check that fixed bugs stay fixed.
-pub fn hold(dir: &Path) -> Result<(), String> {
+pub fn replay_all(dir: &Path) -> Result<(), String> {
     let failed = |error| format!("{}: {error}", dir.display());
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(failed)? {
@@ -95,12 +99,12 @@ pub fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
     let troubles = find_faults(&recordings, &cast);
     let timeline = fold(&merge(&recordings, &cast, &troubles));
     let start = timeline.wall_us.unwrap_or(0);
-    let carry_out = |plan: &Plan| {
+    let execute = |plan: &Plan| {
         let outcome = run::run(plan, true);
         let lost = || format!("seed {} ends with a panic", plan.seed);
         outcome.record.as_ref().map(fold).ok_or_else(lost)
     };
-    let replan = replan(&recordings, &cast, &troubles, (start, &timeline), &carry_out)?;
+    let replan = replan(&recordings, &cast, &troubles, (start, &timeline), &execute)?;
     let names = cast.names[..cast.recorded].join(", ");
     Ok(format!(
         "# From the flight recordings of {names}.\n# The plan begins at {}.\n\
@@ -112,16 +116,16 @@ pub fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
     ))
 }
 
-/// Makes a failing plan smaller. Returns an error if the plan does not fail.
-pub fn make_small(plan: &Plan) -> Result<(Shrunk, Guarantee), String> {
+/// Shrinks a failing plan. Returns an error if the plan does not fail.
+pub fn shrink_failure(plan: &Plan) -> Result<(Shrunk, Guarantee), String> {
     let broken = |plan: &Plan| run::run(plan, false).violation.map(|v| v.guarantee);
     let guarantee = broken(plan).ok_or_else(|| format!("seed {} does not fail", plan.seed))?;
     Ok((shrink(plan, guarantee, SHRINK_MAX, &broken), guarantee))
 }
 
-/// Makes a failing plan smaller, and writes it with its timeline. Returns a text with both paths.
+/// Shrinks a failing plan, and writes it with its timeline. Returns a text with both paths.
 pub fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String, String> {
-    let (shrunk, guarantee) = make_small(plan)?;
+    let (shrunk, guarantee) = shrink_failure(plan)?;
     let small = shrunk.plan;
     let outcome = run::run(&small, true);
     let what = outcome.violation.as_ref().unwrap_or(violation).to_string();
@@ -133,13 +137,13 @@ pub fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String, String
     std::fs::create_dir_all(FAILURES).map_err(failed)?;
     std::fs::write(&path, text).map_err(failed)?;
     let incident = Incident { name, story: Some((title, what)), plan: small };
-    let page = match incident.tell(&outcome, None) {
+    let page = match incident.render(&outcome, None) {
         Ok((_, page)) => format!("  timeline: {}", page.display()),
         Err(why) => format!("  no timeline: {why}"),
     };
     let Plan { actions, workload, options, .. } = &incident.plan;
     Ok(format!(
-        "seed {} made small in {} runs: {} of {} faults, {} of {} operations, {} members\n  \
+        "seed {} shrunk in {} runs: {} of {} faults, {} of {} operations, {} members\n  \
          replay: cargo sim replay {}\n{page}\n",
         plan.seed,
         shrunk.runs,
@@ -168,7 +172,7 @@ fn find(name: &str) -> Option<PathBuf> {
 }
 
 /// The comment that a file begins with: its first sentence, and the rest as one line.
-fn told(text: &str) -> Option<(String, String)> {
+fn parse_story(text: &str) -> Option<(String, String)> {
     let lines: Vec<&str> = text.lines().map_while(|line| line.strip_prefix('#')).collect();
     let whole = lines.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
     let (title, rest) = whole.split_once(". ").unwrap_or((&whole, ""));
@@ -181,8 +185,9 @@ mod tests {
 
     #[test]
     fn the_comment_above_a_plan_is_its_story() {
-        let told = told("# No leader: two\n# of three died. They came back.\n\nseed = 1\n# no\n");
-        let (title, rest) = told.expect("there is a comment");
+        let parse_story =
+            parse_story("# No leader: two\n# of three died. They came back.\n\nseed = 1\n# no\n");
+        let (title, rest) = parse_story.expect("there is a comment");
         assert_eq!(
             (title.as_str(), rest.as_str()),
             ("No leader: two of three died", "They came back.")

@@ -4,13 +4,13 @@
 use sim::histories;
 use sim::incident::{self, Incident};
 use sim::mutants;
-use sim::mutants::bench::Rows;
-use sim::mutants::hunt::hunt;
+use sim::mutants::runner::Rows;
+use sim::mutants::seed_search::until_violation;
 use sim::options::Mode;
 use sim::plan::Plan;
-use sim::raft_ring;
+use sim::raft_fuzz;
 use sim::run;
-use sim::sweep::{Plans, Report, Sweep, story};
+use sim::sweep::{Plans, Report, Sweep, describe};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,7 +21,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "\
 cargo sim run --seeds N [--first S] [--mode M] [--jobs J]   sweep; lists all failing seeds
-              [--counts]                                    and how often each fault and mark came
+              [--counts]                                    and how often each fault and coverage point came
 cargo sim run --seed S [--mode M]                           one seed, with its whole trace
 cargo sim twice --seed S [--mode M]                         the trace must be the same twice
 cargo sim plan --seed S [--mode M]                          print the plan of a seed
@@ -48,7 +48,7 @@ const BLOCK_MINUTES: u64 = 20;
 const SWEEP_MINUTES: u64 = 60 * 24 * 365;
 /// A sweep that its time cut short must still have run this many seeds.
 const SEEDS_MIN: u64 = 1000;
-/// How many failures of a sweep are made small.
+/// How many failures of a sweep are shrunk.
 const SMALL_FAILURES: usize = 1;
 
 fn main() -> ExitCode {
@@ -72,7 +72,7 @@ fn command(arguments: &[String]) -> Result<(), String> {
     match verb.as_str() {
         "run" => match arguments.seed {
             Some(seed) => one(&arguments.plans.draw(seed), arguments.plans),
-            None => sweep(&arguments, arguments.plans, arguments.seeds.unwrap_or(1000))?.judge(),
+            None => sweep(&arguments, arguments.plans, arguments.seeds.unwrap_or(1000))?.check(),
         },
         "everyday" => everyday(&arguments),
         "plan" => {
@@ -103,7 +103,7 @@ fn command(arguments: &[String]) -> Result<(), String> {
             ring(&arguments);
             Ok(())
         }
-        "mutants" => bench(&arguments),
+        "mutants" => runner(&arguments),
         other => Err(format!("there is no command {other:?}\n\n{USAGE}")),
     }
 }
@@ -116,7 +116,7 @@ struct Arguments {
     /// The longest time of a sweep, of `until-failure`, or of one block of seeds for a mutant.
     minutes: Option<u64>,
     plans: Plans,
-    /// Whether a sweep prints how often each fault was drawn and each mark was reached.
+    /// Whether a sweep prints how often each fault was drawn and each coverage point was reached.
     counts: bool,
     /// The mutants are built already.
     built: bool,
@@ -203,7 +203,7 @@ fn plans(name: &str) -> Result<Plans, String> {
 
 fn one(plan: &Plan, plans: Plans) -> Result<(), String> {
     let outcome = run::run(plan, true);
-    print!("{}", story(&outcome, plans));
+    print!("{}", describe(&outcome, plans));
     match outcome.violation {
         Some(violation) => Err(format!("seed {}: {violation}", plan.seed)),
         None => Ok(()),
@@ -217,7 +217,7 @@ fn replay(arguments: &Arguments) -> Result<(), String> {
         None => Incident::read(arguments.file()?)?,
     };
     let outcome = run::run(&incident.plan, true);
-    let (story, page) = incident.tell(&outcome, arguments.page.as_deref())?;
+    let (story, page) = incident.render(&outcome, arguments.page.as_deref())?;
     print!("{story}\ntimeline: {}\n", page.display());
     match outcome.violation {
         Some(violation) => Err(format!("seed {}: {violation}", incident.plan.seed)),
@@ -237,7 +237,7 @@ fn sweep(arguments: &Arguments, plans: Plans, seeds: u64) -> Result<Report, Stri
     for (seed, violation) in report.failures.iter().take(SMALL_FAILURES) {
         print!("{}", incident::keep_failure(&sweep.plans.draw(*seed), violation)?);
     }
-    let runs = report.figures.runs;
+    let runs = report.totals.runs;
     if runs < seeds {
         println!("the time was over after {runs} of {seeds} seeds");
     }
@@ -247,11 +247,11 @@ fn sweep(arguments: &Arguments, plans: Plans, seeds: u64) -> Result<Report, Stri
     Ok(report)
 }
 
-/// Runs seeds until a checker finds a violation. The last line of the output is read by the
-/// mutants' bench.
+/// Runs seeds until a checker finds a violation. The last line of the output is read by the mutant
+/// runner.
 fn until_failure(arguments: &Arguments) {
     let plans = arguments.plans;
-    let found = hunt(arguments.range(), arguments.time(), move |seed| {
+    let found = until_violation(arguments.range(), arguments.time(), move |seed| {
         let violation = run::run(&plans.draw(seed), false).violation?;
         Some((format!("{:?}", violation.guarantee), violation.to_string()))
     });
@@ -262,8 +262,8 @@ fn until_failure(arguments: &Arguments) {
 fn ring(arguments: &Arguments) {
     /// The number of steps with faults in one run.
     const STEPS: usize = 2_000;
-    let found = hunt(arguments.range(), arguments.time(), |seed| {
-        let text = raft_ring::run(seed, STEPS).err()?;
+    let found = until_violation(arguments.range(), arguments.time(), |seed| {
+        let text = raft_fuzz::run(seed, STEPS).err()?;
         let guarantee = text.split(':').next().unwrap_or_default().to_string();
         Some((guarantee, text))
     });
@@ -271,19 +271,19 @@ fn ring(arguments: &Arguments) {
 }
 
 /// Runs the mutants that the arguments name, those without a result yet, or all.
-fn bench(arguments: &Arguments) -> Result<(), String> {
+fn runner(arguments: &Arguments) -> Result<(), String> {
     let root = Path::new(".");
     let (missing, named) = match arguments.files.as_slice() {
-        [word] if word == "page" => return mutants::bench::write_page(root),
-        [word] if word == "build" => return mutants::bench::prepare(root),
+        [word] if word == "page" => return mutants::runner::write_page(root),
+        [word] if word == "build" => return mutants::runner::prepare(root),
         [word, named @ ..] if word == "missing" => (true, named),
         named => (false, named),
     };
     if !arguments.built {
-        mutants::bench::prepare(root)?;
+        mutants::runner::prepare(root)?;
     }
     let rows = Rows { missing, named };
-    mutants::bench::hunt_all(
+    mutants::runner::run_all(
         root,
         &rows,
         arguments.jobs,
@@ -297,21 +297,21 @@ fn everyday(arguments: &Arguments) -> Result<(), String> {
     if let Some(file) = arguments.files.first() {
         hashes(file)?;
     }
-    incident::hold(Path::new("sim/incidents"))?;
+    incident::replay_all(Path::new("sim/incidents"))?;
     for seed in [1, 2] {
         twice(&Plan::draw(seed, None))?;
     }
     let seeds = arguments.seeds.unwrap_or(5000);
     let mut report = sweep(arguments, Plans::Halves, seeds)?;
-    report.judge()?;
+    report.check()?;
     let quorums = sweep(arguments, Plans::Quorums, seeds / 10)?;
-    quorums.judge()?;
+    quorums.check()?;
     report.add(quorums);
-    if report.figures.runs < seeds && report.figures.runs >= SEEDS_MIN {
-        // Too few seeds for the rare marks.
+    if report.totals.runs < seeds && report.totals.runs >= SEEDS_MIN {
+        // Too few seeds for the rare coverage points.
         return Ok(());
     }
-    report.judge_everyday()
+    report.check_coverage()
 }
 
 fn twice(plan: &Plan) -> Result<(), String> {
@@ -366,7 +366,7 @@ fn hashes(file: &str) -> Result<(), String> {
 }
 
 fn shrink_plan(plan: &Plan) -> Result<(), String> {
-    let (shrunk, guarantee) = incident::make_small(plan)?;
+    let (shrunk, guarantee) = incident::shrink_failure(plan)?;
     eprintln!("# {guarantee:?}, after {} runs", shrunk.runs);
     print!("{}", shrunk.plan.to_toml());
     Ok(())

@@ -1,4 +1,4 @@
-//! A sequential model of the key-value service: it gives the answers of a single member without
+//! A sequential model of the key-value service: it gives the responses of a single member without
 //! faults.
 //!
 //! It was written from the API's documentation and not from the server's code, and it is made to be
@@ -199,44 +199,58 @@ impl Request {
     }
 }
 
-/// The answer to a request, without the header.
+/// The response to a request, without the header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Answer {
-    Range { kvs: Vec<KeyValue>, count: i64, more: bool },
-    Put { prev: Option<KeyValue> },
-    Delete { deleted: i64, prevs: Vec<KeyValue> },
-    Txn { succeeded: bool, answers: Vec<Answer> },
+pub enum ReplyBody {
+    Range {
+        kvs: Vec<KeyValue>,
+        count: i64,
+        more: bool,
+    },
+    Put {
+        prev: Option<KeyValue>,
+    },
+    Delete {
+        deleted: i64,
+        prevs: Vec<KeyValue>,
+    },
+    Txn {
+        succeeded: bool,
+        #[serde(rename = "answers")]
+        responses: Vec<ReplyBody>,
+    },
     Compact,
 }
 
-impl Answer {
+impl ReplyBody {
     /// Whether the request created a revision.
     pub fn wrote(&self) -> bool {
         match self {
-            Answer::Range { .. } | Answer::Compact => false,
-            Answer::Put { .. } => true,
-            Answer::Delete { deleted, .. } => *deleted > 0,
-            Answer::Txn { answers, .. } => answers.iter().any(Answer::wrote),
+            ReplyBody::Range { .. } | ReplyBody::Compact => false,
+            ReplyBody::Put { .. } => true,
+            ReplyBody::Delete { deleted, .. } => *deleted > 0,
+            ReplyBody::Txn { responses, .. } => responses.iter().any(ReplyBody::wrote),
         }
     }
 
-    /// Every version of a key that the answer shows.
+    /// Every version of a key that the response shows.
     pub fn each_kv<'a>(&'a self, see: &mut dyn FnMut(&'a KeyValue)) {
         match self {
-            Answer::Range { kvs, .. } => kvs.iter().for_each(see),
-            Answer::Put { prev } => prev.iter().for_each(see),
-            Answer::Delete { prevs, .. } => prevs.iter().for_each(see),
-            Answer::Txn { answers, .. } => answers.iter().for_each(|a| a.each_kv(see)),
-            Answer::Compact => {}
+            ReplyBody::Range { kvs, .. } => kvs.iter().for_each(see),
+            ReplyBody::Put { prev } => prev.iter().for_each(see),
+            ReplyBody::Delete { prevs, .. } => prevs.iter().for_each(see),
+            ReplyBody::Txn { responses, .. } => responses.iter().for_each(|a| a.each_kv(see)),
+            ReplyBody::Compact => {}
         }
     }
 }
 
-/// An answer with the revision of its header.
+/// A response with the revision of its header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Reply {
     pub revision: i64,
-    pub answer: Answer,
+    #[serde(rename = "answer")]
+    pub body: ReplyBody,
 }
 
 /// The store, at every revision from 1 (empty) to the newest.
@@ -268,18 +282,18 @@ impl Model {
         self.versions.get(key).and_then(|versions| version_at(versions, at))
     }
 
-    /// Carries out `request` and returns the answer.
+    /// Carries out `request` and returns the response.
     pub fn apply(&mut self, request: &Request) -> Reply {
         let next = self.revision + 1;
-        let answer = self.carry_out(request, next);
-        if answer.wrote() {
+        let body = self.execute(request, next);
+        if body.wrote() {
             self.revision = next;
         }
-        Reply { revision: self.revision, answer }
+        Reply { revision: self.revision, body }
     }
 
-    /// The answer to a read at revision `at`.
-    pub fn range_at(&self, range: &Range, at: i64) -> Answer {
+    /// The response to a read at revision `at`.
+    pub fn range_at(&self, range: &Range, at: i64) -> ReplyBody {
         let mut kvs: Vec<KeyValue> = Vec::new();
         let mut count = 0;
         for (key, versions) in self.candidates(&range.span) {
@@ -292,7 +306,7 @@ impl Model {
             }
         }
         if range.count_only {
-            return Answer::Range { kvs: Vec::new(), count, more: false };
+            return ReplyBody::Range { kvs: Vec::new(), count, more: false };
         }
         if range.max_create > 0 {
             kvs.retain(|kv| kv.create_revision <= range.max_create);
@@ -311,7 +325,7 @@ impl Model {
         if range.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
-        Answer::Range { kvs, count, more }
+        ReplyBody::Range { kvs, count, more }
     }
 
     /// The changes of `revision` within `span`, in the order in which watchers get them: that of
@@ -386,7 +400,7 @@ impl Model {
         self.versions.range(span.key.clone()..).take(if single { 1 } else { usize::MAX })
     }
 
-    fn carry_out(&mut self, request: &Request, next: i64) -> Answer {
+    fn execute(&mut self, request: &Request, next: i64) -> ReplyBody {
         match request {
             Request::Range(range) => {
                 let at = if range.revision > 0 { range.revision } else { i64::MAX };
@@ -394,17 +408,17 @@ impl Model {
             }
             Request::Put(put) => self.put(put, next),
             Request::Delete(delete) => self.delete(delete, next),
-            Request::Compact { .. } => Answer::Compact,
+            Request::Compact { .. } => ReplyBody::Compact,
             Request::Txn(txn) => {
                 let succeeded = txn.compares.iter().all(|c| self.holds(c));
                 let branch = if succeeded { &txn.success } else { &txn.failure };
-                let answers = branch.iter().map(|r| self.carry_out(r, next)).collect();
-                Answer::Txn { succeeded, answers }
+                let responses = branch.iter().map(|r| self.execute(r, next)).collect();
+                ReplyBody::Txn { succeeded, responses }
             }
         }
     }
 
-    fn put(&mut self, put: &Put, next: i64) -> Answer {
+    fn put(&mut self, put: &Put, next: i64) -> ReplyBody {
         let prev = self.get(&put.key, i64::MAX).cloned();
         let kv = KeyValue {
             key: put.key.clone(),
@@ -415,11 +429,11 @@ impl Model {
             lease: put.lease,
         };
         self.push(&put.key, next, Some(kv));
-        Answer::Put { prev: prev.filter(|_| put.prev_kv) }
+        ReplyBody::Put { prev: prev.filter(|_| put.prev_kv) }
     }
 
-    fn delete(&mut self, delete: &Delete, next: i64) -> Answer {
-        let Answer::Range { kvs, .. } = self.range_at(&Range::of(delete.span.clone()), i64::MAX)
+    fn delete(&mut self, delete: &Delete, next: i64) -> ReplyBody {
+        let ReplyBody::Range { kvs, .. } = self.range_at(&Range::of(delete.span.clone()), i64::MAX)
         else {
             unreachable!("a range answers with a range");
         };
@@ -427,7 +441,7 @@ impl Model {
             self.push(&kv.key, next, None);
         }
         let deleted = kvs.len() as i64;
-        Answer::Delete { deleted, prevs: if delete.prev_kv { kvs } else { Vec::new() } }
+        ReplyBody::Delete { deleted, prevs: if delete.prev_kv { kvs } else { Vec::new() } }
     }
 
     /// Whether a comparison holds. An absent key has version and revisions 0; comparing the value
@@ -465,9 +479,9 @@ mod tests {
         Request::Put(Put { prev_kv: true, ..Put::of(key, value) })
     }
 
-    fn keys(answer: &Answer) -> Vec<String> {
+    fn keys(body: &ReplyBody) -> Vec<String> {
         let mut keys = Vec::new();
-        answer.each_kv(&mut |kv| keys.push(format!("{}={}", kv.key, kv.value)));
+        body.each_kv(&mut |kv| keys.push(format!("{}={}", kv.key, kv.value)));
         keys
     }
 
@@ -476,11 +490,11 @@ mod tests {
         let mut m = Model::default();
         assert_eq!(m.apply(&put("a", "1")).revision, 2);
         let second = m.apply(&put("a", "2"));
-        assert_eq!(keys(&second.answer), ["a=1"]);
+        assert_eq!(keys(&second.body), ["a=1"]);
         let gone = m.apply(&Request::Delete(Delete { span: Span::one("a"), prev_kv: true }));
-        assert_eq!((gone.revision, keys(&gone.answer)), (4, vec!["a=2".to_string()]));
+        assert_eq!((gone.revision, keys(&gone.body)), (4, vec!["a=2".to_string()]));
         let none = m.apply(&Request::Delete(Delete { span: Span::one("a"), prev_kv: true }));
-        assert_eq!((none.revision, none.answer.wrote()), (4, false));
+        assert_eq!((none.revision, none.body.wrote()), (4, false));
         m.apply(&put("a", "3"));
         let kv = m.get("a", 5).expect("written at 5");
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (5, 5, 1));
@@ -502,7 +516,7 @@ mod tests {
         assert_eq!(read(Span { key: "c".into(), end: "\0".into() }), "c=c d=d");
         assert_eq!(read(Span::all()), "a=a b=b c=c d=d");
         let limited = Range { limit: 1, descending: true, ..Range::of(Span::all()) };
-        let Answer::Range { kvs, count, more } = m.range_at(&limited, 4) else { panic!() };
+        let ReplyBody::Range { kvs, count, more } = m.range_at(&limited, 4) else { panic!() };
         assert_eq!((kvs[0].key.as_str(), kvs.len(), count, more), ("c", 1, 3, true));
     }
 
@@ -532,7 +546,7 @@ mod tests {
         let first = Range::first_created(Span::all());
         assert_eq!(keys(&m.range_at(&first, i64::MAX)), ["c=2"]);
         let before = Range { descending: true, max_create: 3, ..first };
-        let Answer::Range { kvs, count, more } = m.range_at(&before, i64::MAX) else { panic!() };
+        let ReplyBody::Range { kvs, count, more } = m.range_at(&before, i64::MAX) else { panic!() };
         assert_eq!((kvs[0].key.as_str(), count, more), ("a", 3, true));
     }
 
@@ -551,10 +565,12 @@ mod tests {
         });
         let reply = m.apply(&txn);
         assert_eq!(reply.revision, 3);
-        let Answer::Txn { succeeded: true, answers } = &reply.answer else { panic!("{reply:?}") };
-        assert_eq!(keys(&answers[2]), ["a=1", "b=x", "c=y"]);
+        let ReplyBody::Txn { succeeded: true, responses } = &reply.body else {
+            panic!("{reply:?}")
+        };
+        assert_eq!(keys(&responses[2]), ["a=1", "b=x", "c=y"]);
         m.apply(&put("a", "2"));
-        let Answer::Txn { succeeded: false, .. } = m.apply(&txn).answer else { panic!() };
+        let ReplyBody::Txn { succeeded: false, .. } = m.apply(&txn).body else { panic!() };
         m.undo_to(2);
         assert_eq!(keys(&m.range_at(&Range::of(Span::all()), i64::MAX)), ["a=1"]);
         let absent = Compare {

@@ -7,7 +7,7 @@
 
 use crate::fault::{Action, Direction, Fault, Shape, Target};
 use crate::options::{Mode, Options};
-use crate::random::Stream;
+use crate::random::SimRng;
 
 /// The parts of a plan that are known before its faults are drawn.
 pub struct Frame<'a> {
@@ -20,7 +20,7 @@ pub struct Frame<'a> {
 /// A class of faults, and the function that draws one of them.
 struct Class {
     name: &'static str,
-    draw: fn(&mut Stream, &Frame) -> Fault,
+    draw: fn(&mut SimRng, &Frame) -> Fault,
     /// The highest number of these faults in a run of ten seconds.
     per_ten_seconds: u64,
 }
@@ -87,7 +87,7 @@ const MEMBERS: [Class; 4] = [
 ];
 
 /// The highest number of members that a plan adds.
-const NEWCOMERS_MAX: usize = 4;
+const ADDED_MEMBERS_MAX: usize = 4;
 
 const CORRUPTION: [Class; 1] = [Class { name: "corrupt", draw: corrupt, per_ten_seconds: 1 }];
 
@@ -154,14 +154,14 @@ pub fn draw(frame: &Frame) -> Vec<Action> {
     if actions.len() < 5 {
         // Nearly all classes are off. A run without faults finds little, so add some power
         // failures.
-        let mut s = Stream::new(frame.seed, "swarm/filler");
+        let mut s = SimRng::new(frame.seed, "swarm/filler");
         for _ in actions.len()..6 {
             actions.push(at_some_time(&mut s, frame, power_cut));
         }
     }
     if frame.mode == Mode::Safety {
-        // Damage hits a minority of the founders. If other members leave, the damaged ones may hold
-        // the last copies. So a plan has either damage or changes of members.
+        // Corruption hits a minority of the initial members. If other members leave, the corrupt
+        // ones may hold the last copies. So a plan has either corruption or changes of members.
         let before = actions.len();
         if !single {
             CORRUPTION.iter().for_each(|class| draw_class(frame, class, &mut actions));
@@ -178,27 +178,27 @@ pub fn draw(frame: &Frame) -> Vec<Action> {
         }
     }
     actions.sort_by_key(|action| action.at_ms);
-    seat_newcomers(frame, &mut actions);
+    assign_slots(frame, &mut actions);
     actions
 }
 
 /// Gives every added member a number of its own, in order. Additions beyond the limit are dropped.
-fn seat_newcomers(frame: &Frame, actions: &mut Vec<Action>) {
+fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
     let mut next = frame.options.members;
     actions.retain_mut(|action| match &mut action.fault {
         Fault::AddMember { seat, .. } | Fault::ReplaceMember { seat, .. } => {
             *seat = next;
             next += 1;
-            next <= frame.options.members + NEWCOMERS_MAX
+            next <= frame.options.members + ADDED_MEMBERS_MAX
         }
         _ => true,
     });
 }
 
-/// Swarm testing: each class is on in half of the runs (damage in fewer), and then its number of
-/// faults is drawn.
+/// Swarm testing: each class is on in half of the runs (corruption in fewer), and then its number
+/// of faults is drawn.
 fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
-    let mut s = Stream::new(frame.seed, &format!("nemesis/{}", class.name));
+    let mut s = SimRng::new(frame.seed, &format!("nemesis/{}", class.name));
     let on = match class.name {
         "bit-rot" | "run-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
         "checkpoint-rot" | "released-rot" | "misdirected-write" | "corrupt" => 150,
@@ -214,13 +214,13 @@ fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
     }
 }
 
-fn at_some_time(s: &mut Stream, frame: &Frame, fault: fn(&mut Stream, &Frame) -> Fault) -> Action {
+fn at_some_time(s: &mut SimRng, frame: &Frame, fault: fn(&mut SimRng, &Frame) -> Fault) -> Action {
     // No fault comes before the first election, so that there is a leader to disturb.
     let first = (frame.options.election_ms * 2).min(frame.duration_ms / 3);
     Action { at_ms: s.between(first, frame.duration_ms - 1), fault: fault(s, frame) }
 }
 
-fn target(s: &mut Stream, frame: &Frame) -> Target {
+fn target(s: &mut SimRng, frame: &Frame) -> Target {
     match s.weighted(&[40, 8, 6, 6, 40]) {
         0 => Target::Leader,
         1 => Target::OldLeader,
@@ -232,7 +232,7 @@ fn target(s: &mut Stream, frame: &Frame) -> Target {
 
 /// Draws a duration, from one heartbeat interval to several election timeouts. It is shorter in
 /// lite runs, so that time is left for what comes after the fault.
-fn span(s: &mut Stream, frame: &Frame) -> u64 {
+fn span(s: &mut SimRng, frame: &Frame) -> u64 {
     let longest = match frame.mode {
         Mode::Lite => frame.duration_ms / 5,
         Mode::Safety | Mode::Liveness | Mode::PartialCut | Mode::SlowDisk => u64::MAX,
@@ -240,12 +240,12 @@ fn span(s: &mut Stream, frame: &Frame) -> u64 {
     s.log_between(frame.options.heartbeat_ms, longest.min(frame.options.election_ms * 6))
 }
 
-fn isolate(s: &mut Stream, frame: &Frame) -> Fault {
+fn isolate(s: &mut SimRng, frame: &Frame) -> Fault {
     let direction = *s.pick(&[Direction::Both, Direction::Both, Direction::In, Direction::Out]);
     Fault::Isolate { target: target(s, frame), direction, for_ms: span(s, frame) }
 }
 
-fn cut_links(s: &mut Stream, frame: &Frame) -> Fault {
+fn cut_links(s: &mut SimRng, frame: &Frame) -> Fault {
     let n = frame.options.members;
     let mut order: Vec<usize> = (0..n).collect();
     s.shuffle(&mut order);
@@ -271,37 +271,37 @@ fn cut_links(s: &mut Stream, frame: &Frame) -> Fault {
     Fault::CutLinks { shape, links, for_ms: span(s, frame) }
 }
 
-fn flap(s: &mut Stream, frame: &Frame) -> Fault {
+fn flap(s: &mut SimRng, frame: &Frame) -> Fault {
     let period_ms = s.log_between(frame.options.heartbeat_ms, frame.options.election_ms * 2);
     Fault::Flap { target: target(s, frame), period_ms, times: s.between(2, 8) }
 }
 
-fn delay(s: &mut Stream, frame: &Frame) -> Fault {
+fn delay(s: &mut SimRng, frame: &Frame) -> Fault {
     let from_ms = s.log_between(1, frame.options.heartbeat_ms);
     Fault::Delay { from_ms, to_ms: from_ms + s.log_between(1, 200), for_ms: span(s, frame) }
 }
 
-fn loss(s: &mut Stream, frame: &Frame) -> Fault {
+fn loss(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Loss { per_mille: s.log_between(5, 300), for_ms: span(s, frame) }
 }
 
-fn cut_clients(s: &mut Stream, frame: &Frame) -> Fault {
+fn cut_clients(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::CutClients { target: target(s, frame), for_ms: span(s, frame) }
 }
 
-fn reset_connections(s: &mut Stream, frame: &Frame) -> Fault {
+fn reset_connections(s: &mut SimRng, frame: &Frame) -> Fault {
     let period_ms = s.log_between(frame.options.heartbeat_ms / 2, frame.options.election_ms);
     Fault::ResetConnections { target: target(s, frame), times: s.between(1, 6), period_ms }
 }
 
-fn strand(s: &mut Stream, frame: &Frame) -> Fault {
+fn strand(s: &mut SimRng, frame: &Frame) -> Fault {
     let target = if s.chance(700) { Target::Leader } else { target(s, frame) };
     let election_ms = frame.options.election_ms;
     let per_mille = *s.pick(&[250, 500, 800, 1000]);
     Fault::Strand { target, per_mille, for_ms: s.between(election_ms * 2, election_ms * 6) }
 }
 
-fn late_answers(s: &mut Stream, frame: &Frame) -> Fault {
+fn late_answers(s: &mut SimRng, frame: &Frame) -> Fault {
     let (heartbeat_ms, election_ms) = (frame.options.heartbeat_ms, frame.options.election_ms);
     Fault::LateAnswers {
         target: Target::Leader,
@@ -313,16 +313,16 @@ fn late_answers(s: &mut Stream, frame: &Frame) -> Fault {
 }
 
 /// This lasts for less than an election timeout: after that the leader accepts proposals again.
-fn deaf_handover(s: &mut Stream, frame: &Frame) -> Fault {
+fn deaf_handover(s: &mut SimRng, frame: &Frame) -> Fault {
     let election_ms = frame.options.election_ms;
     Fault::DeafHandover { deaf_ms: s.between(election_ms / 8, election_ms * 4 / 10) }
 }
 
-fn break_install(s: &mut Stream, _: &Frame) -> Fault {
+fn break_install(s: &mut SimRng, _: &Frame) -> Fault {
     Fault::BreakInstall { pieces: s.log_between(1, 30), times: s.between(1, 3) }
 }
 
-fn stall_install(s: &mut Stream, frame: &Frame) -> Fault {
+fn stall_install(s: &mut SimRng, frame: &Frame) -> Fault {
     let (pieces, times) = (s.log_between(1, 30), s.between(1, 3));
     let for_ms = s.log_between(frame.options.election_ms, frame.options.election_ms * 40);
     Fault::StallInstall { pieces, times, for_ms }
@@ -330,7 +330,7 @@ fn stall_install(s: &mut Stream, frame: &Frame) -> Fault {
 
 /// Delays one link between the leader and another member. Mostly this is too short for the members
 /// to notice that a stream is silent, and often it is long enough for a request to be repeated.
-fn lag(s: &mut Stream, frame: &Frame) -> Fault {
+fn lag(s: &mut SimRng, frame: &Frame) -> Fault {
     let other = Target::Member(s.below(frame.options.members as u64) as usize);
     let for_ms = if s.chance(500) {
         s.log_between(frame.options.heartbeat_ms * 2, frame.options.election_ms * 2)
@@ -343,85 +343,85 @@ fn lag(s: &mut Stream, frame: &Frame) -> Fault {
     }
 }
 
-fn kill(s: &mut Stream, frame: &Frame) -> Fault {
+fn kill(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Kill { target: target(s, frame), down_ms: span(s, frame) }
 }
 
-fn power_cut(s: &mut Stream, frame: &Frame) -> Fault {
+fn power_cut(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::PowerCut { target: target(s, frame), down_ms: span(s, frame) }
 }
 
-fn power_cut_all(s: &mut Stream, frame: &Frame) -> Fault {
+fn power_cut_all(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::PowerCutAll { down_ms: span(s, frame) }
 }
 
-fn pause(s: &mut Stream, frame: &Frame) -> Fault {
+fn pause(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Pause { target: target(s, frame), for_ms: span(s, frame) }
 }
 
 /// A request may wait for five seconds and two election timeouts.
-fn freeze(s: &mut Stream, frame: &Frame) -> Fault {
+fn freeze(s: &mut SimRng, frame: &Frame) -> Fault {
     let for_ms = 5_000 + 2 * frame.options.election_ms + s.below(1_500);
     Fault::Freeze { target: target(s, frame), for_ms }
 }
 
-fn rollback(s: &mut Stream, frame: &Frame) -> Fault {
+fn rollback(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Rollback { target: target(s, frame) }
 }
 
-fn rolling_restart(s: &mut Stream, frame: &Frame) -> Fault {
+fn rolling_restart(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::RollingRestart { gap_ms: span(s, frame), power_cut: s.chance(500) }
 }
 
-fn crash_at(s: &mut Stream, frame: &Frame) -> Fault {
+fn crash_at(s: &mut SimRng, frame: &Frame) -> Fault {
     let target = target(s, frame);
     Fault::CrashAtDiskOperation { target, nth: s.log_between(1, 60), down_ms: span(s, frame) }
 }
 
-fn crash_in_install(s: &mut Stream, frame: &Frame) -> Fault {
+fn crash_in_install(s: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = s.between(frame.duration_ms / 10, frame.duration_ms / 2);
     let (target, nth) = (target(s, frame), s.below(3));
     Fault::CrashInInstall { target, nth, within_ms, down_ms: span(s, frame) }
 }
 
-fn crash_after_truncation(s: &mut Stream, frame: &Frame) -> Fault {
+fn crash_after_truncation(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::CrashAfterTruncation { nth: s.below(12), down_ms: span(s, frame) }
 }
 
-fn crash_next_leader(s: &mut Stream, frame: &Frame) -> Fault {
+fn crash_next_leader(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::CrashNextLeader { after_ms: s.below(60), down_ms: span(s, frame) }
 }
 
-fn fsync_stall(s: &mut Stream, frame: &Frame) -> Fault {
+fn fsync_stall(s: &mut SimRng, frame: &Frame) -> Fault {
     let target = if s.chance(500) { Target::Leader } else { target(s, frame) };
     Fault::FsyncStall { target, for_ms: s.log_between(frame.options.heartbeat_ms, 6_000) }
 }
 
-fn fsync_slow(s: &mut Stream, frame: &Frame) -> Fault {
+fn fsync_slow(s: &mut SimRng, frame: &Frame) -> Fault {
     let from_ms = s.log_between(1, 100);
     let to_ms = from_ms + s.log_between(1, 400);
     Fault::FsyncSlow { target: target(s, frame), from_ms, to_ms, for_ms: span(s, frame) * 2 }
 }
 
-fn read_stall(s: &mut Stream, frame: &Frame) -> Fault {
+fn read_stall(s: &mut SimRng, frame: &Frame) -> Fault {
     let target = if s.chance(500) { Target::Leader } else { target(s, frame) };
     Fault::ReadStall { target, for_ms: s.log_between(frame.options.heartbeat_ms, 6_000) }
 }
 
-fn write_error(s: &mut Stream, frame: &Frame) -> Fault {
+fn write_error(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::WriteError { target: target(s, frame), down_ms: span(s, frame) }
 }
 
-fn fsync_error(s: &mut Stream, frame: &Frame) -> Fault {
+fn fsync_error(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::FsyncError { target: target(s, frame), down_ms: span(s, frame) }
 }
 
-fn lost_sync(s: &mut Stream, frame: &Frame) -> Fault {
+fn lost_sync(s: &mut SimRng, frame: &Frame) -> Fault {
     let worked_ms = s.log_between(1, frame.options.election_ms * 2);
     Fault::LostSync { target: target(s, frame), worked_ms, down_ms: span(s, frame) }
 }
 
-fn no_space(s: &mut Stream, frame: &Frame) -> Fault {
+fn no_space(s: &mut SimRng, frame: &Frame) -> Fault {
     let (target, for_ms) = (target(s, frame), span(s, frame));
     // The log can still use its preallocated segment, and then its reserve.
     let segments = frame.options.wal_segment_bytes * 4;
@@ -429,98 +429,98 @@ fn no_space(s: &mut Stream, frame: &Frame) -> Fault {
     Fault::NoSpace { target, slack_bytes, for_ms }
 }
 
-fn bit_rot(s: &mut Stream, frame: &Frame) -> Fault {
+fn bit_rot(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::BitRot { target: of_the_minority(s, frame), down_ms: span(s, frame) }
 }
 
-fn run_rot(s: &mut Stream, frame: &Frame) -> Fault {
+fn run_rot(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::RunRot { target: of_the_minority(s, frame) }
 }
 
-fn value_rot(s: &mut Stream, frame: &Frame) -> Fault {
+fn value_rot(s: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = s.between(frame.duration_ms / 10, frame.duration_ms / 2);
     Fault::ValueRot { target: of_the_minority(s, frame), within_ms }
 }
 
-fn install_rot(s: &mut Stream, frame: &Frame) -> Fault {
+fn install_rot(s: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = s.between(frame.duration_ms / 10, frame.duration_ms / 2);
     let down_ms = s.chance(700).then(|| span(s, frame));
     Fault::InstallRot { target: of_the_minority(s, frame), within_ms, down_ms }
 }
 
-fn offer_rot(s: &mut Stream, frame: &Frame) -> Fault {
+fn offer_rot(s: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = s.between(frame.duration_ms / 4, frame.duration_ms);
     Fault::OfferRot { target: of_the_minority(s, frame), within_ms }
 }
 
-fn checkpoint_rot(s: &mut Stream, frame: &Frame) -> Fault {
+fn checkpoint_rot(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::CheckpointRot { target: of_the_minority(s, frame), down_ms: span(s, frame) }
 }
 
-fn released_rot(s: &mut Stream, frame: &Frame) -> Fault {
+fn released_rot(s: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = s.between(frame.duration_ms / 20, frame.duration_ms / 4);
     Fault::ReleasedRot { target: of_the_minority(s, frame), within_ms, down_ms: span(s, frame) }
 }
 
-fn misdirected_write(s: &mut Stream, frame: &Frame) -> Fault {
+fn misdirected_write(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::MisdirectedWrite { target: of_the_minority(s, frame), down_ms: span(s, frame) }
 }
 
-/// Picks a member of a fixed minority. Damage to a third member of five could destroy the last
+/// Picks a member of a fixed minority. Corruption of a third member of five could destroy the last
 /// intact copy.
-fn of_the_minority(s: &mut Stream, frame: &Frame) -> Target {
+fn of_the_minority(s: &mut SimRng, frame: &Frame) -> Target {
     let minority = (frame.options.members as u64 - 1) / 2;
-    let first = Stream::new(frame.seed, "nemesis/rotten").below(frame.options.members as u64);
+    let first = SimRng::new(frame.seed, "nemesis/rotten").below(frame.options.members as u64);
     let member = (first + s.below(minority)) % frame.options.members as u64;
     Target::Member(member as usize)
 }
 
-fn corrupt(s: &mut Stream, frame: &Frame) -> Fault {
+fn corrupt(s: &mut SimRng, frame: &Frame) -> Fault {
     let nth = s.below(1_000) as usize;
     let (target, shows) = (of_the_minority(s, frame), s.chance(300));
-    let unwritten = Stream::new(frame.seed, &format!("nemesis/corrupt {nth}")).chance(500);
+    let unwritten = SimRng::new(frame.seed, &format!("nemesis/corrupt {nth}")).chance(500);
     Fault::Corrupt { target, nth, shows: shows && !unwritten, unwritten }
 }
 
-fn clock_rate(s: &mut Stream, frame: &Frame) -> Fault {
+fn clock_rate(s: &mut SimRng, frame: &Frame) -> Fault {
     let per_mille = *s.pick(&[500, 800, 950, 1050, 1250, 2000]);
     Fault::ClockRate { target: target(s, frame), per_mille, for_ms: span(s, frame) * 2 }
 }
 
-fn wall_jump(s: &mut Stream, frame: &Frame) -> Fault {
+fn wall_jump(s: &mut SimRng, frame: &Frame) -> Fault {
     let by_ms = s.log_between(100, 7_200_000) as i64;
     Fault::WallJump { target: target(s, frame), by_ms: if s.chance(500) { by_ms } else { -by_ms } }
 }
 
-fn transfer(s: &mut Stream, frame: &Frame) -> Fault {
+fn transfer(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::TransferLeader { to: target(s, frame) }
 }
 
-fn burst(s: &mut Stream, frame: &Frame) -> Fault {
+fn burst(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Burst { target: target(s, frame), requests: s.log_between(50, 400) }
 }
 
-fn add_member(s: &mut Stream, _: &Frame) -> Fault {
+fn add_member(s: &mut SimRng, _: &Frame) -> Fault {
     Fault::AddMember { seat: 0, learner: s.chance(500), promote: s.chance(800) }
 }
 
-fn update_member(s: &mut Stream, frame: &Frame) -> Fault {
+fn update_member(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::UpdateMember { target: target(s, frame) }
 }
 
-fn remove_member(s: &mut Stream, frame: &Frame) -> Fault {
+fn remove_member(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::RemoveMember { target: target(s, frame) }
 }
 
-fn replace_member(s: &mut Stream, frame: &Frame) -> Fault {
+fn replace_member(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::ReplaceMember { target: target(s, frame), seat: 0 }
 }
 
 /// One disk at a time is slow or stalls, mostly the leader's, with a pause in between. Leadership
 /// may change once for each, and the other members go on.
 fn slow_disk(frame: &Frame) -> Vec<Action> {
-    let mut s = Stream::new(frame.seed, "nemesis/slow-disk");
-    let mut reads = Stream::new(frame.seed, "nemesis/slow-disk/reads");
+    let mut s = SimRng::new(frame.seed, "nemesis/slow-disk");
+    let mut reads = SimRng::new(frame.seed, "nemesis/slow-disk/reads");
     let mut actions = Vec::new();
     let mut at_ms = frame.options.election_ms * 4;
     while at_ms < frame.duration_ms {
@@ -548,7 +548,7 @@ fn slow_disk(frame: &Frame) -> Vec<Action> {
 fn partial_cut(frame: &Frame) -> Vec<Action> {
     let n = frame.options.members;
     let quorum = n / 2 + 1;
-    let mut s = Stream::new(frame.seed, "nemesis/partial-cut");
+    let mut s = SimRng::new(frame.seed, "nemesis/partial-cut");
     let mut order: Vec<usize> = (0..n).collect();
     s.shuffle(&mut order);
     let (core, others) = order.split_at(quorum);
@@ -596,7 +596,7 @@ fn partial_cut(frame: &Frame) -> Vec<Action> {
 
 /// Cuts all links between one member and the quorum, again and again.
 fn flapping_both_ways(
-    s: &mut Stream,
+    s: &mut SimRng,
     frame: &Frame,
     outside: usize,
     core: &[usize],

@@ -7,14 +7,14 @@ pub fn run(plan: &Plan, _keep_trace: bool) -> Outcome {
     panic!("seed {} needs the simulated build: run it with `cargo sim`", plan.seed);
 }
 
-pub mod lab {
-    use crate::stage::Stage;
+pub mod scenario {
+    use crate::backend::Backend;
     use std::sync::Arc;
 
     pub fn run<T, F: Future<Output = T>>(
         _seed: u64,
         _members: usize,
-        _scenario: impl FnOnce(Arc<dyn Stage>) -> F,
+        _scenario: impl FnOnce(Arc<dyn Backend>) -> F,
     ) -> T {
         panic!("this is not the simulated build: use `cargo simulated PACKAGE`");
     }

@@ -1,7 +1,7 @@
 //! The options of a simulated cluster and the workload of its clients. They are drawn from a seed,
 //! printed with every plan, and can be edited.
 
-use crate::random::Stream;
+use crate::random::SimRng;
 use detcd_server::member::checkpointing::CheckpointOptions;
 use detcd_server::member::shared::Limits;
 use detcd_state::lease::CHECKPOINT_INTERVAL;
@@ -13,7 +13,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
-    /// Any faults, with any number of members down. No answer may ever be wrong.
+    /// Any faults, with any number of members down. No response may ever be wrong.
     Safety,
     /// At the end only a quorum is healed, and all other faults stay. The quorum must work.
     Liveness,
@@ -45,9 +45,9 @@ impl Mode {
 
     /// Draws the mode of a seed, if the caller did not choose one.
     pub fn draw(seed: u64) -> Mode {
-        let mut stream = Stream::new(seed, "mode");
+        let mut rng = SimRng::new(seed, "mode");
         // Most seeds are lite ones, because they are fast.
-        Mode::ALL[stream.weighted(&[340, 120, 60, 80, 400])]
+        Mode::ALL[rng.weighted(&[340, 120, 60, 80, 400])]
     }
 }
 
@@ -77,13 +77,13 @@ pub struct Options {
     #[serde(default)]
     pub cold_reads_per_mille: u64,
     /// The number of revisions that may wait in a watch stream.
-    #[serde(default = "usual_watch_queue")]
+    #[serde(default = "default_watch_queue")]
     pub watch_queue: usize,
     /// The number of changes that lagging watchers get in one step.
-    #[serde(default = "usual_catch_up_changes")]
+    #[serde(default = "default_catch_up_changes")]
     pub catch_up_changes: usize,
     /// The number of keys that are read or changed while the state is locked once.
-    #[serde(default = "usual_apply_step_keys")]
+    #[serde(default = "default_apply_step_keys")]
     pub apply_step_keys: usize,
     /// The time that a member needs to look at one record of its state, in nanoseconds. The release
     /// build needs about 100 ns. But a run has few records, so one may stand for a hundred.
@@ -97,7 +97,7 @@ pub struct Options {
     #[serde(default)]
     pub old_members: usize,
     /// The number of requests of one member that may wait for their outcome at once.
-    #[serde(default = "usual_pending_max")]
+    #[serde(default = "default_pending_max")]
     pub pending_max: usize,
     #[serde(default)]
     pub backups: Backups,
@@ -110,7 +110,7 @@ pub struct Options {
     #[serde(default)]
     pub auto_compaction_ms: u64,
     /// How often a leader saves the remaining time of long leases.
-    #[serde(default = "usual_lease_checkpoints")]
+    #[serde(default = "default_lease_checkpoints")]
     pub lease_checkpoint_ms: u64,
 }
 
@@ -137,7 +137,7 @@ impl Default for Backups {
 impl Backups {
     /// Draws small chunks, because the state of a run is small.
     fn draw(seed: u64) -> Backups {
-        let mut s = Stream::new(seed, "options/backups");
+        let mut s = SimRng::new(seed, "options/backups");
         Backups {
             chunk_records: s.log_between(1, 128) as usize,
             piece_bytes: s.log_between(512, 32 << 10) as usize,
@@ -161,9 +161,9 @@ pub struct Checkpoints {
     /// The size of one piece when a checkpoint is sent to another member.
     pub piece_bytes: usize,
     /// The speed of the scrub, and the shortest time from the start of one scrub to the next.
-    #[serde(default = "usual_scrub_bytes")]
+    #[serde(default = "default_scrub_bytes")]
     pub scrub_bytes_per_second: u64,
-    #[serde(default = "usual_scrub_interval")]
+    #[serde(default = "default_scrub_interval")]
     pub scrub_interval_ms: u64,
 }
 
@@ -177,16 +177,16 @@ impl Default for Checkpoints {
             keep_bytes: shipped.keep_bytes,
             resident_bytes: shipped.resident_bytes,
             piece_bytes: shipped.piece_bytes,
-            scrub_bytes_per_second: usual_scrub_bytes(),
-            scrub_interval_ms: usual_scrub_interval(),
+            scrub_bytes_per_second: default_scrub_bytes(),
+            scrub_interval_ms: default_scrub_interval(),
         }
     }
 }
 
 impl Checkpoints {
     fn draw(seed: u64) -> Checkpoints {
-        let mut s = Stream::new(seed, "options/checkpoints");
-        let mut scrub = Stream::new(seed, "options/scrub");
+        let mut s = SimRng::new(seed, "options/checkpoints");
+        let mut scrub = SimRng::new(seed, "options/scrub");
         Checkpoints {
             log_bytes: s.log_between(1 << 10, 64 << 20),
             keep_entries: s.log_between(1, 10_000) - 1,
@@ -199,31 +199,31 @@ impl Checkpoints {
     }
 }
 
-fn usual_scrub_bytes() -> u64 {
+fn default_scrub_bytes() -> u64 {
     CheckpointOptions::default().scrub_bytes_per_second
 }
 
-fn usual_scrub_interval() -> u64 {
+fn default_scrub_interval() -> u64 {
     CheckpointOptions::default().scrub_interval.as_millis() as u64
 }
 
-fn usual_watch_queue() -> usize {
+fn default_watch_queue() -> usize {
     1_024
 }
 
-fn usual_catch_up_changes() -> usize {
+fn default_catch_up_changes() -> usize {
     Limits::default().catch_up_changes
 }
 
-fn usual_apply_step_keys() -> usize {
+fn default_apply_step_keys() -> usize {
     Limits::default().apply_step_keys
 }
 
-fn usual_lease_checkpoints() -> u64 {
+fn default_lease_checkpoints() -> u64 {
     CHECKPOINT_INTERVAL.as_millis() as u64
 }
 
-fn usual_pending_max() -> usize {
+fn default_pending_max() -> usize {
     Limits::default().max_pending_requests
 }
 
@@ -243,26 +243,26 @@ pub struct Workload {
     pub watchers: u64,
     /// Clients that hold leases.
     #[serde(default)]
-    pub lessees: u64,
+    pub lease_clients: u64,
     /// Clients that use locks and elections.
     #[serde(default)]
-    pub lockers: u64,
+    pub lock_clients: u64,
     /// Clients that use locks and elections, but stop waiting and ask again.
     #[serde(default)]
-    pub impatient: u64,
+    pub retrying_lock_clients: u64,
     /// Clients that ask for the lock all at once and leave together.
     #[serde(default)]
-    pub crowd: u64,
+    pub lock_waiters: u64,
     /// Clients that take backups, one after the other.
     #[serde(default)]
     pub backups: u64,
-    /// Clients that send odd requests. If there are any, only ordinary clients run beside them.
+    /// Clients that send fuzzed requests. If there are any, only ordinary clients run beside them.
     #[serde(default)]
-    pub wild: u64,
+    pub fuzz_clients: u64,
     /// Users whose permission comes and goes. If there are any, the ordinary clients are refused
     /// most of the time, and no others run beside them.
     #[serde(default)]
-    pub guards: u64,
+    pub auth_clients: u64,
     /// The relative frequency of each kind of request.
     pub weights: Weights,
 }
@@ -294,7 +294,7 @@ impl Options {
             keep_entries: drawn.keep_entries,
             keep_bytes: drawn.keep_bytes,
             resident_bytes: drawn.resident_bytes,
-            // The values of the simulator are short, and every run should have an outline.
+            // The values of the simulator are short, and every data file should have a hint file.
             hint_file_bytes: 0,
             piece_bytes: drawn.piece_bytes,
             scrub_bytes_per_second: drawn.scrub_bytes_per_second,
@@ -316,23 +316,23 @@ impl Options {
             latency_us: (200, 2_000),
             fsync_us: (100, 3_000),
             cold_reads_per_mille: 0,
-            watch_queue: usual_watch_queue(),
-            catch_up_changes: usual_catch_up_changes(),
-            apply_step_keys: usual_apply_step_keys(),
+            watch_queue: default_watch_queue(),
+            catch_up_changes: default_catch_up_changes(),
+            apply_step_keys: default_apply_step_keys(),
             record_ns: 0,
             interruptions_per_mille: 0,
             old_members: 0,
-            pending_max: usual_pending_max(),
+            pending_max: default_pending_max(),
             backups: Backups::default(),
             clock_rates: Vec::new(),
             quotas: Vec::new(),
             auto_compaction_ms: 0,
-            lease_checkpoint_ms: usual_lease_checkpoints(),
+            lease_checkpoint_ms: default_lease_checkpoints(),
         }
     }
 
     pub fn draw(seed: u64, mode: Mode) -> Options {
-        let mut s = Stream::new(seed, "options");
+        let mut s = SimRng::new(seed, "options");
         let members = match mode {
             Mode::Lite => 3,
             Mode::Safety => [1, 3, 5][s.weighted(&[1, 4, 5])],
@@ -351,11 +351,11 @@ impl Options {
         let skewed = s.chance(500);
         let clock_rates =
             (0..members).map(|_| if skewed { s.between(900, 1100) } else { 1000 }).collect();
-        let watch_queue = Stream::new(seed, "options/watch").log_between(1, 1_024) as usize;
+        let watch_queue = SimRng::new(seed, "options/watch").log_between(1, 1_024) as usize;
         Options {
             watch_queue,
-            catch_up_changes: Stream::new(seed, "options/catch-up").log_between(1, 1_000) as usize,
-            apply_step_keys: Stream::new(seed, "options/apply-step").log_between(1, 4_096) as usize,
+            catch_up_changes: SimRng::new(seed, "options/catch-up").log_between(1, 1_000) as usize,
+            apply_step_keys: SimRng::new(seed, "options/apply-step").log_between(1, 4_096) as usize,
             record_ns: draw_record_ns(seed),
             interruptions_per_mille: draw_interruptions(seed),
             old_members: draw_old_members(seed, mode),
@@ -364,8 +364,8 @@ impl Options {
             heartbeat_ms,
             election_ms,
             wal_segment_bytes,
-            wal_elsewhere: Stream::new(seed, "options/wal-dir").chance(250),
-            kubeadm: Stream::new(seed, "options/kubeadm").chance(300),
+            wal_elsewhere: SimRng::new(seed, "options/wal-dir").chance(250),
+            kubeadm: SimRng::new(seed, "options/kubeadm").chance(300),
             checkpoint_entries,
             checkpoints: Checkpoints::draw(seed),
             backups: Backups::draw(seed),
@@ -381,98 +381,102 @@ impl Options {
 }
 
 /// In some runs the members have quotas, and in half of these runs the quotas differ. The smallest
-/// quota has room for the tombstones of all keys, so deletes can help.
+/// quota has space for the tombstones of all keys, so deletes can help.
 fn draw_quotas(seed: u64, members: usize) -> Vec<i64> {
-    let mut s = Stream::new(seed, "options/quotas");
+    let mut s = SimRng::new(seed, "options/quotas");
     if !s.chance(250) {
         return Vec::new();
     }
     let mut draw = || s.log_between(16 << 10, 200 << 10) as i64;
     let first = draw();
-    let different = Stream::new(seed, "options/quotas differ").chance(500);
+    let different = SimRng::new(seed, "options/quotas differ").chance(500);
     (0..members).map(|_| if different { draw() } else { first }).collect()
 }
 
-/// In some runs a segment has room for a few batches only. So logs are released often, and down to
+/// In some runs a segment has space for a few batches only. So logs are released often, and down to
 /// their last batches.
 fn draw_small_segments(seed: u64) -> Option<u64> {
-    let mut s = Stream::new(seed, "options/small-segments");
+    let mut s = SimRng::new(seed, "options/small-segments");
     s.chance(150).then(|| s.log_between(1 << 10, 4 << 10))
 }
 
 /// In half of the runs memory is short, so some reads need the disk.
 fn draw_cold_reads(seed: u64) -> u64 {
-    let mut s = Stream::new(seed, "options/cold-reads");
+    let mut s = SimRng::new(seed, "options/cold-reads");
     if s.chance(500) { s.log_between(10, 1_000) } else { 0 }
 }
 
 /// In half of the runs work in memory takes time.
 fn draw_record_ns(seed: u64) -> u64 {
-    let mut s = Stream::new(seed, "options/record-ns");
+    let mut s = SimRng::new(seed, "options/record-ns");
     if s.chance(500) { s.log_between(100, 10_000) } else { 0 }
 }
 
 /// In half of the runs calls are interrupted between their steps.
 fn draw_interruptions(seed: u64) -> u64 {
-    let mut s = Stream::new(seed, "options/interruptions");
+    let mut s = SimRng::new(seed, "options/interruptions");
     if s.chance(500) { s.log_between(10, 1_000) } else { 0 }
 }
 
 /// In some runs a member takes few requests at once, so that a burst is too much for it.
 fn draw_pending_max(seed: u64, mode: Mode) -> usize {
-    let mut s = Stream::new(seed, "options/pending-max");
+    let mut s = SimRng::new(seed, "options/pending-max");
     let has_bursts = matches!(mode, Mode::Safety | Mode::Liveness);
-    if has_bursts && s.chance(500) { s.log_between(16, 100) as usize } else { usual_pending_max() }
+    if has_bursts && s.chance(500) {
+        s.log_between(16, 100) as usize
+    } else {
+        default_pending_max()
+    }
 }
 
 fn draw_auto_compaction(seed: u64) -> u64 {
-    let mut s = Stream::new(seed, "options/auto-compaction");
+    let mut s = SimRng::new(seed, "options/auto-compaction");
     if s.chance(250) { s.log_between(500, 8_000) } else { 0 }
 }
 
 /// In most runs a lease lives longer than the time between two of its checkpoints.
 fn draw_lease_checkpoints(seed: u64) -> u64 {
-    let mut s = Stream::new(seed, "options/lease-checkpoints");
-    if s.chance(700) { s.log_between(100, 2_000) } else { usual_lease_checkpoints() }
+    let mut s = SimRng::new(seed, "options/lease-checkpoints");
+    if s.chance(700) { s.log_between(100, 2_000) } else { default_lease_checkpoints() }
 }
 
-/// In a few runs some clients send odd requests.
-fn draw_wild(seed: u64, mode: Mode) -> u64 {
-    let mut s = Stream::new(seed, "workload/wild");
+/// In a few runs some clients send fuzzed requests.
+fn draw_fuzz_clients(seed: u64, mode: Mode) -> u64 {
+    let mut s = SimRng::new(seed, "workload/wild");
     let is_free = matches!(mode, Mode::Safety | Mode::Lite) && draw_quotas(seed, 1).is_empty();
     if s.chance(100) && is_free { s.between(1, 4) } else { 0 }
 }
 
 /// In a few lite runs the members check permissions.
-fn draw_guards(seed: u64, mode: Mode) -> u64 {
-    let mut s = Stream::new(seed, "workload/guards");
-    let is_free = mode == Mode::Lite && draw_wild(seed, mode) == 0;
+fn draw_auth_clients(seed: u64, mode: Mode) -> u64 {
+    let mut s = SimRng::new(seed, "workload/guards");
+    let is_free = mode == Mode::Lite && draw_fuzz_clients(seed, mode) == 0;
     if s.chance(40) && is_free && draw_quotas(seed, 1).is_empty() { s.between(1, 3) } else { 0 }
 }
 
 /// In some of these runs not all members know users from the beginning.
 fn draw_old_members(seed: u64, mode: Mode) -> usize {
-    let mut s = Stream::new(seed, "options/old-members");
-    if draw_guards(seed, mode) > 0 && s.chance(300) { s.between(1, 2) as usize } else { 0 }
+    let mut s = SimRng::new(seed, "options/old-members");
+    if draw_auth_clients(seed, mode) > 0 && s.chance(300) { s.between(1, 2) as usize } else { 0 }
 }
 
 /// In some runs there are so many keys that a request can look at hundreds of them. Runs with
-/// quotas are left out, because there must be room to delete all keys.
+/// quotas are left out, because there must be space to delete all keys.
 fn draw_many_keys(seed: u64) -> Option<u64> {
-    let mut s = Stream::new(seed, "workload/many-keys");
+    let mut s = SimRng::new(seed, "workload/many-keys");
     let is_free = draw_quotas(seed, 1).is_empty();
     (s.chance(80) && is_free).then(|| s.between(MANY_KEYS, 3 * MANY_KEYS))
 }
 
 /// In a few runs 65 to 100 clients wait for the lock at once.
-fn draw_crowd(seed: u64) -> u64 {
-    let mut s = Stream::new(seed, "workload/crowd");
+fn draw_lock_waiters(seed: u64) -> u64 {
+    let mut s = SimRng::new(seed, "workload/crowd");
     if s.chance(50) { s.between(65, 100) } else { 0 }
 }
 
 impl Workload {
     pub fn draw(seed: u64, mode: Mode) -> Workload {
-        let mut s = Stream::new(seed, "workload");
+        let mut s = SimRng::new(seed, "workload");
         let (clients, operations) = match mode {
             Mode::Lite => (s.between(2, 4), 300),
             Mode::Safety | Mode::Liveness => (s.between(2, 8), s.between(600, 1500)),
@@ -492,39 +496,40 @@ impl Workload {
             put: 2 + weight(8),
             get: 2 + weight(8),
         };
-        let watchers = Stream::new(seed, "workload/watchers").below(4).saturating_sub(1);
-        let lessees = Stream::new(seed, "workload/lessees").below(4).saturating_sub(1);
-        let lockers = Stream::new(seed, "workload/lockers").below(6).saturating_sub(2);
-        let impatient = Stream::new(seed, "workload/impatient").below(6).saturating_sub(3);
-        let backups = Stream::new(seed, "workload/backups").below(3).saturating_sub(1);
-        let wild = draw_wild(seed, mode);
-        let guards = draw_guards(seed, mode);
-        let beside = |others: u64| if wild + guards > 0 { 0 } else { others };
+        let watchers = SimRng::new(seed, "workload/watchers").below(4).saturating_sub(1);
+        let lease_clients = SimRng::new(seed, "workload/lessees").below(4).saturating_sub(1);
+        let lock_clients = SimRng::new(seed, "workload/lockers").below(6).saturating_sub(2);
+        let retrying_lock_clients =
+            SimRng::new(seed, "workload/impatient").below(6).saturating_sub(3);
+        let backups = SimRng::new(seed, "workload/backups").below(3).saturating_sub(1);
+        let fuzz_clients = draw_fuzz_clients(seed, mode);
+        let auth_clients = draw_auth_clients(seed, mode);
+        let beside = |others: u64| if fuzz_clients + auth_clients > 0 { 0 } else { others };
         Workload {
             clients,
             operations,
             keys,
             timeout_ms,
             watchers: beside(watchers),
-            lessees: beside(lessees),
-            lockers: beside(lockers),
-            impatient: beside(impatient),
-            crowd: beside(draw_crowd(seed)),
+            lease_clients: beside(lease_clients),
+            lock_clients: beside(lock_clients),
+            retrying_lock_clients: beside(retrying_lock_clients),
+            lock_waiters: beside(draw_lock_waiters(seed)),
             backups: beside(backups),
-            wild,
-            guards,
+            fuzz_clients,
+            auth_clients,
             weights,
         }
     }
 
-    /// Whether a model can say what the clients must have seen. It does not know the effect of odd
-    /// requests, nor of permissions.
+    /// Whether a model can say what the clients must have seen. It does not know the effect of
+    /// fuzzed requests, nor of permissions.
     pub fn has_model(&self) -> bool {
-        self.wild + self.guards == 0
+        self.fuzz_clients + self.auth_clients == 0
     }
 
     /// Whether any client holds leases.
     pub fn has_leases(&self) -> bool {
-        self.lessees + self.lockers + self.impatient + self.crowd > 0
+        self.lease_clients + self.lock_clients + self.retrying_lock_clients + self.lock_waiters > 0
     }
 }

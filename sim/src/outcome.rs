@@ -1,8 +1,8 @@
-//! The result of a run: a verdict, the trace, marks and figures.
+//! The result of a run: a verdict, the trace, coverage points and figures.
 
 use crate::checker::{Guarantee, Violation};
+use crate::coverage::Coverage;
 use crate::history::History;
-use crate::marks::Marks;
 use crate::plan::Plan;
 use detcd_timeline::record::Record;
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ pub struct Outcome {
     pub trace_lines: u64,
     /// All lines if they were requested, otherwise the last ones.
     pub trace: Vec<String>,
-    pub marks: Marks,
-    pub figures: Figures,
+    pub coverage: Coverage,
+    pub totals: Totals,
     /// The data of a timeline, if the whole trace was requested.
     pub record: Option<Record>,
     /// The history of the clients, if the whole trace was requested.
@@ -36,8 +36,8 @@ impl Outcome {
             trace_hash: 0,
             trace_lines: 0,
             trace: Vec::new(),
-            marks: Marks::default(),
-            figures: Figures::default(),
+            coverage: Coverage::default(),
+            totals: Totals::default(),
             record: None,
             history: None,
         }
@@ -46,7 +46,7 @@ impl Outcome {
 
 /// Sums over one run or many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct Totals {
     pub runs: u64,
     pub simulated_ms: u64,
     pub operations: u64,
@@ -67,7 +67,7 @@ pub struct Figures {
     pub step_records_max: u64,
 }
 
-impl Figures {
+impl Totals {
     /// Notes how many tasks a member has.
     pub fn note_tasks(&mut self, tasks: u64) {
         self.tasks_max = self.tasks_max.max(tasks);
@@ -78,7 +78,7 @@ impl Figures {
         self.step_records_max = self.step_records_max.max(records);
     }
 
-    pub fn add(&mut self, other: &Figures) {
+    pub fn add(&mut self, other: &Totals) {
         self.runs += other.runs;
         self.simulated_ms += other.simulated_ms;
         self.operations += other.operations;

@@ -1,5 +1,5 @@
 //! A plan is data: everything that a run depends on. It can be drawn from a seed, printed, edited,
-//! replayed and made smaller.
+//! replayed and shrunk.
 //!
 //! The seed is only used to draw the plan. Each class of fault has its own random stream, so a new
 //! class does not change the plans of the others.
@@ -7,7 +7,7 @@
 use crate::fault::{Action, Fault};
 use crate::nemesis::{self, Frame};
 use crate::options::{Mode, Options, Workload};
-use crate::random::Stream;
+use crate::random::SimRng;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,10 +51,10 @@ pub struct Disaster {
 }
 
 impl Disaster {
-    /// Draws a disaster for some seeds. There is none if disks were damaged already, if members
-    /// come and go, or if quotas may leave no room for a write.
+    /// Draws a disaster for some seeds. There is none if disks were corrupted already, if members
+    /// come and go, or if quotas may leave no space for a write.
     fn draw(plan: &Plan) -> Option<Disaster> {
-        let mut s = Stream::new(plan.seed, "disaster");
+        let mut s = SimRng::new(plan.seed, "disaster");
         let has_all = matches!(plan.mode, Mode::Safety | Mode::Lite) && plan.options.members > 1;
         let is_sound = !plan.changes_members() && !plan.corrupts();
         // In most safety seeds members come and go, so the rest needs a high share. Lite seeds are
@@ -99,9 +99,9 @@ impl Plan {
         let frame = Frame { seed, mode, duration_ms, options: &self.options };
         self.actions = nemesis::draw(&frame);
         if self.corrupts() {
-            // Lock holders write what they have read, and that may be a damaged value.
-            self.workload.lockers = 0;
-            self.workload.impatient = 0;
+            // Lock holders write what they have read, and that may be a corrupt value.
+            self.workload.lock_clients = 0;
+            self.workload.retrying_lock_clients = 0;
         }
         self.disaster = Disaster::draw(self);
     }
@@ -129,15 +129,15 @@ impl Plan {
         plan.options.quotas.clear();
         let workload = &mut plan.workload;
         (workload.clients, workload.operations) = (1, 300);
-        (workload.watchers, workload.lessees) = (0, 0);
-        (workload.lockers, workload.backups) = (0, 0);
-        (workload.impatient, workload.crowd) = (0, 0);
+        (workload.watchers, workload.lease_clients) = (0, 0);
+        (workload.lock_clients, workload.backups) = (0, 0);
+        (workload.retrying_lock_clients, workload.lock_waiters) = (0, 0);
         (plan.actions, plan.disaster) = (Vec::new(), None);
         plan
     }
 
-    /// The highest possible number of members: the founders, and those that an action adds.
-    pub fn seats(&self) -> usize {
+    /// The highest possible number of members: the initial members, and those that an action adds.
+    pub fn slots(&self) -> usize {
         let seat = |action: &Action| match action.fault {
             Fault::AddMember { seat, .. } | Fault::ReplaceMember { seat, .. } => seat + 1,
             _ => 0,
@@ -145,9 +145,9 @@ impl Plan {
         self.actions.iter().map(seat).fold(self.options.members, usize::max)
     }
 
-    /// Like `seats`, plus the members that a disaster adds and that never start.
+    /// Like `slots`, plus the members that a disaster adds and that never start.
     pub fn places(&self) -> usize {
-        self.seats() + if self.disaster.is_some() { 2 } else { 0 }
+        self.slots() + if self.disaster.is_some() { 2 } else { 0 }
     }
 
     /// Whether members are added, updated, removed or replaced.
@@ -164,13 +164,13 @@ impl Plan {
         self.actions.iter().any(changes)
     }
 
-    /// Whether a fault damages a state in memory.
+    /// Whether a fault corrupts a state in memory.
     pub fn corrupts(&self) -> bool {
         self.actions.iter().any(|action| matches!(action.fault, Fault::Corrupt { .. }))
     }
 
-    /// Whether some of that damage can only be found by checking the values.
-    pub fn hides_damage(&self) -> bool {
+    /// Whether some of that corruption can only be found by checking the values.
+    pub fn hides_corruption(&self) -> bool {
         self.actions
             .iter()
             .any(|action| matches!(action.fault, Fault::Corrupt { shows: false, .. }))

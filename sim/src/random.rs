@@ -3,12 +3,12 @@
 
 /// A deterministic generator (splitmix64 steps over a mixed state).
 #[derive(Clone, Debug)]
-pub struct Stream {
+pub struct SimRng {
     state: u64,
 }
 
-/// FNV-1a over bytes: small, stable and written down here, so that labels and traces hash alike
-/// on every machine and with every compiler.
+/// FNV-1a over bytes: small, stable and persisted here, so that labels and traces hash alike on
+/// every machine and with every compiler.
 pub fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0000_0100_0000_01b3))
 }
@@ -16,13 +16,13 @@ pub fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
 /// The start value of an FNV-1a hash.
 pub const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 
-impl Stream {
+impl SimRng {
     /// The stream of `label` under `seed`.
-    pub fn new(seed: u64, label: &str) -> Stream {
+    pub fn new(seed: u64, label: &str) -> SimRng {
         let mixed = fnv1a(fnv1a(FNV_OFFSET, &seed.to_le_bytes()), label.as_bytes());
-        let mut stream = Stream { state: mixed };
-        stream.next();
-        stream
+        let mut rng = SimRng { state: mixed };
+        rng.next();
+        rng
     }
 
     /// The next 64 random bits.
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn streams_depend_on_seed_and_label_only() {
         let draw = |seed, label| {
-            let mut s = Stream::new(seed, label);
+            let mut s = SimRng::new(seed, label);
             (0..8).map(|_| s.next()).collect::<Vec<_>>()
         };
         assert_eq!(draw(7, "nemesis/kill"), draw(7, "nemesis/kill"));
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn draws_stay_in_their_ranges_and_reach_the_ends() {
-        let mut s = Stream::new(1, "t");
+        let mut s = SimRng::new(1, "t");
         let mut seen = [0u32; 4];
         for _ in 0..4000 {
             seen[s.between(3, 6) as usize - 3] += 1;

@@ -47,7 +47,7 @@ pub fn replan(
     };
     let chosen: Vec<ObservedFault> = troubles.iter().filter(near).copied().collect();
     let first = chosen.first().ok_or("nothing went wrong in these recordings")?;
-    let mut plan = outline(recordings, cast);
+    let mut plan = base_plan(recordings, cast);
     let election = plan.options.election_ms * 1_000;
     let lead = 4 * election + 2_000_000;
     let from = first.from.saturating_sub(lead);
@@ -97,7 +97,7 @@ fn action(trouble: &ObservedFault, from: WallMicros) -> Action {
 }
 
 /// The cluster as it was recorded, without faults.
-fn outline(recordings: &[Recording], cast: &Cast) -> Plan {
+fn base_plan(recordings: &[Recording], cast: &Cast) -> Plan {
     let writer = recordings.first().map(|r| r.writer.clone()).unwrap_or_default();
     let members = writer.members.max(cast.names.len()).max(1);
     let round_trips = summaries(recordings).flat_map(|(_, s)| s.round_trips.values());

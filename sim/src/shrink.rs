@@ -1,5 +1,5 @@
-//! Makes a failing plan smaller: removes classes of faults, single faults, operations, clients,
-//! members and kinds of requests, as long as the same guarantee is still broken.
+//! Shrinks a failing plan: removes classes of faults, single faults, operations, clients, members
+//! and kinds of requests, as long as the same guarantee is still broken.
 
 use crate::checker::Guarantee;
 use crate::fault::{Action, Fault, Target};
@@ -140,7 +140,7 @@ impl Search<'_> {
                     links.retain(|(from, to)| *from < members && *to < members);
                 }
             }
-            if keeps_to_the_atlas(&plan) && self.attempt(plan) {
+            if corrupts_minority_only(&plan) && self.attempt(plan) {
                 return;
             }
         }
@@ -150,10 +150,10 @@ impl Search<'_> {
     fn fewer_others(&mut self) {
         let keep: [fn(&mut Workload) -> &mut u64; 5] = [
             |w| &mut w.watchers,
-            |w| &mut w.lessees,
-            |w| &mut w.lockers,
-            |w| &mut w.impatient,
-            |w| &mut w.crowd,
+            |w| &mut w.lease_clients,
+            |w| &mut w.lock_clients,
+            |w| &mut w.retrying_lock_clients,
+            |w| &mut w.lock_waiters,
         ];
         for count in keep {
             let mut plan = self.best.clone();
@@ -194,10 +194,10 @@ impl Search<'_> {
     }
 }
 
-/// Whether at most a minority is damaged. Otherwise a smaller plan could fail for another reason.
-fn keeps_to_the_atlas(plan: &Plan) -> bool {
+/// Whether at most a minority is corrupt. Otherwise a smaller plan could fail for another reason.
+fn corrupts_minority_only(plan: &Plan) -> bool {
     let members = plan.options.members;
-    let damaged = |action: &Action| {
+    let corrupt = |action: &Action| {
         let (Fault::BitRot { target: Target::Member(member), .. }
         | Fault::RunRot { target: Target::Member(member) }
         | Fault::ValueRot { target: Target::Member(member), .. }
@@ -212,8 +212,8 @@ fn keeps_to_the_atlas(plan: &Plan) -> bool {
         };
         Some(member % members)
     };
-    let damaged: BTreeSet<usize> = plan.actions.iter().filter_map(damaged).collect();
-    damaged.len() <= (members - 1) / 2
+    let corrupt: BTreeSet<usize> = plan.actions.iter().filter_map(corrupt).collect();
+    corrupt.len() <= (members - 1) / 2
 }
 
 #[cfg(test)]
@@ -222,7 +222,7 @@ mod tests {
     use crate::options::Mode;
 
     #[test]
-    fn no_more_than_a_minority_stays_damaged() {
+    fn no_more_than_a_minority_stays_corrupt() {
         let rot = |member| Action {
             at_ms: 100,
             fault: Fault::CheckpointRot { target: Target::Member(member), down_ms: 10 },
@@ -231,12 +231,12 @@ mod tests {
         plan.actions = vec![rot(1)];
         for (members, kept) in [(1, false), (2, false), (3, true)] {
             plan.options.members = members;
-            assert_eq!(keeps_to_the_atlas(&plan), kept, "{members}");
+            assert_eq!(corrupts_minority_only(&plan), kept, "{members}");
         }
         plan.actions.push(rot(2));
-        assert!(!keeps_to_the_atlas(&plan));
+        assert!(!corrupts_minority_only(&plan));
         plan.options.members = 5;
-        assert!(keeps_to_the_atlas(&plan));
+        assert!(corrupts_minority_only(&plan));
     }
 
     #[test]

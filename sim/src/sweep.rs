@@ -1,9 +1,9 @@
 //! Runs many seeds on all cores, continues after failures, and sums up the results.
 
 use crate::checker::Violation;
-use crate::marks::{self, Marks};
+use crate::coverage::{self, Coverage};
 use crate::options::Mode;
-use crate::outcome::{Figures, Outcome};
+use crate::outcome::{Outcome, Totals};
 use crate::plan::Plan;
 use crate::run;
 use std::fmt::Write;
@@ -77,8 +77,8 @@ impl Plans {
 /// The results of a sweep.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    pub figures: Figures,
-    pub marks: Marks,
+    pub totals: Totals,
+    pub coverage: Coverage,
     pub failures: Vec<(u64, Violation)>,
     pub inconclusive: Vec<u64>,
     pub wall: Duration,
@@ -126,8 +126,8 @@ impl Sweep {
 
 impl Report {
     fn take(&mut self, seed: u64, outcome: Outcome) {
-        self.figures.add(&outcome.figures);
-        self.marks.add(&outcome.marks);
+        self.totals.add(&outcome.totals);
+        self.coverage.add(&outcome.coverage);
         if outcome.inconclusive {
             self.inconclusive.push(seed);
         }
@@ -140,8 +140,8 @@ impl Report {
     ///
     /// # Errors
     /// If that is not so; the text says what is wrong.
-    pub fn judge(&self) -> Result<(), String> {
-        let f = &self.figures;
+    pub fn check(&self) -> Result<(), String> {
+        let f = &self.totals;
         if !self.failures.is_empty() {
             return Err(format!("{} of {} seeds failed", self.failures.len(), f.runs));
         }
@@ -155,26 +155,26 @@ impl Report {
     }
 
     /// Checks that the sweep is good enough for every day: most seeds disturb a working cluster,
-    /// and all marks of the everyday list are reached.
+    /// and all coverage points of the everyday list are reached.
     ///
     /// # Errors
     /// If that is not so; the text says what is missing.
-    pub fn judge_everyday(&self) -> Result<(), String> {
-        let f = &self.figures;
+    pub fn check_coverage(&self) -> Result<(), String> {
+        let f = &self.totals;
         if f.full_runs * 2 < f.runs {
             return Err(format!("only {} of {} seeds are full ones", f.full_runs, f.runs));
         }
-        let missing = self.marks.missing(&marks::EVERYDAY);
+        let missing = self.coverage.missing(&coverage::EVERYDAY);
         if !missing.is_empty() {
-            return Err(format!("marks that were never reached: {}", missing.join(", ")));
+            return Err(format!("coverage points that were never reached: {}", missing.join(", ")));
         }
         Ok(())
     }
 
     /// Adds the results of another sweep.
     pub fn add(&mut self, other: Report) {
-        self.figures.add(&other.figures);
-        self.marks.add(&other.marks);
+        self.totals.add(&other.totals);
+        self.coverage.add(&other.coverage);
         self.failures.extend(other.failures);
         self.inconclusive.extend(other.inconclusive);
         self.wall += other.wall;
@@ -183,7 +183,7 @@ impl Report {
 
     /// The figures, for a person.
     pub fn table(&self) -> String {
-        let f = &self.figures;
+        let f = &self.totals;
         let mut out = String::new();
         let wall = self.wall.as_secs_f64().max(1e-9);
         let runs = f.runs.max(1);
@@ -212,7 +212,7 @@ impl Report {
             f.elections
         ));
         line(format!(
-            "most tasks of a member: {}; most records that one looked at in one go: {}",
+            "most tasks of a member: {}; most records that one looked at without yielding: {}",
             f.tasks_max, f.step_records_max
         ));
         line(format!(
@@ -226,15 +226,15 @@ impl Report {
         out
     }
 
-    /// How often each fault was drawn, and each mark reached.
+    /// How often each fault was drawn, and each coverage point reached.
     pub fn counts(&self) -> String {
         let mut out = String::new();
-        for (class, count) in &self.figures.drawn {
+        for (class, count) in &self.totals.drawn {
             writeln!(out, "  fault {class:28} {count:8}").expect("a String takes everything");
         }
-        for (mark, _) in marks::ALL {
-            let count = self.marks.count(mark);
-            writeln!(out, "  mark  {mark:42} {count:6} seeds").expect("a String takes everything");
+        for (point, _) in coverage::ALL {
+            let count = self.coverage.count(point);
+            writeln!(out, "  point {point:42} {count:6} seeds").expect("a String takes everything");
         }
         out
     }
@@ -248,13 +248,13 @@ fn failure(seed: u64, violation: &Violation, plans: Plans) -> String {
 }
 
 /// Prints an outcome as a story.
-pub fn story(outcome: &Outcome, plans: Plans) -> String {
+pub fn describe(outcome: &Outcome, plans: Plans) -> String {
     let mut out = String::new();
     let plan = &outcome.plan;
     writeln!(out, "# the plan\n{}", plan.to_toml()).expect("a String takes everything");
     out.push_str("# the trace\n");
     outcome.trace.iter().for_each(|line| out.push_str(line));
-    let f = &outcome.figures;
+    let f = &outcome.totals;
     let seed = format!("{}{}", plan.seed, plans.arguments());
     let verdict = match &outcome.violation {
         Some(violation) => format!("VIOLATION {violation}"),

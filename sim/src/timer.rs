@@ -22,13 +22,13 @@ pub struct Timer {
 /// The place that a timer's alarm notifies.
 pub struct Alarm {
     /// The alarm has come since the sleep was last polled, so the sleep has to be polled again.
-    rung: AtomicBool,
+    fired: AtomicBool,
     waiting: Mutex<Option<Waker>>,
 }
 
 impl Alarm {
-    pub fn ring(&self) {
-        self.rung.store(true, Ordering::SeqCst);
+    pub fn notify(&self) {
+        self.fired.store(true, Ordering::SeqCst);
         let waiting = self.waiting.lock().expect("no holder of this lock panics").take();
         if let Some(waker) = waiting {
             waker.wake();
@@ -46,25 +46,25 @@ impl Alarm {
 
 impl Wake for Alarm {
     fn wake(self: Arc<Alarm>) {
-        self.ring();
+        self.notify();
     }
 }
 
 impl Timer {
     pub fn new(at: Instant) -> Timer {
-        let alarm = Alarm { rung: AtomicBool::new(true), waiting: Mutex::new(None) };
+        let alarm = Alarm { fired: AtomicBool::new(true), waiting: Mutex::new(None) };
         Timer { alarm: Arc::new(alarm), sleep: Box::pin(tokio::time::sleep_until(at)) }
     }
 
     /// Sets a new time in place of the previous one.
     pub fn reset(&mut self, at: Instant) {
         self.sleep.as_mut().reset(at);
-        self.alarm.rung.store(true, Ordering::SeqCst);
+        self.alarm.fired.store(true, Ordering::SeqCst);
     }
 
     /// Whether a poll has to do more than to register the waiting task.
-    pub fn has_rung(&self) -> bool {
-        self.alarm.rung.load(Ordering::SeqCst)
+    pub fn has_fired(&self) -> bool {
+        self.alarm.fired.load(Ordering::SeqCst)
     }
 
     /// The alarm that wakes the task which waits for this timer.
@@ -78,7 +78,7 @@ impl Future for Timer {
 
     fn poll(mut self: Pin<&mut Timer>, cx: &mut Context<'_>) -> Poll<()> {
         self.alarm.wait(Some(cx.waker()));
-        if !self.alarm.rung.swap(false, Ordering::SeqCst) {
+        if !self.alarm.fired.swap(false, Ordering::SeqCst) {
             return Poll::Pending;
         }
         let waker = Waker::from(self.alarm.clone());
@@ -121,37 +121,37 @@ mod tests {
 
     /// Counts how often it is woken.
     #[derive(Default)]
-    struct Bell(std::sync::atomic::AtomicUsize);
+    struct Notifier(std::sync::atomic::AtomicUsize);
 
-    impl Wake for Bell {
-        fn wake(self: Arc<Bell>) {
+    impl Wake for Notifier {
+        fn wake(self: Arc<Notifier>) {
             self.0.fetch_add(1, Ordering::SeqCst);
         }
     }
 
     #[tokio::test]
     async fn a_timer_wakes_once_however_often_it_was_polled() {
-        let bell = Arc::new(Bell::default());
-        let waker = Waker::from(bell.clone());
+        let notifier = Arc::new(Notifier::default());
+        let waker = Waker::from(notifier.clone());
         let mut cx = Context::from_waker(&waker);
         let mut timer = Box::pin(sleep(Duration::from_millis(20)));
         for _ in 0..10 {
             assert!(timer.as_mut().poll(&mut cx).is_pending());
         }
         tokio::time::sleep(Duration::from_millis(60)).await;
-        assert_eq!(bell.0.load(Ordering::SeqCst), 1);
+        assert_eq!(notifier.0.load(Ordering::SeqCst), 1);
         assert!(timer.as_mut().poll(&mut cx).is_ready());
     }
 
     #[tokio::test]
     async fn a_timer_that_is_gone_wakes_nobody() {
-        let bell = Arc::new(Bell::default());
-        let waker = Waker::from(bell.clone());
+        let notifier = Arc::new(Notifier::default());
+        let waker = Waker::from(notifier.clone());
         let mut timer = Box::pin(sleep(Duration::from_millis(5)));
         assert!(timer.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         drop(timer);
         tokio::time::sleep(Duration::from_millis(30)).await;
-        assert_eq!(bell.0.load(Ordering::SeqCst), 0);
+        assert_eq!(notifier.0.load(Ordering::SeqCst), 0);
     }
 
     #[tokio::test]

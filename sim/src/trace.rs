@@ -1,7 +1,7 @@
 //! The trace of a run: one line for each event, with its simulated time, and a hash over all lines.
 
-use crate::moment::Nanos;
 use crate::random::{FNV_OFFSET, fnv1a};
+use crate::time::Nanos;
 use std::fmt::Write;
 
 /// The number of lines that are kept if the whole trace is not wanted. They show how a run ended.
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_stand_in_columns() {
+    fn times_are_aligned_in_columns() {
         for at in [0, 999, 1_000, 999_999_999, 9_876_543_210, 600_000_000_000, 9_999_999_999_999] {
             let expected = format!("{:4}.{:06}", at / 1_000_000_000, at / 1000 % 1_000_000);
             assert_eq!(Clock(at).to_string(), expected);

@@ -3,10 +3,10 @@
 use crate::history::streams::Delivery;
 use crate::history::{Outcome, Refusal};
 use crate::model::{
-    Answer, Compare, Delete, KeyValue, Operand, Put, Range, Relation, Reply, Request, Txn,
+    Compare, Delete, KeyValue, Operand, Put, Range, Relation, Reply, ReplyBody, Request, Txn,
     WatchEvent,
 };
-use crate::moment::Nanos;
+use crate::time::Nanos;
 use bytes::Bytes;
 use detcd_proto::etcdserverpb as api;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
@@ -114,39 +114,39 @@ fn comparison(c: &Compare) -> api::Compare {
 
 pub fn range_reply(r: api::RangeResponse) -> Reply {
     let kvs = r.kvs.into_iter().map(key_value).collect();
-    reply(&r.header, Answer::Range { kvs, count: r.count, more: r.more })
+    reply(&r.header, ReplyBody::Range { kvs, count: r.count, more: r.more })
 }
 
 pub fn put_reply(r: api::PutResponse) -> Reply {
-    reply(&r.header, Answer::Put { prev: r.prev_kv.map(key_value) })
+    reply(&r.header, ReplyBody::Put { prev: r.prev_kv.map(key_value) })
 }
 
 pub fn delete_reply(r: api::DeleteRangeResponse) -> Reply {
     let prevs = r.prev_kvs.into_iter().map(key_value).collect();
-    reply(&r.header, Answer::Delete { deleted: r.deleted, prevs })
+    reply(&r.header, ReplyBody::Delete { deleted: r.deleted, prevs })
 }
 
 pub fn txn_reply(r: api::TxnResponse) -> Reply {
     let header = r.header;
-    let answers = r.responses.into_iter().map(answer).collect();
-    reply(&header, Answer::Txn { succeeded: r.succeeded, answers })
+    let responses = r.responses.into_iter().map(body).collect();
+    reply(&header, ReplyBody::Txn { succeeded: r.succeeded, responses })
 }
 
 pub fn compact_reply(r: api::CompactionResponse) -> Reply {
-    reply(&r.header, Answer::Compact)
+    reply(&r.header, ReplyBody::Compact)
 }
 
-fn answer(op: api::ResponseOp) -> Answer {
-    match op.response.expect("every operation of a transaction has an answer") {
-        response_op::Response::ResponseRange(r) => range_reply(r).answer,
-        response_op::Response::ResponsePut(r) => put_reply(r).answer,
-        response_op::Response::ResponseDeleteRange(r) => delete_reply(r).answer,
-        response_op::Response::ResponseTxn(r) => txn_reply(r).answer,
+fn body(op: api::ResponseOp) -> ReplyBody {
+    match op.response.expect("every operation of a transaction has a response") {
+        response_op::Response::ResponseRange(r) => range_reply(r).body,
+        response_op::Response::ResponsePut(r) => put_reply(r).body,
+        response_op::Response::ResponseDeleteRange(r) => delete_reply(r).body,
+        response_op::Response::ResponseTxn(r) => txn_reply(r).body,
     }
 }
 
-fn reply(header: &Option<api::ResponseHeader>, answer: Answer) -> Reply {
-    Reply { revision: header.as_ref().map_or(0, |h| h.revision), answer }
+fn reply(header: &Option<api::ResponseHeader>, body: ReplyBody) -> Reply {
+    Reply { revision: header.as_ref().map_or(0, |h| h.revision), body }
 }
 
 pub fn key_value(kv: mvccpb::KeyValue) -> KeyValue {

@@ -4,17 +4,17 @@
 //! value knows which write made it.
 
 use crate::model::{
-    Answer, Compare, Delete, NO_LEASE, Operand, Put, Range, Relation, Reply, Request, Span, Txn,
+    Compare, Delete, NO_LEASE, Operand, Put, Range, Relation, Reply, ReplyBody, Request, Span, Txn,
 };
 use crate::options::{MANY_KEYS, Workload};
-use crate::random::Stream;
+use crate::random::SimRng;
 use std::collections::BTreeMap;
 
 /// The requests of one client.
 pub struct Generator {
-    stream: Stream,
+    rng: SimRng,
     /// Decides which transactions contain requests that may be refused.
-    odd: Stream,
+    invalid_rng: SimRng,
     client: u64,
     workload: Workload,
     writes: u64,
@@ -30,8 +30,8 @@ pub struct Generator {
 impl Generator {
     pub fn new(seed: u64, client: u64, workload: &Workload) -> Generator {
         Generator {
-            stream: Stream::new(seed, &format!("client/{client}")),
-            odd: Stream::new(seed, &format!("client/{client}/odd")),
+            rng: SimRng::new(seed, &format!("client/{client}")),
+            invalid_rng: SimRng::new(seed, &format!("client/{client}/odd")),
             client,
             workload: workload.clone(),
             writes: 0,
@@ -45,7 +45,7 @@ impl Generator {
     pub fn request(&mut self) -> Request {
         let w = &self.workload.weights;
         let weights = [w.put, w.get, w.range, w.delete, w.transaction, w.compact];
-        match self.stream.weighted(&weights) {
+        match self.rng.weighted(&weights) {
             0 => self.put(),
             1 => self.get(),
             2 => self.range(),
@@ -55,15 +55,15 @@ impl Generator {
         }
     }
 
-    /// Remembers an answer, so that later transactions can compare with it.
+    /// Remembers a response, so that later transactions can compare with it.
     pub fn learn(&mut self, request: &Request, reply: &Reply) {
         self.revision = self.revision.max(reply.revision);
-        match (request, &reply.answer) {
+        match (request, &reply.body) {
             (Request::Put(put), _) => {
                 self.seen.insert(put.key.clone(), reply.revision);
                 self.values.insert(put.key.clone(), put.value.clone());
             }
-            (Request::Range(range), Answer::Range { kvs, .. }) if range.revision == 0 => {
+            (Request::Range(range), ReplyBody::Range { kvs, .. }) if range.revision == 0 => {
                 if range.span.end.is_empty() && !range.count_only {
                     self.seen.insert(range.span.key.clone(), 0);
                 }
@@ -79,22 +79,22 @@ impl Generator {
     }
 
     fn key(&mut self) -> String {
-        format!("k{:02}", self.stream.below(self.workload.keys))
+        format!("k{:02}", self.rng.below(self.workload.keys))
     }
 
     fn value(&mut self) -> String {
         self.writes += 1;
         let tag = format!("c{}-{}", self.client, self.writes);
         // Some values are large enough to span sectors and to fill segments.
-        match self.stream.below(20) {
-            0 => format!("{tag}{}", ".".repeat(self.stream.log_between(200, 3_000) as usize)),
+        match self.rng.below(20) {
+            0 => format!("{tag}{}", ".".repeat(self.rng.log_between(200, 3_000) as usize)),
             _ => tag,
         }
     }
 
     fn span(&mut self) -> Span {
         let (a, b) = (self.key(), self.key());
-        match self.stream.below(6) {
+        match self.rng.below(6) {
             0 => Span::all(),
             1 => Span { key: a, end: "\0".into() },
             2 => Span::one(a),
@@ -103,75 +103,76 @@ impl Generator {
     }
 
     fn put(&mut self) -> Request {
-        let prev_kv = self.stream.chance(200);
+        let prev_kv = self.rng.chance(200);
         Request::Put(Put { prev_kv, ..Put::of(self.key(), self.value()) })
     }
 
     fn get(&mut self) -> Request {
         let span = Span::one(self.key());
-        Request::Range(Range { serializable: self.stream.chance(150), ..Range::of(span) })
+        Request::Range(Range { serializable: self.rng.chance(150), ..Range::of(span) })
     }
 
     fn range(&mut self) -> Request {
         let mut range = Range::of(self.span());
-        range.serializable = self.stream.chance(200);
-        if self.stream.chance(250) {
+        range.serializable = self.rng.chance(200);
+        if self.rng.chance(250) {
             range.revision = self.old_revision();
         }
-        if self.stream.chance(300) {
-            range.limit = self.stream.between(1, 5) as i64;
+        if self.rng.chance(300) {
+            range.limit = self.rng.between(1, 5) as i64;
         }
-        range.count_only = self.stream.chance(100);
-        range.keys_only = !range.count_only && self.stream.chance(100);
-        range.descending = self.stream.chance(150);
+        range.count_only = self.rng.chance(100);
+        range.keys_only = !range.count_only && self.rng.chance(100);
+        range.descending = self.rng.chance(150);
         Request::Range(range)
     }
 
     fn delete(&mut self) -> Request {
-        let span = if self.stream.chance(250) { self.span() } else { Span::one(self.key()) };
-        Request::Delete(Delete { span, prev_kv: self.stream.chance(300) })
+        let span = if self.rng.chance(250) { self.span() } else { Span::one(self.key()) };
+        Request::Delete(Delete { span, prev_kv: self.rng.chance(300) })
     }
 
     fn old_revision(&mut self) -> i64 {
         let newest = self.revision as u64;
-        self.stream.between(newest.saturating_sub(30).max(1), newest + 1) as i64
+        self.rng.between(newest.saturating_sub(30).max(1), newest + 1) as i64
     }
 
     /// Compares what this client saw of up to three keys, writes them if nothing changed, and reads
     /// them otherwise.
     fn transaction(&mut self) -> Request {
-        if self.workload.keys >= MANY_KEYS && self.odd.chance(400) {
+        if self.workload.keys >= MANY_KEYS && self.invalid_rng.chance(400) {
             return self.large_transaction();
         }
-        let mut keys: Vec<String> = (0..self.stream.between(1, 3)).map(|_| self.key()).collect();
+        let mut keys: Vec<String> = (0..self.rng.between(1, 3)).map(|_| self.key()).collect();
         keys.sort();
         keys.dedup();
         let mut txn = Txn { compares: Vec::new(), success: Vec::new(), failure: Vec::new() };
         for key in keys {
-            if let Some(seen) = self.seen.get(&key).filter(|_| self.stream.chance(700)) {
+            if let Some(seen) = self.seen.get(&key).filter(|_| self.rng.chance(700)) {
                 txn.compares.push(self.compare(key.clone(), *seen));
             }
-            let write = match self.stream.below(8) {
+            let write = match self.rng.below(8) {
                 0 => Request::Delete(Delete { span: Span::one(key.clone()), prev_kv: true }),
                 1 => Request::Range(Range::of(Span::one(key.clone()))),
                 _ => {
-                    let prev_kv = self.stream.chance(300);
+                    let prev_kv = self.rng.chance(300);
                     Request::Put(Put { prev_kv, ..Put::of(key.clone(), self.value()) })
                 }
             };
             txn.success.push(write);
             txn.failure.push(Request::Range(Range::of(Span::one(key))));
         }
-        if self.stream.chance(150) {
+        if self.rng.chance(150) {
             txn.success.push(Request::Range(Range::of(Span::all())));
         }
-        match self.odd.below(12) {
+        match self.invalid_rng.below(12) {
             // The whole transaction is refused if this revision is compacted by then, or does not
             // exist yet.
             0 => {
-                let key = format!("k{:02}", self.odd.below(self.workload.keys));
+                let key = format!("k{:02}", self.invalid_rng.below(self.workload.keys));
                 let newest = self.revision as u64;
-                let revision = self.odd.between(newest.saturating_sub(40).max(1), newest + 1);
+                let revision =
+                    self.invalid_rng.between(newest.saturating_sub(40).max(1), newest + 1);
                 let range = Range { revision: revision as i64, ..Range::of(Span::one(key)) };
                 txn.success.push(Request::Range(range));
             }
@@ -184,7 +185,7 @@ impl Generator {
             2 => (txn.success, txn.failure) = (Vec::new(), Vec::new()),
             // The whole transaction is refused, because it would write this key twice.
             3 => {
-                let key = format!("k{:02}", self.odd.below(self.workload.keys));
+                let key = format!("k{:02}", self.invalid_rng.below(self.workload.keys));
                 let put = Put::of(key.clone(), format!("o{}-{}", self.client, self.writes));
                 let span = Span { key, end: "\0".into() };
                 let delete = Delete { span, prev_kv: false };
@@ -197,8 +198,9 @@ impl Generator {
 
     /// Writes many keys, or reads the first of all keys many times.
     fn large_transaction(&mut self) -> Request {
-        let (operations, first) = (self.odd.between(50, 128), self.odd.below(self.workload.keys));
-        let writes = self.odd.chance(700);
+        let (operations, first) =
+            (self.invalid_rng.between(50, 128), self.invalid_rng.below(self.workload.keys));
+        let writes = self.invalid_rng.chance(700);
         let operation = |number| match writes {
             true => {
                 let key = format!("k{:02}", (first + number) % self.workload.keys);
@@ -225,9 +227,9 @@ impl Generator {
     }
 
     fn compact(&mut self) -> Request {
-        let behind = self.stream.log_between(1, 60) as i64;
+        let behind = self.rng.log_between(1, 60) as i64;
         let revision = (self.revision - behind).max(1);
-        Request::Compact { revision, physical: self.stream.chance(300) }
+        Request::Compact { revision, physical: self.rng.chance(300) }
     }
 }
 
@@ -251,13 +253,13 @@ mod tests {
             let request = client.request();
             let reply = model.apply(&request);
             client.learn(&request, &reply);
-            match (&request, &reply.answer) {
+            match (&request, &reply.body) {
                 (Request::Put(put), _) => {
                     written += 1;
                     values.insert(put.value.clone());
                 }
-                (_, Answer::Txn { succeeded: true, .. }) => succeeded += 1,
-                (_, Answer::Txn { succeeded: false, .. }) => failed += 1,
+                (_, ReplyBody::Txn { succeeded: true, .. }) => succeeded += 1,
+                (_, ReplyBody::Txn { succeeded: false, .. }) => failed += 1,
                 (_, _) => {}
             }
         }

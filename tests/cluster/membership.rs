@@ -6,7 +6,7 @@ use crate::client::{bounded, channel, kv, leader, put, wait_writable};
 use detcd_proto::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
 use process::Cluster;
-use sim::checker::linearizability::{Ruling, check};
+use sim::checker::linearizability::{Verdict, check};
 use sim::history::{History, Operation, Outcome};
 use sim::model::{Range, Request, Span};
 use sim::options::{Mode, Workload};
@@ -200,7 +200,7 @@ async fn what_clients_see_is_linearizable_while_members_come_and_go() {
     println!("{} operations, {} acknowledged", history.operations.len(), history.acknowledged());
     assert!(history.acknowledged() > 500, "the load was no load");
     match check(&history) {
-        Ok(ruling) => assert_eq!(ruling, Ruling::Consistent),
+        Ok(verdict) => assert_eq!(verdict, Verdict::Consistent),
         Err(violation) => panic!("{violation:?}"),
     }
 }

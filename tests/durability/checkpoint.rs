@@ -229,8 +229,9 @@ impl Member {
         )
         .await;
         let meta = file.expect("the sender is healthy").expect("there are records");
-        let bytes =
-            theirs.platter(&checkpoint_dir().join(format!("{id:016x}.run"))).expect("it is synced");
+        let bytes = theirs
+            .durable_bytes(&checkpoint_dir().join(format!("{id:016x}.run")))
+            .expect("it is synced");
         let mut receiver = DataFileReceiver::new(disk.clone(), &checkpoint_dir(), meta)?;
         for piece in bytes.chunks(1000) {
             receiver.push(Bytes::copy_from_slice(piece)).await?;

@@ -300,7 +300,7 @@ fn a_flipped_bit_anywhere_is_detected_or_harmless() {
         let path = wal_dir().join(name);
         let length = pristine.open(&path).and_then(|file| file.len()).expect("it is there");
         for offset in 0..length {
-            let disk = pristine.platter_image();
+            let disk = pristine.durable_image();
             assert!(disk.rot(&path, offset, (offset % 8) as u8));
             match block_on(recovers_to(&disk, &model)) {
                 Ok((_, equal)) => {
@@ -322,7 +322,7 @@ fn a_flipped_bit_anywhere_is_detected_or_harmless() {
 /// The lengths of the segments, oldest first.
 fn lengths(disk: &SimDisk) -> Vec<usize> {
     let names = disk.list(&wal_dir()).unwrap();
-    names.iter().map(|name| disk.platter(&wal_dir().join(name)).unwrap().len()).collect()
+    names.iter().map(|name| disk.durable_bytes(&wal_dir().join(name)).unwrap().len()).collect()
 }
 
 #[test]
@@ -362,12 +362,12 @@ fn a_torn_last_batch_is_cut_and_a_torn_middle_is_refused() {
     });
     let name = disk.list(&wal_dir()).unwrap().remove(0);
     let path = wal_dir().join(name);
-    let bytes = disk.platter(&path).unwrap();
+    let bytes = disk.durable_bytes(&path).unwrap();
     let magic = bytes[512..516].to_vec();
     let second_at = (520..bytes.len()).find(|at| bytes[*at..].starts_with(&magic)).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let tear = |from: usize, to: usize, missing: u32| {
-        let disk = disk.platter_image();
+        let disk = disk.durable_image();
         let file = disk.open(&path).unwrap();
         for (number, sector) in (from / 512..to.div_ceil(512)).enumerate() {
             if missing & (1 << number) != 0 {

@@ -14,7 +14,7 @@ use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
-use sim::lab::{Lab, Simulation};
+use sim::scenario::{SimCluster, Simulation};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::SeqCst};
@@ -36,9 +36,10 @@ async fn work(name: &'static str, members: Channel, machine: Arc<Machine>, carel
     let (mut turn, mut safe_until) = (None, Instant::now());
     loop {
         let asked = Instant::now();
-        // Without an answer the worker still has the lock, but only until its lease may have ended.
-        if let Ok(Ok(answer)) = timeout(Duration::from_secs(1), lock.hold()).await {
-            (turn, safe_until) = (answer, asked + TTL);
+        // Without a response the worker still has the lock, but only until its lease may have
+        // ended.
+        if let Ok(Ok(response)) = timeout(Duration::from_secs(1), lock.hold()).await {
+            (turn, safe_until) = (response, asked + TTL);
         }
         if let Some(turn) = turn
             && (careless || Instant::now() < safe_until)
@@ -80,11 +81,11 @@ impl Lock {
             success: vec![RequestOp { request: Some(Request::RequestPut(take)) }],
             failure: vec![RequestOp { request: Some(Request::RequestRange(look)) }],
         };
-        let answer = self.kv.txn(request).await?.into_inner();
-        if answer.succeeded {
-            return Ok(answer.header.map(|header| header.revision));
+        let response = self.kv.txn(request).await?.into_inner();
+        if response.succeeded {
+            return Ok(response.header.map(|header| header.revision));
         }
-        let Some(Response::ResponseRange(found)) = answer.responses[0].response.clone() else {
+        let Some(Response::ResponseRange(found)) = response.responses[0].response.clone() else {
             return Ok(None);
         };
         let own = found.kvs.iter().find(|kv| kv.lease == self.lease);
@@ -94,8 +95,8 @@ impl Lock {
     /// Renews the lease. Returns false if it has ended.
     async fn renew(&mut self) -> Result<bool, Status> {
         let request = futures::stream::iter([LeaseKeepAliveRequest { id: self.lease }]);
-        let mut answers = self.leases.lease_keep_alive(request).await?.into_inner();
-        Ok(answers.message().await?.is_some_and(|answer| answer.ttl > 0))
+        let mut responses = self.leases.lease_keep_alive(request).await?.into_inner();
+        Ok(responses.message().await?.is_some_and(|response| response.ttl > 0))
     }
 }
 
@@ -103,7 +104,7 @@ impl Lock {
 
 /// The machine. It checks that the turns of the workers never overlap.
 struct Machine {
-    lab: Lab,
+    cluster: SimCluster,
     turn: AtomicI64,
     uses: AtomicU64,
 }
@@ -113,21 +114,21 @@ impl Machine {
         let newest = self.turn.fetch_max(turn, SeqCst);
         assert!(turn >= newest, "{worker} is still in turn {turn}, but turn {newest} has begun");
         if turn > newest {
-            self.lab.note(format_args!("{worker} begins turn {turn}"));
+            self.cluster.note(format_args!("{worker} begins turn {turn}"));
         }
         self.uses.fetch_add(1, SeqCst);
     }
 }
 
 /// One run. Returns how often the machine was used.
-async fn scenario(lab: Lab, careless: bool) -> u64 {
+async fn scenario(cluster: SimCluster, careless: bool) -> u64 {
     let (turn, uses) = (AtomicI64::new(0), AtomicU64::new(0));
-    let machine = Arc::new(Machine { lab: lab.clone(), turn, uses });
+    let machine = Arc::new(Machine { cluster: cluster.clone(), turn, uses });
     for name in ["blue", "green"] {
-        let (members, machine) = (lab.channel(), machine.clone());
-        lab.start(name, move || work(name, members.clone(), machine.clone(), careless));
+        let (members, machine) = (cluster.channel(), machine.clone());
+        cluster.start(name, move || work(name, members.clone(), machine.clone(), careless));
     }
-    lab.disturb(Duration::from_secs(60)).await;
+    cluster.disturb(Duration::from_secs(60)).await;
     // Nothing is wrong any more, so one of the workers has to go on.
     let before = machine.uses.load(SeqCst);
     sleep(Duration::from_secs(20)).await;
@@ -143,7 +144,7 @@ fn main() -> ExitCode {
     let (first, last) = seed.map_or((0, 99), |seed| (seed, seed));
     let mut uses = 0;
     for seed in first..=last {
-        match Simulation::new(seed).run(move |lab| scenario(lab, careless)) {
+        match Simulation::new(seed).run(move |cluster| scenario(cluster, careless)) {
             Ok(count) => uses += count,
             Err(failure) => {
                 println!("{failure}");

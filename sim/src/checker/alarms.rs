@@ -1,15 +1,15 @@
 //! Alarms: none is raised without a cause. An alarm stops the writes of the whole cluster.
 
 use super::{Guarantee, Violation};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
-/// Checks a CORRUPT alarm. Damage to a minority is repaired without one. `damaged` is the number of
-/// members whose state was ever damaged.
-pub fn check_corrupt(at: Nanos, damaged: usize, voters: usize) -> Result<(), Violation> {
-    if 2 * damaged >= voters {
+/// Checks a CORRUPT alarm. Corruption of a minority is repaired without one. `corrupt` is the
+/// number of members whose state was ever corrupted.
+pub fn check_corrupt(at: Nanos, corrupt: usize, voters: usize) -> Result<(), Violation> {
+    if 2 * corrupt >= voters {
         return Ok(());
     }
-    let text = format!("CORRUPT was raised, and {damaged} of {voters} voters were ever damaged");
+    let text = format!("CORRUPT was raised, and {corrupt} of {voters} voters were ever corrupted");
     Err(Violation::new(Guarantee::NoNeedlessAlarm, Some(at), text))
 }
 
@@ -28,7 +28,7 @@ mod tests {
 
     #[test]
     fn an_alarm_without_a_cause_is_seen() {
-        check_corrupt(1, 0, 3).expect_err("nobody is damaged");
+        check_corrupt(1, 0, 3).expect_err("nobody is corrupt");
         check_corrupt(1, 2, 5).expect_err("three agree");
         check_corrupt(1, 1, 2).expect("one is no majority of two");
         check_nospace(1, 0, false).expect_err("there is no quota");

@@ -2,11 +2,11 @@
 //! for anything any more.
 //!
 //! Examples are a queue that is never emptied, a table that keeps clients which have left, and a
-//! task that is never ended. None of them gives a wrong answer, and each of them causes an outage
+//! task that is never ended. None of them gives a wrong response, and each of them causes an outage
 //! after a month.
 
 use super::{Guarantee, Violation};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 use detcd_server::service::load::Load;
 
 /// The queues and tasks of one member at one time.

@@ -1,39 +1,39 @@
-//! Corruption: a damaged state is found in time, is not served once it is found, and is repaired in
+//! Corruption: a corrupt state is found in time, is not served once it is found, and is repaired in
 //! the end.
 //!
-//! Until the damage is found, a member may answer anything, so its answers count as unknown.
+//! Until the corruption is found, a member may answer anything, so its responses count as unknown.
 
 use super::{Guarantee, Violation};
 use crate::history::{Operation, Outcome};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
-/// How long damage may remain unnoticed if nothing else is wrong. The memory is checked every
+/// How long corruption may remain unnoticed if nothing else is wrong. The memory is checked every
 /// second. States are compared every second too, at an index that was chosen a second before.
 pub const FOUND_WITHIN: Nanos = 6_000_000_000;
 
-/// The damage that a fault did to one member.
+/// The corruption that a fault caused in one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Damage {
-    /// The time since which its state is damaged.
+pub struct Corruption {
+    /// The time since which its state is corrupt.
     pub since: Option<Nanos>,
-    /// The time at which its state was undamaged again.
+    /// The time at which its state was intact again.
     pub until: Nanos,
-    /// The time since which it regards its state as damaged, or as not compared yet.
+    /// The time since which it regards its state as corrupt, or as not compared yet.
     pub distrusted: Option<Nanos>,
 }
 
-impl Damage {
-    /// Whether an answer may come from a damaged state.
+impl Corruption {
+    /// Whether a response may come from a corrupt state.
     pub fn taints(&self, called: Nanos) -> bool {
         self.since.is_some() || called < self.until
     }
 }
 
 /// Checks that a member which distrusts its own state does not use it to answer clients.
-pub fn check(damage: &Damage, operation: &Operation) -> Result<(), Violation> {
-    let is_answered = matches!(operation.outcome, Outcome::Done(_) | Outcome::Refused(_));
-    match damage.distrusted {
-        Some(since) if is_answered && operation.called > since => {
+pub fn check(corruption: &Corruption, operation: &Operation) -> Result<(), Violation> {
+    let has_response = matches!(operation.outcome, Outcome::Done(_) | Outcome::Refused(_));
+    match corruption.distrusted {
+        Some(since) if has_response && operation.called > since => {
             let text = format!(
                 "member {} was quarantined and answered {:?}",
                 operation.member, operation.request
@@ -44,31 +44,32 @@ pub fn check(damage: &Damage, operation: &Operation) -> Result<(), Violation> {
     }
 }
 
-/// The violation if a member's damage lasted too long.
-pub fn not_found(at: Nanos, member: usize, damage: &Damage) -> Violation {
-    let since = damage.since.map_or(0, |since| at.saturating_sub(since) / 1_000_000);
-    let held = match damage.distrusted {
+/// The violation if a member's corruption lasted too long.
+pub fn not_found(at: Nanos, member: usize, corruption: &Corruption) -> Violation {
+    let since = corruption.since.map_or(0, |since| at.saturating_sub(since) / 1_000_000);
+    let held = match corruption.distrusted {
         Some(_) => "is quarantined and not healed",
         None => "was not found out",
     };
-    let text = format!("the state of member {member} was damaged {since} ms ago, and it {held}");
+    let text = format!("the state of member {member} was corrupted {since} ms ago, and it {held}");
     Violation::new(Guarantee::CorruptionContained, Some(at), text)
 }
 
-/// The violation if a member wrote a damaged value into a run, where it now has a valid checksum.
-pub fn written_down(at: Nanos, member: usize, revision: i64) -> Violation {
-    let text = format!("member {member} wrote a damaged value of revision {revision} to its disk");
+/// The violation if a member wrote a corrupt value into a data file, where it now has a valid
+/// checksum.
+pub fn persisted(at: Nanos, member: usize, revision: i64) -> Violation {
+    let text = format!("member {member} wrote a corrupt value of revision {revision} to its disk");
     Violation::new(Guarantee::CorruptionContained, Some(at), text)
 }
 
-/// Checks that a member which tells another that its checkpoint is damaged also has its own repair
+/// Checks that a member which tells another that its checkpoint is corrupt also has its own repair
 /// informed.
 pub fn told(at: Nanos, member: usize, is_known: bool) -> Result<(), Violation> {
     if is_known {
         return Ok(());
     }
     let text = format!(
-        "member {member} does not send its checkpoint, as damaged, but its repair was not told"
+        "member {member} does not send its checkpoint, as corrupt, but its repair was not told"
     );
     Err(Violation::new(Guarantee::CorruptionContained, Some(at), text))
 }
@@ -76,7 +77,7 @@ pub fn told(at: Nanos, member: usize, is_known: bool) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Answer, Put, Reply, Request};
+    use crate::model::{Put, Reply, ReplyBody, Request};
 
     fn put(called: Nanos, outcome: Outcome) -> Operation {
         let request = Request::Put(Put::of("k", "v"));
@@ -84,20 +85,21 @@ mod tests {
     }
 
     fn done() -> Outcome {
-        Outcome::Done(Reply { revision: 5, answer: Answer::Put { prev: None } })
+        Outcome::Done(Reply { revision: 5, body: ReplyBody::Put { prev: None } })
     }
 
     #[test]
-    fn an_answer_out_of_a_quarantine_is_seen() {
-        let damage = Damage { since: Some(5), until: 0, distrusted: Some(100) };
-        check(&damage, &put(99, done())).expect("called before");
-        check(&damage, &put(101, Outcome::Failed("corrupt".into()))).expect("refused");
-        check(&damage, &put(101, done())).expect_err("answered");
-        check(&Damage { distrusted: None, ..damage }, &put(101, done())).expect("not found yet");
+    fn a_response_of_a_quarantined_member_is_seen() {
+        let corruption = Corruption { since: Some(5), until: 0, distrusted: Some(100) };
+        check(&corruption, &put(99, done())).expect("called before");
+        check(&corruption, &put(101, Outcome::Failed("corrupt".into()))).expect("refused");
+        check(&corruption, &put(101, done())).expect_err("answered");
+        check(&Corruption { distrusted: None, ..corruption }, &put(101, done()))
+            .expect("not found yet");
     }
 
     #[test]
-    fn damage_that_nobody_repairs_is_seen() {
+    fn unrepaired_corruption_is_seen() {
         told(5, 1, true).expect("it is being repaired");
         let broken = told(5, 1, false).expect_err("nobody knows of it");
         assert_eq!(broken.guarantee, Guarantee::CorruptionContained);
@@ -105,10 +107,10 @@ mod tests {
 
     #[test]
     fn what_was_asked_before_the_state_was_sound_is_doubtful() {
-        let damage = Damage { since: Some(5), until: 0, distrusted: None };
-        assert!(damage.taints(3));
-        let healed = Damage { since: None, until: 50, distrusted: None };
+        let corruption = Corruption { since: Some(5), until: 0, distrusted: None };
+        assert!(corruption.taints(3));
+        let healed = Corruption { since: None, until: 50, distrusted: None };
         assert!(healed.taints(49) && !healed.taints(50));
-        assert!(!Damage::default().taints(0));
+        assert!(!Corruption::default().taints(0));
     }
 }

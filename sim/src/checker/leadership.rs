@@ -1,7 +1,7 @@
 //! Leadership: it changes only for a reason, and moves away from a member that can't lead.
 
 use super::{Guarantee, Violation};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
 /// A leader that was elected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub struct Elected {
 
 /// A time in which one disk is slow or stalled and nothing else is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ailing {
+pub struct DiskFaultWindow {
     pub member: usize,
     pub from: Nanos,
     /// The time at which the next disk fault begins or the run ends.
@@ -42,16 +42,16 @@ pub fn stays(elected: &[Elected], core: &[usize], from: Nanos, settled: Nanos) -
 
 /// Checks that a disk fault does not change the leader more often than it may. It counts only if
 /// the leader had led for `settled` before.
-pub fn moves_rarely(elected: &[Elected], ailing: &Ailing, settled: Nanos) -> Verdict {
+pub fn moves_rarely(elected: &[Elected], window: &DiskFaultWindow, settled: Nanos) -> Verdict {
     let had_settled =
-        elected.iter().rfind(|e| e.at <= ailing.from).is_some_and(|e| e.at + settled < ailing.from);
+        elected.iter().rfind(|e| e.at <= window.from).is_some_and(|e| e.at + settled < window.from);
     let meanwhile: Vec<&Elected> =
-        elected.iter().filter(|e| e.at > ailing.from && e.at <= ailing.until).collect();
-    match meanwhile.get(ailing.moves_max) {
+        elected.iter().filter(|e| e.at > window.from && e.at <= window.until).collect();
+    match meanwhile.get(window.moves_max) {
         Some(late) if had_settled => {
             let text = format!(
-                "the disk of member {} ailed once, and leadership moved {} times: {meanwhile:?}",
-                ailing.member,
+                "the disk of member {} had one fault, and leadership moved {} times: {meanwhile:?}",
+                window.member,
                 meanwhile.len()
             );
             Err(Violation::new(Guarantee::StableLeadership, Some(late.at), text))
@@ -62,7 +62,7 @@ pub fn moves_rarely(elected: &[Elected], ailing: &Ailing, settled: Nanos) -> Ver
 
 /// A member found that its leader's process has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct LeaderExit {
     pub member: usize,
     pub leader: usize,
     pub at: Nanos,
@@ -73,11 +73,11 @@ pub struct Found {
 }
 
 /// Checks that a member which found its leader gone asked for votes at once, in its turn.
-pub fn reacts(found: &Found) -> Verdict {
+pub fn reacts(found: &LeaderExit) -> Verdict {
     if found.left.is_some_and(|left| left <= found.limit) {
         return Ok(());
     }
-    let Found { member, leader, at, limit, .. } = found;
+    let LeaderExit { member, leader, at, limit, .. } = found;
     let text = format!(
         "member {member} found that its leader, member {leader}, is gone, and followed it for more \
          than {} ms",
@@ -89,7 +89,7 @@ pub fn reacts(found: &Found) -> Verdict {
 /// A leader handed over to any member that could take over, soon after a follower's process had
 /// ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Succession {
+pub struct RollingStop {
     pub leader: usize,
     pub gone: usize,
     pub at: Nanos,
@@ -99,8 +99,8 @@ pub struct Succession {
 }
 
 /// Checks that the leader did not wait for the member that had ended.
-pub fn succeeds(succession: &Succession) -> Verdict {
-    let Succession { leader, gone, at, took, limit } = succession;
+pub fn succeeds(rolling_stop: &RollingStop) -> Verdict {
+    let RollingStop { leader, gone, at, took, limit } = rolling_stop;
     if took <= limit {
         return Ok(());
     }
@@ -113,21 +113,21 @@ pub fn succeeds(succession: &Succession) -> Verdict {
 
 /// The leader's machine was lost, and nothing told the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Silence {
+pub struct LeaderIsolation {
     pub leader: usize,
     pub at: Nanos,
     /// How long it took until another member led, and how long it may take.
     pub took: Nanos,
     pub limit: Nanos,
     /// The member through which a write was sent at that time, if the write was not answered.
-    pub unanswered: Option<usize>,
+    pub timed_out: Option<usize>,
 }
 
 /// Checks that the others replaced a lost leader soon, and that the next one got the write that was
 /// on its way.
-pub fn replaces(silence: &Silence) -> Verdict {
-    let Silence { leader, at, took, limit, unanswered } = silence;
-    if let Some(member) = unanswered {
+pub fn replaces(silence: &LeaderIsolation) -> Verdict {
+    let LeaderIsolation { leader, at, took, limit, timed_out } = silence;
+    if let Some(member) = timed_out {
         let text = format!(
             "a write through member {member} was on its way to member {leader} when that was cut \
              off, and it was not answered"
@@ -172,20 +172,20 @@ mod tests {
 
     #[test]
     fn a_second_change_in_one_stall_is_seen() {
-        let ailing = Ailing { member: 0, from: 100, until: 200, moves_max: 1 };
-        moves_rarely(&elected(&[(10, 0), (120, 1)]), &ailing, 20).expect("one change");
-        moves_rarely(&elected(&[(10, 0), (120, 1), (201, 2)]), &ailing, 20)
+        let window = DiskFaultWindow { member: 0, from: 100, until: 200, moves_max: 1 };
+        moves_rarely(&elected(&[(10, 0), (120, 1)]), &window, 20).expect("one change");
+        moves_rarely(&elected(&[(10, 0), (120, 1), (201, 2)]), &window, 20)
             .expect("the next stall");
-        moves_rarely(&elected(&[(90, 0), (120, 1), (130, 2)]), &ailing, 20).expect("not settled");
-        moves_rarely(&elected(&[(10, 0), (120, 1), (130, 0)]), &ailing, 20).expect_err("twice");
-        let reads = Ailing { moves_max: 0, ..ailing };
+        moves_rarely(&elected(&[(90, 0), (120, 1), (130, 2)]), &window, 20).expect("not settled");
+        moves_rarely(&elected(&[(10, 0), (120, 1), (130, 0)]), &window, 20).expect_err("twice");
+        let reads = DiskFaultWindow { moves_max: 0, ..window };
         moves_rarely(&elected(&[(10, 0), (201, 1)]), &reads, 20).expect("none");
         moves_rarely(&elected(&[(10, 0), (120, 1)]), &reads, 20).expect_err("for reads");
     }
 
     #[test]
     fn who_goes_on_following_a_leader_that_is_gone_is_seen() {
-        let found = |left| Found { member: 1, leader: 0, at: 100, limit: 120, left };
+        let found = |left| LeaderExit { member: 1, leader: 0, at: 100, limit: 120, left };
         reacts(&found(Some(120))).expect("in time");
         reacts(&found(Some(121))).expect_err("late");
         reacts(&found(None)).expect_err("never");

@@ -5,10 +5,12 @@
 //! lease ended. Wall clocks are not used, so their jumps must have no effect.
 
 use super::{Guarantee, Violation};
-use crate::history::leases::{Ask, LeaseCall, LeaseEnd, LeaseGrant, Leases, Told};
+use crate::history::leases::{
+    LeaseCall, LeaseEnd, LeaseGrant, LeaseRequest, LeaseResponse, Leases,
+};
 use crate::history::{History, Operation, Outcome, Refusal};
-use crate::model::{Answer, Model, Request};
-use crate::moment::Nanos;
+use crate::model::{Model, ReplyBody, Request};
+use crate::time::Nanos;
 
 const SECOND: Nanos = 1_000_000_000;
 /// No clock is faster than this, faults included.
@@ -16,7 +18,7 @@ const CLOCK_RATE_MAX: u64 = 2;
 
 /// The demands on leases at the end of the run.
 #[derive(Clone, Debug)]
-pub struct Closing {
+pub struct LeaseDeadline {
     pub at: Nanos,
     /// From this time on there was a leader and nothing failed.
     pub healed_at: Nanos,
@@ -26,7 +28,7 @@ pub struct Closing {
 
 /// A lease that lived after the faults, and the time in which it had to end.
 #[derive(Clone, Debug)]
-pub struct Carried {
+pub struct LeaseFailover {
     pub id: i64,
     pub from: Nanos,
     pub to: Nanos,
@@ -48,7 +50,8 @@ fn check_end(leases: &Leases, end: &LeaseEnd) -> Result<(), Violation> {
         return fail(format!("{end:?} of a lease that was not granted"));
     };
     if !end.expired {
-        let asked = |c: &LeaseCall| c.id == end.id && c.ask == Ask::Revoke && c.called <= end.at;
+        let asked =
+            |c: &LeaseCall| c.id == end.id && c.ask == LeaseRequest::Revoke && c.called <= end.at;
         if leases.calls.iter().any(asked) {
             return Ok(());
         }
@@ -57,17 +60,17 @@ fn check_end(leases: &Leases, end: &LeaseEnd) -> Result<(), Violation> {
     let Some(leader) = end.leader else {
         return fail(format!("{end:?} in a term without a leader"));
     };
-    // An answer after a new grant of the same id may be about that grant.
+    // A response after a new grant of the same id may be about that grant.
     let mut grants = leases.grants.iter().filter(|g| g.id == end.id && g.index > end.index);
     let next = grants.next().map_or(Nanos::MAX, |grant| grant.at);
     let before = |call: &&LeaseCall| call.called < end.at && call.returned < next;
     for call in leases.renewals(grant).filter(before) {
-        let Told::Alive(_) = call.told else { continue };
+        let LeaseResponse::Alive(_) = call.told else { continue };
         let lived = end.clocks[leader] - call.clocks[leader];
         // The remaining time in the log was counted by the clock of an earlier leader.
-        let is_written_down = grant.ttl as u64 * SECOND > leases.checkpoint_interval;
+        let is_persisted = grant.ttl as u64 * SECOND > leases.checkpoint_interval;
         let counted_max = (end.at - call.called) * CLOCK_RATE_MAX;
-        let lived = if is_written_down { lived.max(counted_max) } else { lived };
+        let lived = if is_persisted { lived.max(counted_max) } else { lived };
         if lived < grant.ttl as u64 * SECOND {
             let ms = lived / 1_000_000;
             return fail(format!("{end:?}, {ms} ms by the clock of m{leader} after {call:?}"));
@@ -80,11 +83,11 @@ fn check_end(leases: &Leases, end: &LeaseEnd) -> Result<(), Violation> {
 fn check_call(leases: &Leases, call: &LeaseCall) -> Result<(), Violation> {
     let fail = |text| Err(Violation::new(Guarantee::LeaseLower, Some(call.returned), text));
     match &call.told {
-        Told::Gone => match leases.surely_alive(call.id, call.called, call.returned) {
+        LeaseResponse::Gone => match leases.surely_alive(call.id, call.called, call.returned) {
             Some(grant) => fail(format!("{call:?}, but it is there: {grant:?}")),
             None => Ok(()),
         },
-        Told::Exists => {
+        LeaseResponse::Exists => {
             let there = |grant: &LeaseGrant| {
                 let ended = leases.end_of(grant).is_some_and(|end| end.at < call.called);
                 grant.id == call.id && grant.at <= call.returned && !ended
@@ -94,12 +97,14 @@ fn check_call(leases: &Leases, call: &LeaseCall) -> Result<(), Violation> {
             }
             fail(format!("{call:?}, but there was none"))
         }
-        Told::TooLong(..) => {
+        LeaseResponse::TooLong(..) => {
             let text = format!("{call:?}: more time is left than it ever had");
             Err(Violation::new(Guarantee::LeaseUpper, Some(call.returned), text))
         }
-        Told::Alive(_) if call.id <= 0 => fail(format!("{call:?}, which is no id of a lease")),
-        Told::Alive(_) | Told::Keys(..) => {
+        LeaseResponse::Alive(_) if call.id <= 0 => {
+            fail(format!("{call:?}, which is no id of a lease"))
+        }
+        LeaseResponse::Alive(_) | LeaseResponse::Keys(..) => {
             let there = |grant: &LeaseGrant| {
                 let ended = leases.end_of(grant).is_some_and(|end| end.at < call.called);
                 grant.id == call.id && grant.at <= call.returned && !ended
@@ -110,26 +115,26 @@ fn check_call(leases: &Leases, call: &LeaseCall) -> Result<(), Violation> {
             let text = format!("{call:?}, but it was gone");
             Err(Violation::new(Guarantee::LeaseUpper, Some(call.returned), text))
         }
-        Told::Revoked => {
+        LeaseResponse::Revoked => {
             if leases.surely_alive(call.id, call.called, call.returned).is_none() {
                 return Ok(());
             }
             let text = format!("{call:?}, but it goes on");
             Err(Violation::new(Guarantee::LeaseUpper, Some(call.returned), text))
         }
-        Told::Unknown(_) => Ok(()),
+        LeaseResponse::Unknown(_) => Ok(()),
     }
 }
 
-/// Checks that an answer names the revision at which its request was applied. So a client that
+/// Checks that a response names the revision at which its request was applied. So a client that
 /// watches from the next revision misses nothing.
 fn check_revision(leases: &Leases, call: &LeaseCall) -> Result<(), Violation> {
     let is_applied = match (call.ask, &call.told) {
-        (Ask::Grant, Told::Alive(_)) => {
+        (LeaseRequest::Grant, LeaseResponse::Alive(_)) => {
             let applied = |g: &LeaseGrant| (g.id, g.revision) == (call.id, call.revision);
             leases.grants.iter().any(applied)
         }
-        (Ask::Revoke, Told::Revoked) => {
+        (LeaseRequest::Revoke, LeaseResponse::Revoked) => {
             let applied = |e: &LeaseEnd| (e.id, e.revision) == (call.id, call.revision);
             leases.ends.iter().any(applied)
         }
@@ -158,7 +163,7 @@ fn check_operation(leases: &Leases, operation: &Operation) -> Result<(), Violati
         }
         Outcome::Done(reply) => {
             let mut ids = Vec::new();
-            executed_leases(&operation.request, &reply.answer, &mut ids);
+            executed_leases(&operation.request, &reply.body, &mut ids);
             for id in ids {
                 let there = |grant: &LeaseGrant| {
                     let end = leases.end_of(grant);
@@ -186,10 +191,10 @@ fn put_leases(request: &Request, ids: &mut Vec<i64>) {
     }
 }
 
-/// Collects the leases to which keys were attached, according to the answer.
-fn executed_leases(request: &Request, answer: &Answer, ids: &mut Vec<i64>) {
-    match (request, answer) {
-        (Request::Txn(txn), Answer::Txn { succeeded, .. }) => {
+/// Collects the leases to which keys were attached, according to the response.
+fn executed_leases(request: &Request, body: &ReplyBody, ids: &mut Vec<i64>) {
+    match (request, body) {
+        (Request::Txn(txn), ReplyBody::Txn { succeeded, .. }) => {
             let side = if *succeeded { &txn.success } else { &txn.failure };
             side.iter().for_each(|request| put_leases(request, ids));
         }
@@ -198,10 +203,10 @@ fn executed_leases(request: &Request, answer: &Answer, ids: &mut Vec<i64>) {
 }
 
 /// Checks that the reported keys of a lease are those of some revision between the call and the
-/// answer.
+/// response.
 pub fn check_keys(history: &History, model: &Model) -> Result<(), Violation> {
     for call in &history.leases.calls {
-        let Told::Keys(keys, revision) = &call.told else { continue };
+        let LeaseResponse::Keys(keys, revision) = &call.told else { continue };
         let before = |o: &&Operation| o.returned < call.called;
         let seen = history.operations.iter().filter(before).filter_map(|o| match &o.outcome {
             Outcome::Done(reply) => Some(reply.revision),
@@ -221,13 +226,13 @@ pub fn check_keys(history: &History, model: &Model) -> Result<(), Violation> {
 
 /// Checks that every lease has ended within its TTL and a margin after its last renewal, including
 /// renewals of unknown outcome.
-pub fn check_closing(leases: &Leases, closing: &Closing) -> Result<(), Violation> {
+pub fn check_deadline(leases: &Leases, deadline: &LeaseDeadline) -> Result<(), Violation> {
     for grant in leases.alive() {
         let last = leases.renewals(grant).map(|call| call.returned).max().unwrap_or(grant.at);
-        let due = last.max(closing.healed_at) + grant.ttl as u64 * SECOND + closing.margin;
-        if closing.at > due {
+        let due = last.max(deadline.healed_at) + grant.ttl as u64 * SECOND + deadline.margin;
+        if deadline.at > due {
             let text = format!("{grant:?} was last renewed at {last} ns and is not gone");
-            return Err(Violation::new(Guarantee::LeaseUpper, Some(closing.at), text));
+            return Err(Violation::new(Guarantee::LeaseUpper, Some(deadline.at), text));
         }
     }
     Ok(())
@@ -235,8 +240,8 @@ pub fn check_closing(leases: &Leases, closing: &Closing) -> Result<(), Violation
 
 /// Checks that leases which lived after the faults ended neither early nor late. All clocks were
 /// true at that time.
-pub fn check_carried(leases: &Leases, carried: &[Carried]) -> Result<(), Violation> {
-    carried.iter().try_for_each(|Carried { id, from, to }| {
+pub fn check_failover(leases: &Leases, carried: &[LeaseFailover]) -> Result<(), Violation> {
+    carried.iter().try_for_each(|LeaseFailover { id, from, to }| {
         let ends = leases.ends.iter().filter(|end| end.id == *id);
         let ended = ends.map(|end| end.at).max().unwrap_or(Nanos::MAX);
         let guarantee = match ended {
@@ -274,10 +279,10 @@ mod tests {
         let mut history = History::default();
         history.leases.checkpoint_interval = 300 * SECOND;
         history.leases.calls = vec![
-            call(Ask::Grant, 0, Told::Alive(2)),
-            call(Ask::Renew, 1_000, Told::Alive(2)),
-            call(Ask::TimeToLive, 1_500, Told::Keys(vec!["a".into()], 2)),
-            call(Ask::Renew, 3_200, Told::Gone),
+            call(LeaseRequest::Grant, 0, LeaseResponse::Alive(2)),
+            call(LeaseRequest::Renew, 1_000, LeaseResponse::Alive(2)),
+            call(LeaseRequest::TimeToLive, 1_500, LeaseResponse::Keys(vec!["a".into()], 2)),
+            call(LeaseRequest::Renew, 3_200, LeaseResponse::Gone),
         ];
         history.leases.grants =
             vec![LeaseGrant { id: 7, index: 4, revision: 1, ttl: 2, at: 5 * MS }];
@@ -292,7 +297,7 @@ mod tests {
             leader: Some(0),
         }];
         let put = Request::Put(Put { lease: 7, ..Put::of("a", "1") });
-        let done = Outcome::Done(Reply { revision: 2, answer: Answer::Put { prev: None } });
+        let done = Outcome::Done(Reply { revision: 2, body: ReplyBody::Put { prev: None } });
         let refused = Outcome::Refused(Refusal::LeaseNotFound);
         for (ms, outcome) in [(500, done), (3_150, refused)] {
             let (called, returned) = (ms * MS, (ms + 5) * MS);
@@ -319,7 +324,7 @@ mod tests {
         check(&fast).expect("the leader's own clock counts");
         // A renewal of unknown outcome promises nothing.
         let mut unknown = truth();
-        unknown.leases.calls[3].told = Told::Unknown("timeout".into());
+        unknown.leases.calls[3].told = LeaseResponse::Unknown("timeout".into());
         unknown.leases.calls[3].called = 2_900 * MS;
         check(&unknown).expect("nothing was promised");
     }
@@ -331,12 +336,12 @@ mod tests {
         assert_eq!(falsified(|h| h.leases.ends[0].expired = false), lower, "nobody revoked it");
         assert_eq!(falsified(|h| h.leases.ends[0].leader = None), lower);
         assert_eq!(falsified(|h| drop(h.leases.ends.pop())), lower, "it is still there");
-        assert_eq!(falsified(|h| h.leases.calls[1].told = Told::Gone), lower);
+        assert_eq!(falsified(|h| h.leases.calls[1].told = LeaseResponse::Gone), lower);
         assert_eq!(falsified(|h| h.operations[0].outcome = h.operations[1].outcome.clone()), lower);
         assert_eq!(falsified(|h| h.leases.calls[0].id = -7), lower);
         let late = |h: &mut History| {
-            let answer = Answer::Put { prev: None };
-            h.operations[1].outcome = Outcome::Done(Reply { revision: 4, answer });
+            let body = ReplyBody::Put { prev: None };
+            h.operations[1].outcome = Outcome::Done(Reply { revision: 4, body });
         };
         assert_eq!(falsified(late), lower, "a key attached to a lease that was gone");
     }
@@ -344,25 +349,25 @@ mod tests {
     #[test]
     fn an_end_too_late_is_rejected() {
         let upper = Guarantee::LeaseUpper;
-        assert_eq!(falsified(|h| h.leases.calls[3].told = Told::Alive(2)), upper);
+        assert_eq!(falsified(|h| h.leases.calls[3].told = LeaseResponse::Alive(2)), upper);
         let revoked = |h: &mut History| {
-            h.leases.calls[1].ask = Ask::Revoke;
-            h.leases.calls[1].told = Told::Revoked;
+            h.leases.calls[1].ask = LeaseRequest::Revoke;
+            h.leases.calls[1].told = LeaseResponse::Revoked;
         };
         assert_eq!(falsified(revoked), upper, "it ended two seconds later");
-        assert_eq!(falsified(|h| h.leases.calls[2].told = Told::TooLong(3, 2)), upper);
+        assert_eq!(falsified(|h| h.leases.calls[2].told = LeaseResponse::TooLong(3, 2)), upper);
         let mut leases = truth().leases;
-        let closing = |ms: Nanos, healed: Nanos| Closing {
+        let deadline = |ms: Nanos, healed: Nanos| LeaseDeadline {
             at: ms * MS,
             healed_at: healed * MS,
             margin: 500 * MS,
         };
-        check_closing(&leases, &closing(90_000, 0)).expect("it is gone");
+        check_deadline(&leases, &deadline(90_000, 0)).expect("it is gone");
         leases.ends.clear();
         leases.calls.truncate(2);
-        check_closing(&leases, &closing(3_500, 0)).expect("it may live a little longer");
-        check_closing(&leases, &closing(5_500, 3_100)).expect("nobody led");
-        let broken = check_closing(&leases, &closing(3_600, 0)).expect_err("it should be gone");
+        check_deadline(&leases, &deadline(3_500, 0)).expect("it may live a little longer");
+        check_deadline(&leases, &deadline(5_500, 3_100)).expect("nobody led");
+        let broken = check_deadline(&leases, &deadline(3_600, 0)).expect_err("it should be gone");
         assert_eq!(broken.guarantee, upper);
     }
 }

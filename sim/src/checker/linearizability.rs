@@ -1,6 +1,6 @@
 //! Linearizability: operations take effect once, between call and return, in revision order.
 //!
-//! Revisions are a total order of the writes, and every answer carries one. So the order needs no
+//! Revisions are a total order of the writes, and every response carries one. So the order needs no
 //! search: writes are replayed in revision order against the model, reads must match the model at
 //! their revision, and no operation may come before one that returned before it was called. What
 //! remains open is which of the writes with an unknown outcome fill the revisions that no
@@ -12,8 +12,8 @@ mod refusals;
 use super::{Guarantee, Violation};
 use crate::history::streams::Stream;
 use crate::history::{History, Operation, Outcome};
-use crate::model::{Answer, KeyValue, Model, Reply, Request};
-use crate::moment::Nanos;
+use crate::model::{KeyValue, Model, Reply, ReplyBody, Request};
+use crate::time::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The highest number of attempts to place a write of unknown outcome, over all revisions.
@@ -24,33 +24,33 @@ const STEPS_MAX: u64 = 400_000;
 const EXCEPTIONS_MAX: [usize; 4] = [1, 2, 3, usize::MAX];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ruling {
+pub enum Verdict {
     Consistent,
     /// The search ran out of steps.
     Inconclusive,
 }
 
-/// Judges `history`.
-pub fn check(history: &History) -> Result<Ruling, Violation> {
-    replay(history, &BTreeMap::new()).map(|(ruling, _)| ruling)
+/// Checks `history`.
+pub fn check(history: &History) -> Result<Verdict, Violation> {
+    replay(history, &BTreeMap::new()).map(|(verdict, _)| verdict)
 }
 
-/// Judges `history`, and returns the states that it went through. They are the true ones if the
-/// ruling is `Consistent`.
+/// Checks `history`, and returns the states that it went through. They are the true ones if the
+/// verdict is `Consistent`.
 ///
 /// `hints` name the operation that may have made a revision, so that the search tries it first. A
-/// wrong hint costs a step and changes no ruling.
+/// wrong hint costs a step and changes no verdict.
 pub fn replay(
     history: &History,
     hints: &BTreeMap<i64, usize>,
-) -> Result<(Ruling, Model), Violation> {
-    run(history, hints).map(|(ruling, replay)| (ruling, replay.model))
+) -> Result<(Verdict, Model), Violation> {
+    run(history, hints).map(|(verdict, replay)| (verdict, replay.model))
 }
 
 fn run<'a>(
     history: &'a History,
     hints: &BTreeMap<i64, usize>,
-) -> Result<(Ruling, Replay<'a>), Violation> {
+) -> Result<(Verdict, Replay<'a>), Violation> {
     let mut replay = Replay::new(&history.operations)?;
     replay.hints.clone_from(hints);
     replay.ends = history.leases.deletions();
@@ -58,11 +58,11 @@ fn run<'a>(
     replay.highest = replay.highest.max(last_end);
     replay.see_streams(&history.streams);
     replay.check_refusals()?;
-    let ruling = replay.run()?;
-    if ruling == Ruling::Consistent {
+    let verdict = replay.run()?;
+    if verdict == Verdict::Consistent {
         replay.check_real_time()?;
     }
-    Ok((ruling, replay))
+    Ok((verdict, replay))
 }
 
 /// The history without writes of unknown outcome, for checkers whose search is less limited than
@@ -72,8 +72,8 @@ fn run<'a>(
 /// If this history is linearizable, so is the original one. Returns `None` if the search ran out of
 /// steps.
 pub fn settle(history: &History) -> Result<Option<History>, Violation> {
-    let (ruling, mut replay) = run(history, &BTreeMap::new())?;
-    if ruling == Ruling::Inconclusive {
+    let (verdict, mut replay) = run(history, &BTreeMap::new())?;
+    if verdict == Verdict::Inconclusive {
         return Ok(None);
     }
     let mut settled = history.clone();
@@ -111,7 +111,7 @@ struct Replay<'a> {
     reads: BTreeMap<i64, Vec<usize>>,
     /// Writes with an unknown outcome, by the moment of their call.
     unknown: Vec<usize>,
-    /// The versions that any answer showed, by the revision that made them.
+    /// The versions that any response showed, by the revision that made them.
     observed: BTreeMap<i64, Vec<&'a KeyValue>>,
     /// The deletions that a watcher was told of.
     deleted: BTreeMap<i64, Vec<&'a str>>,
@@ -160,12 +160,12 @@ impl<'a> Replay<'a> {
 
     fn sort_in(&mut self, i: usize, reply: &'a Reply) -> Result<(), Violation> {
         if reply.revision < 1 {
-            return Err(self.violation(i, "an answer has no revision"));
+            return Err(self.violation(i, "a response has no revision"));
         }
         self.highest = self.highest.max(reply.revision);
         let mut beyond = None;
         let observed = &mut self.observed;
-        reply.answer.each_kv(&mut |kv| {
+        reply.body.each_kv(&mut |kv| {
             let seen: &mut Vec<&KeyValue> = observed.entry(kv.mod_revision).or_default();
             if seen.len() < 8 {
                 seen.push(kv);
@@ -180,7 +180,7 @@ impl<'a> Replay<'a> {
                 &format!("shows revision {beyond} under a header of {}", reply.revision),
             ));
         }
-        if !reply.answer.wrote() {
+        if !reply.body.wrote() {
             // A read of an old state is checked as soon as the replay gets there: it is what tells
             // the writes of unknown outcome apart.
             let seen = match &self.operations[i].request {
@@ -241,21 +241,21 @@ impl<'a> Replay<'a> {
     }
 
     /// Replays every revision, with more and more exceptions from the order of the calls.
-    fn run(&mut self) -> Result<Ruling, Violation> {
-        let mut ruling = Ok(Ruling::Inconclusive);
+    fn run(&mut self) -> Result<Verdict, Violation> {
+        let mut verdict = Ok(Verdict::Inconclusive);
         for exceptions_max in EXCEPTIONS_MAX {
             (self.exceptions_max, self.is_cut_short) = (exceptions_max, false);
             self.forget_from(2);
-            ruling = self.replay_all();
-            if ruling.is_ok() || !self.is_cut_short {
+            verdict = self.replay_all();
+            if verdict.is_ok() || !self.is_cut_short {
                 break;
             }
         }
-        ruling
+        verdict
     }
 
     /// Replays every revision, going back to an earlier gap when nothing fits any more.
-    fn replay_all(&mut self) -> Result<Ruling, Violation> {
+    fn replay_all(&mut self) -> Result<Verdict, Violation> {
         let mut gaps: Vec<Gap> = Vec::new();
         let mut deepest: Option<(i64, Violation)> = None;
         self.check_reads(1)?;
@@ -276,7 +276,7 @@ impl<'a> Replay<'a> {
             }
             loop {
                 if self.steps > STEPS_MAX {
-                    return Ok(Ruling::Inconclusive);
+                    return Ok(Verdict::Inconclusive);
                 }
                 if gaps.is_empty() {
                     return Err(deepest.expect("a step failed").1);
@@ -286,7 +286,7 @@ impl<'a> Replay<'a> {
                 }
             }
         }
-        Ok(Ruling::Consistent)
+        Ok(Verdict::Consistent)
     }
 
     /// Tries the next candidates of the last gap; drops the gap when none fits.
@@ -358,7 +358,7 @@ impl<'a> Replay<'a> {
         candidates
     }
 
-    /// Whether the model holds every version of `revision` that some answer showed.
+    /// Whether the model holds every version of `revision` that some response showed.
     fn shows_observed(&self, revision: i64) -> Result<(), Violation> {
         for kv in self.observed.get(&revision).into_iter().flatten() {
             let made = self.model.get(&kv.key, revision);
@@ -370,7 +370,7 @@ impl<'a> Replay<'a> {
                     && (m.value == kv.value || kv.value.is_empty())
             });
             if !same {
-                let text = format!("an answer showed {kv:?}, which no write explains");
+                let text = format!("a response showed {kv:?}, which no write explains");
                 return Err(Violation::new(Guarantee::Linearizability, None, text));
             }
         }
@@ -386,7 +386,7 @@ impl<'a> Replay<'a> {
 
     fn replay_write(&mut self, revision: i64, i: usize) -> Result<(), Violation> {
         let expected = self.model.apply(&self.operations[i].request);
-        self.expect(i, &expected.answer)?;
+        self.expect(i, &expected.body)?;
         if expected.revision != revision {
             return Err(self.violation(i, "the model writes nothing here"));
         }
@@ -417,16 +417,16 @@ impl<'a> Replay<'a> {
                 self.model.undo_to(revision);
                 return Err(self.violation(i, "the model would have written here"));
             }
-            self.expect(i, &expected.answer)?;
+            self.expect(i, &expected.body)?;
         }
         Ok(())
     }
 
-    fn expect(&self, i: usize, expected: &Answer) -> Result<(), Violation> {
+    fn expect(&self, i: usize, expected: &ReplyBody) -> Result<(), Violation> {
         let Outcome::Done(reply) = &self.operations[i].outcome else {
             unreachable!("only acknowledged operations are compared");
         };
-        if reply.answer == *expected {
+        if reply.body == *expected {
             return Ok(());
         }
         Err(self.violation(i, &format!("the model answers {expected:?}")))
@@ -440,7 +440,7 @@ impl<'a> Replay<'a> {
         let mut returns: Vec<(Nanos, i64, usize)> = Vec::new();
         for (i, operation) in self.operations.iter().enumerate() {
             let Outcome::Done(reply) = &operation.outcome else { continue };
-            let place = reply.revision * 2 + i64::from(!reply.answer.wrote());
+            let place = reply.revision * 2 + i64::from(!reply.body.wrote());
             returns.push((operation.returned, place, i));
             // A serializable read may see an older state, but none from the future.
             let serializable =

@@ -1,8 +1,8 @@
 //! Liveness: once the faults are over, the healed members elect, write, read and agree.
 
-use super::leadership::{self, Found, Silence, Succession};
+use super::leadership::{self, LeaderExit, LeaderIsolation, RollingStop};
 use super::{Guarantee, Violation};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
 /// The progress of the healed members (the core) between the end of the faults and that of the run.
 #[derive(Clone, Debug, Default)]
@@ -22,11 +22,11 @@ pub struct Healing {
     /// Why leadership did not go where it was sent after healing.
     pub handover: Option<String>,
     /// The members that found the leader gone when its process ended after healing.
-    pub departure: Vec<Found>,
+    pub departure: Vec<LeaderExit>,
     /// How leadership went on when members were stopped one after the other.
-    pub succession: Option<Succession>,
+    pub rolling_stop: Option<RollingStop>,
     /// How the others replaced a leader that was cut off.
-    pub silence: Option<Silence>,
+    pub silence: Option<LeaderIsolation>,
 }
 
 /// The shortest time of some writes through a follower, in the cluster at rest.
@@ -46,14 +46,14 @@ pub struct CoreMember {
     pub read_at: Option<Nanos>,
     /// Applied index, revision and state hash, once nothing is in flight.
     pub state: Option<(u64, i64, u64)>,
-    /// The answer to HashKV at that time: the hash, and the first and the last revision that it
+    /// The response to HashKV at that time: the hash, and the first and the last revision that it
     /// covers.
     pub hash_kv: Option<(u32, i64, i64)>,
     /// The last failure of its write or read, for the reader of a verdict.
     pub last_failure: String,
 }
 
-/// Judges the time after the faults.
+/// Checks the time after the faults.
 pub fn check(healing: &Healing) -> Result<(), Violation> {
     let late = |what: String| {
         let limit = healing.limit / 1_000_000;
@@ -90,7 +90,7 @@ pub fn check(healing: &Healing) -> Result<(), Violation> {
     }
     healing.timed.iter().try_for_each(is_prompt)?;
     healing.departure.iter().try_for_each(leadership::reacts)?;
-    healing.succession.iter().try_for_each(leadership::succeeds)?;
+    healing.rolling_stop.iter().try_for_each(leadership::succeeds)?;
     healing.silence.iter().try_for_each(leadership::replaces)?;
     agree(&healing.core)
 }
@@ -156,7 +156,7 @@ mod tests {
             timed: Some(TimedWrite { member: 1, took: 30, limit: 30 }),
             handover: None,
             departure: Vec::new(),
-            succession: None,
+            rolling_stop: None,
             silence: None,
         }
     }
@@ -182,13 +182,13 @@ mod tests {
         fails(Guarantee::StableLeadership, &|h| h.handover = Some("nobody moved".into()));
         let slow = TimedWrite { member: 1, took: 31, limit: 30 };
         fails(Guarantee::PromptWrites, &|h| h.timed = Some(slow));
-        let found = Found { member: 1, leader: 0, at: 9, limit: 10, left: None };
+        let found = LeaderExit { member: 1, leader: 0, at: 9, limit: 10, left: None };
         fails(Guarantee::StableLeadership, &|h| h.departure = vec![found]);
-        let late = Succession { leader: 0, gone: 1, at: 9, took: 11, limit: 10 };
-        fails(Guarantee::StableLeadership, &|h| h.succession = Some(late));
-        let late = Silence { leader: 0, at: 9, took: 11, limit: 10, unanswered: None };
+        let late = RollingStop { leader: 0, gone: 1, at: 9, took: 11, limit: 10 };
+        fails(Guarantee::StableLeadership, &|h| h.rolling_stop = Some(late));
+        let late = LeaderIsolation { leader: 0, at: 9, took: 11, limit: 10, timed_out: None };
         fails(Guarantee::StableLeadership, &|h| h.silence = Some(late));
-        let lost = Silence { took: 9, unanswered: Some(1), ..late };
+        let lost = LeaderIsolation { took: 9, timed_out: Some(1), ..late };
         fails(Guarantee::PromptWrites, &|h| h.silence = Some(lost));
     }
 }

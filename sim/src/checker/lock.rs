@@ -1,15 +1,15 @@
 //! Locks and elections: there is one holder at a time, in the order of the queue.
 //!
 //! A client that is told that it has the lock must be first in the queue at the revision of the
-//! answer. Holders increment a counter, each time in a transaction that compares the creation
+//! response. Holders increment a counter, each time in a transaction that compares the creation
 //! revision of their lock key. The value names the number and that revision. So the versions of the
 //! counter show whether two clients ever had the lock at once.
 
 use super::{Guarantee, Violation};
-use crate::history::queues::{Observed, Queues, Turn};
+use crate::history::queues::{Acquisition, Observed, Queues};
 use crate::history::{History, Operation, Outcome};
-use crate::model::{Answer, Model, Range, Request};
-use crate::moment::Nanos;
+use crate::model::{Model, Range, ReplyBody, Request};
+use crate::time::Nanos;
 
 /// The key of the counter that the lock protects.
 pub const COUNTER: &str = "lock-counter";
@@ -27,7 +27,7 @@ pub fn counted(value: &str) -> Option<(u64, i64)> {
 
 /// Compares the lock holders, the counter and the announcements with the true states.
 pub fn check(model: &Model, queues: &Queues) -> Result<(), Violation> {
-    queues.turns.iter().try_for_each(|turn| check_turn(model, turn))?;
+    queues.acquisitions.iter().try_for_each(|acquisition| check_acquisition(model, acquisition))?;
     check_counter(model)?;
     queues.observed.iter().try_for_each(|observed| check_observed(model, observed))
 }
@@ -67,15 +67,19 @@ fn fail(at: Option<Nanos>, text: String) -> Result<(), Violation> {
     Err(Violation::new(Guarantee::LockFencing, at, text))
 }
 
-fn check_turn(model: &Model, turn: &Turn) -> Result<(), Violation> {
-    if turn.revision > model.revision() {
+fn check_acquisition(model: &Model, acquisition: &Acquisition) -> Result<(), Violation> {
+    if acquisition.revision > model.revision() {
         return Ok(());
     }
-    let first = model.range_at(&Range::first_created(turn.queue.clone()), turn.revision);
-    let Answer::Range { kvs, .. } = first else { unreachable!("a range answers with a range") };
+    let first =
+        model.range_at(&Range::first_created(acquisition.queue.clone()), acquisition.revision);
+    let ReplyBody::Range { kvs, .. } = first else { unreachable!("a range answers with a range") };
     match kvs.first() {
-        Some(kv) if kv.key == turn.key => Ok(()),
-        first => fail(Some(turn.at), format!("{turn:?}, but the first in its queue is {first:?}")),
+        Some(kv) if kv.key == acquisition.key => Ok(()),
+        first => fail(
+            Some(acquisition.at),
+            format!("{acquisition:?}, but the first in its queue is {first:?}"),
+        ),
     }
 }
 
@@ -130,7 +134,7 @@ fn check_observed(model: &Model, observed: &Observed) -> Result<(), Violation> {
 mod tests {
     use super::*;
     use crate::history::leases::LeaseEnd;
-    use crate::history::queues::LostTurn;
+    use crate::history::queues::LostLock;
     use crate::model::{Delete, Put, Request, Span};
 
     fn queue() -> Span {
@@ -152,21 +156,22 @@ mod tests {
         model
     }
 
-    fn turn(key: &str, revision: i64) -> Queues {
-        let turn = Turn { client: 0, queue: queue(), key: key.into(), revision, at: 0 };
-        Queues { turns: vec![turn], ..Queues::default() }
+    fn acquisition(key: &str, revision: i64) -> Queues {
+        let acquisition =
+            Acquisition { client: 0, queue: queue(), key: key.into(), revision, at: 0 };
+        Queues { acquisitions: vec![acquisition], ..Queues::default() }
     }
 
     const TRUE: [(u64, i64); 3] = [(1, 2), (2, 2), (3, 3)];
 
     #[test]
-    fn a_turn_is_that_of_the_first_in_the_queue() {
+    fn the_lock_goes_to_the_first_in_the_queue() {
         let model = world(TRUE);
         for (key, revision) in [("q/b", 2), ("q/b", 5), ("q/a", 6), ("q/a", 99)] {
-            check(&model, &turn(key, revision)).expect("true");
+            check(&model, &acquisition(key, revision)).expect("true");
         }
         for (key, revision) in [("q/a", 3), ("q/a", 5), ("q/b", 6), ("q/c", 6)] {
-            let broken = check(&model, &turn(key, revision)).expect_err("false");
+            let broken = check(&model, &acquisition(key, revision)).expect_err("false");
             assert_eq!(broken.guarantee, Guarantee::LockFencing);
         }
     }
@@ -201,9 +206,9 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_is_lost_to_ones_own_client_or_with_the_lease_only() {
+    fn a_lock_is_lost_only_to_its_own_client_or_with_its_lease() {
         let model = world(TRUE);
-        let loss = LostTurn { client: 7, key: "q/b".into(), taken: 2, seen: 6, at: 0 };
+        let loss = LostLock { client: 7, key: "q/b".into(), taken: 2, seen: 6, at: 0 };
         let mut history = History::default();
         history.queues.losses = vec![loss];
         let by = |client, outcome| Operation {

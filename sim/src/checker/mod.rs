@@ -3,7 +3,7 @@
 //! A checker is a function of recorded data. It needs no runtime and no server. Each one has tests
 //! that feed it false histories, which it must reject.
 
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
 /// Alarms: none is raised without a cause.
 pub mod alarms;
@@ -11,8 +11,8 @@ pub mod alarms;
 pub mod backup;
 /// Bounds: queues stay within their limits and drain.
 pub mod bounds;
-/// Corruption: damage is found in time, is never served once it is found, and is repaired in the
-/// end.
+/// Corruption: corruption is found in time, is never served once it is found, and is repaired in
+/// the end.
 pub mod containment;
 /// Leadership: it changes only for a reason, and moves away from a member that can't lead.
 pub mod leadership;
@@ -36,7 +36,7 @@ pub mod responsive;
 pub mod search;
 /// Upgrades: an operation is used once every member knows it.
 pub mod upgrade;
-/// Values: each one is in memory, or in a run that can be read.
+/// Values: each one is in memory, or in a data file that can be read.
 pub mod values;
 /// Watch: what a stream delivers is ordered, unique, atomic, resumable, reliable, bookmarkable.
 pub mod watch;
@@ -66,15 +66,15 @@ pub enum Guarantee {
     LeaseLower,
     /// A lease that no client renews ends soon.
     LeaseUpper,
-    /// An answer names the revision at which its own request was applied.
+    /// A response names the revision at which its own request was applied.
     AppliedRevision,
     /// The writes of successive lock holders never interleave.
     LockFencing,
-    /// A damaged state is found, is not served, and is replaced, while the other members go on.
+    /// A corrupt state is found, is not served, and is replaced, while the other members go on.
     CorruptionContained,
     /// A backup holds the state at its revision.
     BackupIsExact,
-    /// A value is in memory, or in a run that can be read.
+    /// A value is in memory, or in a data file that can be read.
     ValuesReachable,
     Liveness,
     ReplicasAgree,

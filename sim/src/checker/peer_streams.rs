@@ -4,11 +4,11 @@
 //! round. No other checker notices that.
 
 use super::{Guarantee, Violation};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
 /// A message of a leader in its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum LeaderMessage {
     /// Entries after `prev`, up to `last`.
     Append {
         prev: u64,
@@ -39,41 +39,41 @@ pub struct PeerStream {
 impl PeerStream {
     /// Checks one message. `held` is the last entry that the member may ever have had: the leader
     /// may know that from before this stream.
-    pub fn hear(
+    pub fn check(
         &mut self,
         at: Nanos,
-        (term, said): (u64, Said),
+        (term, message): (u64, LeaderMessage),
         held: u64,
     ) -> Result<(), Violation> {
         let fail = |text: String| Err(Violation::new(Guarantee::PeerStreams, Some(at), text));
         if term < self.term {
-            return fail(format!("{said:?} of term {term} came after term {}", self.term));
+            return fail(format!("{message:?} of term {term} came after term {}", self.term));
         }
         if term > self.term {
             *self = PeerStream { term, ..PeerStream::default() };
         }
-        match said {
-            Said::Append { prev, last, commit } => {
+        match message {
+            LeaderMessage::Append { prev, last, commit } => {
                 // Messages that were queued for the previous stream may be lost with it. So the
                 // first append may follow an entry that was never received.
                 if let Some(sent) = self.sent.filter(|sent| prev > held.max(*sent)) {
-                    return fail(format!("{said:?} follows entries up to {sent}, {held} held"));
+                    return fail(format!("{message:?} follows entries up to {sent}, {held} held"));
                 }
                 if commit < self.append_commit {
-                    return fail(format!("{said:?} came after commit {}", self.append_commit));
+                    return fail(format!("{message:?} came after commit {}", self.append_commit));
                 }
                 self.append_commit = commit;
                 self.sent = self.sent.max(Some(last));
             }
-            Said::Heartbeat { commit, read_seq } => {
+            LeaderMessage::Heartbeat { commit, read_seq } => {
                 if commit < self.heartbeat_commit || read_seq < self.read_seq {
                     let (commit, read_seq) = (self.heartbeat_commit, self.read_seq);
-                    return fail(format!("{said:?} came after {commit} and {read_seq}"));
+                    return fail(format!("{message:?} came after {commit} and {read_seq}"));
                 }
                 (self.heartbeat_commit, self.read_seq) = (commit, read_seq);
             }
             // Appends may continue after the offered state, whatever became of the offer.
-            Said::Offer { index } => self.sent = self.sent.max(Some(index)),
+            LeaderMessage::Offer { index } => self.sent = self.sent.max(Some(index)),
         }
         Ok(())
     }
@@ -83,20 +83,20 @@ impl PeerStream {
 mod tests {
     use super::*;
 
-    fn append(prev: u64, last: u64, commit: u64) -> (u64, Said) {
-        (3, Said::Append { prev, last, commit })
+    fn append(prev: u64, last: u64, commit: u64) -> (u64, LeaderMessage) {
+        (3, LeaderMessage::Append { prev, last, commit })
     }
 
-    fn heard(all: &[(u64, Said)], held: u64) -> Result<(), Violation> {
+    fn heard(all: &[(u64, LeaderMessage)], held: u64) -> Result<(), Violation> {
         let mut stream = PeerStream::default();
-        all.iter().try_for_each(|said| stream.hear(0, *said, held))
+        all.iter().try_for_each(|message| stream.check(0, *message, held))
     }
 
     #[test]
     fn appends_follow_one_another_or_go_back() {
         assert_eq!(heard(&[append(9, 11, 4), append(11, 12, 4), append(7, 7, 5)], 0), Ok(()));
         assert_eq!(heard(&[append(3, 3, 1), append(8, 9, 1)], 8), Ok(()), "it had them before");
-        let offered = [append(3, 3, 1), (3, Said::Offer { index: 20 }), append(20, 21, 1)];
+        let offered = [append(3, 3, 1), (3, LeaderMessage::Offer { index: 20 }), append(20, 21, 1)];
         assert_eq!(heard(&offered, 3), Ok(()));
         let lost = [append(9, 11, 4), append(12, 13, 4)];
         assert_eq!(heard(&lost, 11).map_err(|v| v.guarantee), Err(Guarantee::PeerStreams));
@@ -104,9 +104,9 @@ mod tests {
 
     #[test]
     fn nothing_overtakes() {
-        let beat = |commit, read_seq| (3, Said::Heartbeat { commit, read_seq });
+        let beat = |commit, read_seq| (3, LeaderMessage::Heartbeat { commit, read_seq });
         assert_eq!(heard(&[beat(4, 1), append(4, 5, 9), beat(4, 2)], 0), Ok(()));
-        let next_term = (4, Said::Heartbeat { commit: 0, read_seq: 0 });
+        let next_term = (4, LeaderMessage::Heartbeat { commit: 0, read_seq: 0 });
         assert_eq!(heard(&[beat(4, 7), next_term], 0), Ok(()));
         for overtaken in [
             vec![beat(4, 2), beat(4, 1)],

@@ -6,7 +6,7 @@
 //! here that only one entry is ever committed at an index.
 
 use super::{Guarantee, Violation};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 use std::collections::BTreeMap;
 
 /// Something that a member reported, or that the simulator did to it.
@@ -67,9 +67,9 @@ pub enum Fact {
     /// The members after this entry, as sets of bits.
     Members {
         index: u64,
-        voters: Seats,
-        learners: Seats,
-        removed: Seats,
+        voters: MemberSet,
+        learners: MemberSet,
+        removed: MemberSet,
     },
     /// A leader has put a change of membership into its log.
     ChangeProposed {
@@ -83,32 +83,33 @@ pub enum Fact {
     Forced {
         index: u64,
     },
-    /// The simulator damaged durable data of the member, so its old promises do not count any more.
+    /// The simulator corrupted durable data of the member, so its old promises do not count any
+    /// more.
     Damaged,
-    /// The simulator damaged checkpoints of the member. Entries that were durable only through an
+    /// The simulator corrupted checkpoints of the member. Entries that were durable only through an
     /// installed state may be lost. Entries in its log still count.
-    RunsDamaged,
-    /// The simulator damaged the state in the member's memory. It may differ from the others' state
-    /// until the member starts or installs with the correct one.
+    CheckpointsCorrupted,
+    /// The simulator corrupted the state in the member's memory. It may differ from the others'
+    /// state until the member starts or installs with the correct one.
     Corrupted,
-    /// The simulator has checked that the damaged value is gone.
+    /// The simulator has checked that the corrupt value is gone.
     Sound,
 }
 
 /// A set of members: bit n stands for member n.
-pub type Seats = u64;
+pub type MemberSet = u64;
 
 /// The members after some entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {
-    pub voters: Seats,
-    pub learners: Seats,
-    pub removed: Seats,
+    pub voters: MemberSet,
+    pub learners: MemberSet,
+    pub removed: MemberSet,
 }
 
 /// The state of one log index on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Platter {
+pub enum DurableEntry {
     Holds {
         term: u64,
     },
@@ -116,7 +117,7 @@ pub enum Platter {
     Covered,
     /// There is no such entry. The log ends at this index.
     EndsAt(u64),
-    /// The simulator damaged the disk, so nothing is demanded of it.
+    /// The simulator corrupted the disk, so nothing is demanded of it.
     Destroyed,
 }
 
@@ -125,7 +126,7 @@ pub enum Platter {
 /// Invariant: `applied` belongs to the present process. Everything else was reported as durable and
 /// holds across restarts.
 #[derive(Clone, Debug, Default)]
-struct Life {
+struct MemberFacts {
     term: u64,
     vote: u64,
     commit: u64,
@@ -140,18 +141,18 @@ struct Life {
     applied: u64,
     /// Index, revision and state hash after the last entry that it applied or loaded.
     state: Option<(u64, i64, u64)>,
-    /// The simulator damaged its disk, so nothing is demanded of it any more.
-    damaged: bool,
-    /// The simulator damaged its checkpoints.
-    runs_damaged: bool,
-    /// The simulator damaged its state.
+    /// The simulator corrupted its disk, so nothing is demanded of it any more.
+    corrupt: bool,
+    /// The simulator corrupted its checkpoints.
+    checkpoints_corrupted: bool,
+    /// The simulator corrupted its state.
     corrupted: bool,
 }
 
 /// The state of all members, as they reported it.
 #[derive(Clone, Debug, Default)]
 pub struct Raft {
-    lives: BTreeMap<usize, Life>,
+    lives: BTreeMap<usize, MemberFacts>,
     leaders: BTreeMap<u64, usize>,
     /// The durable votes, by term and voter.
     votes: BTreeMap<(u64, usize), u64>,
@@ -193,7 +194,7 @@ impl Raft {
                 Ok(())
             }
             Fact::Started => {
-                self.life(member).applied = 0;
+                self.facts(member).applied = 0;
                 Ok(())
             }
             Fact::Members { index, voters, learners, removed } => self
@@ -203,19 +204,19 @@ impl Raft {
                 .change_proposed(member, (term, index), commit, applied)
                 .or_else(|text| fail(Guarantee::MembershipSafety, text)),
             Fact::Damaged => {
-                self.lives.insert(member, Life { damaged: true, ..Life::default() });
+                self.lives.insert(member, MemberFacts { corrupt: true, ..MemberFacts::default() });
                 Ok(())
             }
-            Fact::RunsDamaged => {
-                self.life(member).runs_damaged = true;
+            Fact::CheckpointsCorrupted => {
+                self.facts(member).checkpoints_corrupted = true;
                 Ok(())
             }
             Fact::Corrupted => {
-                self.life(member).corrupted = true;
+                self.facts(member).corrupted = true;
                 Ok(())
             }
             Fact::Sound => {
-                self.life(member).corrupted = false;
+                self.facts(member).corrupted = false;
                 Ok(())
             }
             Fact::Leads { term, id } => {
@@ -225,8 +226,8 @@ impl Raft {
                 .hard_state(member, term, vote, commit)
                 .or_else(|text| fail(Guarantee::MonotonicState, text)),
             Fact::Persisted { last_index } => {
-                let life = self.life(member);
-                (life.persisted, life.logged) = (last_index, last_index);
+                let facts = self.facts(member);
+                (facts.persisted, facts.logged) = (last_index, last_index);
                 Ok(())
             }
             Fact::Recovered { term, vote, last_index, commit } => self
@@ -260,7 +261,7 @@ impl Raft {
         self.configurations.retain(|at, _| *at <= index);
         self.resting_on.clear();
         self.proposed.clear();
-        let known = self.lives.get(&member).map_or(0, |life| life.term);
+        let known = self.lives.get(&member).map_or(0, |facts| facts.term);
         self.leaders.retain(|term, _| *term <= known);
         self.votes.retain(|(term, _), _| *term <= known);
         self.highest_committed = self.committed.keys().next_back().copied().unwrap_or(0);
@@ -277,9 +278,9 @@ impl Raft {
         self.lives.get(&member)?.state
     }
 
-    /// Whether the simulator damaged the state of `member`, and it is not known to be repaired.
+    /// Whether the simulator corrupted the state of `member`, and it is not known to be repaired.
     pub fn is_corrupted(&self, member: usize) -> bool {
-        self.lives.get(&member).is_some_and(|life| life.corrupted)
+        self.lives.get(&member).is_some_and(|facts| facts.corrupted)
     }
 
     /// Whether `member` has the state that the others had at its index.
@@ -304,21 +305,22 @@ impl Raft {
     }
 
     /// Checks that the disks of a quorum hold the last entry that any member reported as committed,
-    /// and so all entries before it. `platters` are those of all voters.
-    pub fn check_platters(&self, at: Nanos, platters: &[Platter]) -> Result<(), Violation> {
+    /// and so all entries before it. `images` are those of all voters.
+    pub fn check_durable(&self, at: Nanos, images: &[DurableEntry]) -> Result<(), Violation> {
         let index = self.highest_committed;
         let Some(((term, _), _)) = self.committed.get(&index) else { return Ok(()) };
-        let holds = |platter: &&Platter| match platter {
-            Platter::Holds { term: held } => held == term,
-            Platter::EndsAt(_) => false,
-            Platter::Covered | Platter::Destroyed => true,
+        let holds = |durable: &&DurableEntry| match durable {
+            DurableEntry::Holds { term: held } => held == term,
+            DurableEntry::EndsAt(_) => false,
+            DurableEntry::Covered | DurableEntry::Destroyed => true,
         };
-        let held = |seat: usize| platters.get(seat).is_some_and(|platter| holds(&platter));
-        if self.on_quorum(index, platters.len(), held) {
+        let held = |seat: usize| images.get(seat).is_some_and(|durable| holds(&durable));
+        if self.on_quorum(index, images.len(), held) {
             return Ok(());
         }
-        let text =
-            format!("entry {index} of term {term} is committed, and on the platters: {platters:?}");
+        let text = format!(
+            "entry {index} of term {term} is committed, and in the durable images: {images:?}"
+        );
         Err(Violation::new(Guarantee::CommittedIsDurable, Some(at), text))
     }
 
@@ -379,7 +381,7 @@ impl Raft {
     /// Checks that a promoted learner had nine tenths of the log, because a quorum must not have to
     /// wait for a new member.
     fn check_promotion(&self, seat: usize, index: u64) -> Result<(), String> {
-        let has = self.lives.get(&seat).map_or(0, |life| life.persisted);
+        let has = self.lives.get(&seat).map_or(0, |facts| facts.persisted);
         // The end of the leader's log when it proposed the change.
         let last = index - 1;
         if has * 10 >= last * 9 {
@@ -425,9 +427,9 @@ impl Raft {
         if let Some(other) = self.leaders.insert(term, member).filter(|other| *other != member) {
             return Err(format!("members {other} and {member} both lead term {term}"));
         }
-        let damaged = |seat| self.lives.get(&seat).is_some_and(|life| life.damaged);
-        let gave = |seat| self.votes.get(&(term, seat)) == Some(&id) || damaged(seat);
-        let applied = self.lives.get(&member).map_or(0, |life| life.applied);
+        let corrupt = |seat| self.lives.get(&seat).is_some_and(|facts| facts.corrupt);
+        let gave = |seat| self.votes.get(&(term, seat)) == Some(&id) || corrupt(seat);
+        let applied = self.lives.get(&member).map_or(0, |facts| facts.applied);
         if self.on_quorum(applied + 1, self.lives.len(), gave) {
             return Ok(());
         }
@@ -435,7 +437,7 @@ impl Raft {
         Err(format!("member {member} leads term {term} by the durable votes of {voters:?} alone"))
     }
 
-    fn life(&mut self, member: usize) -> &mut Life {
+    fn facts(&mut self, member: usize) -> &mut MemberFacts {
         self.lives.entry(member).or_default()
     }
 
@@ -446,23 +448,23 @@ impl Raft {
         vote: u64,
         commit: u64,
     ) -> Result<(), String> {
-        let life = self.life(member);
-        if term < life.term {
-            return Err(format!("member {member} went from term {} back to {term}", life.term));
+        let facts = self.facts(member);
+        if term < facts.term {
+            return Err(format!("member {member} went from term {} back to {term}", facts.term));
         }
-        if term == life.term && life.vote != 0 && vote != life.vote {
+        if term == facts.term && facts.vote != 0 && vote != facts.vote {
             return Err(format!(
                 "member {member} voted for {:x} and for {vote:x} in term {term}",
-                life.vote
+                facts.vote
             ));
         }
-        if commit < life.commit {
+        if commit < facts.commit {
             return Err(format!(
                 "the commit index of member {member} went from {} back to {commit}",
-                life.commit
+                facts.commit
             ));
         }
-        (life.term, life.vote, life.commit) = (term, vote, commit);
+        (facts.term, facts.vote, facts.commit) = (term, vote, commit);
         if vote != 0 {
             self.votes.insert((term, member), vote);
         }
@@ -477,40 +479,40 @@ impl Raft {
         last_index: u64,
         commit: u64,
     ) -> Result<(), String> {
-        let life = self.life(member);
-        if term < life.term {
+        let facts = self.facts(member);
+        if term < facts.term {
             return Err(format!(
                 "member {member} came up in term {term}, but had made term {} durable",
-                life.term
+                facts.term
             ));
         }
-        if term == life.term && life.vote != 0 && vote != life.vote {
+        if term == facts.term && facts.vote != 0 && vote != facts.vote {
             return Err(format!(
                 "member {member} came up in term {term} with a vote for {vote:x}, but had made one \
                  for {:x} durable",
-                life.vote
+                facts.vote
             ));
         }
         // A write that was on its way may have replaced entries that the member did not know to be
         // committed. All others must be there.
-        let held = if life.runs_damaged { life.logged } else { life.persisted };
-        let promised = held.min(life.committed);
+        let held = if facts.checkpoints_corrupted { facts.logged } else { facts.persisted };
+        let promised = held.min(facts.committed);
         if last_index < promised {
             return Err(format!(
                 "member {member} came up with a log that ends at {last_index}, but had made \
                  committed entries up to {promised} durable"
             ));
         }
-        if commit < life.commit {
+        if commit < facts.commit {
             return Err(format!(
                 "member {member} came up with commit index {commit}, but had made {} durable",
-                life.commit
+                facts.commit
             ));
         }
-        (life.persisted, life.logged) = (last_index, last_index);
-        life.recovered_commit = commit;
+        (facts.persisted, facts.logged) = (last_index, last_index);
+        facts.recovered_commit = commit;
         // A member syncs what it has read before it goes on, even if its last sync before failed.
-        (life.term, life.vote) = (term, vote);
+        (facts.term, facts.vote) = (term, vote);
         if vote != 0 {
             self.votes.insert((term, member), vote);
         }
@@ -525,17 +527,17 @@ impl Raft {
         revision: i64,
         state_hash: u64,
     ) -> Result<(), String> {
-        let life = self.life(member);
-        life.applied = index;
-        life.state = Some((index, revision, state_hash));
-        let was_corrupted = life.corrupted;
+        let facts = self.facts(member);
+        facts.applied = index;
+        facts.state = Some((index, revision, state_hash));
+        let was_corrupted = facts.corrupted;
         if index == 0 {
-            life.corrupted = false;
+            facts.corrupted = false;
             return Ok(());
         }
         let known = self.applied.get(&index);
         if known.is_some_and(|a| (a.revision, a.state_hash) == (revision, state_hash)) {
-            self.life(member).corrupted = false;
+            self.facts(member).corrupted = false;
             return Ok(());
         }
         if was_corrupted {
@@ -581,21 +583,21 @@ impl Raft {
                  term {known}"
             ));
         }
-        let life = self.life(member);
-        life.persisted = life.persisted.max(index);
-        life.committed = life.committed.max(index);
+        let facts = self.facts(member);
+        facts.persisted = facts.persisted.max(index);
+        facts.committed = facts.committed.max(index);
         Ok(())
     }
 
     /// Checks the first report that an entry is committed: by then a quorum must have reported it
     /// as durable. That is the meaning of "committed", even if no crash puts it to the test.
     fn durable_on_quorum(&self, at: Nanos, member: usize, index: u64) -> Result<(), Violation> {
-        if self.lives.get(&member).is_none_or(|life| index <= life.recovered_commit) {
+        if self.lives.get(&member).is_none_or(|facts| index <= facts.recovered_commit) {
             return Ok(());
         }
-        let holds = |life: &&Life| life.damaged || life.persisted >= index;
+        let holds = |facts: &&MemberFacts| facts.corrupt || facts.persisted >= index;
         let holders = self.lives.values().filter(holds).count();
-        let held = |seat: usize| self.lives.get(&seat).is_some_and(|life| holds(&life));
+        let held = |seat: usize| self.lives.get(&seat).is_some_and(|facts| holds(&facts));
         if self.on_quorum(index, self.lives.len(), held) {
             return Ok(());
         }
@@ -628,8 +630,8 @@ impl Raft {
             return Err(Violation::new(Guarantee::MembershipSafety, Some(at), text));
         }
         self.highest_committed = self.highest_committed.max(index);
-        let life = self.life(member);
-        life.committed = life.committed.max(index);
+        let facts = self.facts(member);
+        facts.committed = facts.committed.max(index);
         Ok(())
     }
 
@@ -641,14 +643,14 @@ impl Raft {
         entry: AppliedAt,
     ) -> Result<(), Violation> {
         let fail = |text| Err(Violation::new(Guarantee::StateMachineSafety, Some(at), text));
-        let last = self.life(member).applied;
+        let last = self.facts(member).applied;
         if last != 0 && index != last + 1 {
             return fail(format!("member {member} applied {index} after {last}"));
         }
-        let life = self.life(member);
-        life.applied = index;
-        life.state = Some((index, entry.revision, entry.state_hash));
-        if life.corrupted {
+        let facts = self.facts(member);
+        facts.applied = index;
+        facts.state = Some((index, entry.revision, entry.state_hash));
+        if facts.corrupted {
             return Ok(());
         }
         let known = *self.applied.entry(index).or_insert(entry);

@@ -2,7 +2,7 @@
 //! wait.
 
 use super::{Guarantee, Violation};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
 /// The work that a task of a member did without letting other tasks run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,8 @@ pub fn check(step: &Step, step_keys: u64) -> Result<(), Violation> {
         return Ok(());
     }
     let Step { at, member, records } = *step;
-    let text = format!("m{member} looked at {records} records in one go, and {limit} are the most");
+    let text =
+        format!("m{member} looked at {records} records without yielding, and {limit} are the most");
     Err(Violation::new(Guarantee::Responsive, Some(at), text))
 }
 

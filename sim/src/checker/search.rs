@@ -4,7 +4,7 @@
 
 use crate::history::{Operation, Outcome};
 use crate::model::{Model, Request, Span};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 use std::collections::BTreeSet;
 
 /// What the search found.
@@ -98,31 +98,30 @@ mod tests {
     use crate::checker::linearizability;
     use crate::history::History;
     use crate::model::{Delete, Put, Range};
-    use crate::random::Stream;
+    use crate::random::SimRng;
 
     /// A random history of overlapping operations on two keys: each takes effect at a moment
     /// between its call and its return, or its outcome is unknown.
-    fn random_history(stream: &mut Stream) -> History {
+    fn random_history(rng: &mut SimRng) -> History {
         let mut effects: Vec<(Nanos, u64, Request)> = Vec::new();
-        for n in 0..stream.between(3, 9) {
-            let key = *stream.pick(&["a", "b"]);
-            let request = match stream.below(4) {
-                0 | 1 => Request::Put(Put {
-                    prev_kv: stream.chance(300),
-                    ..Put::of(key, format!("v{n}"))
-                }),
+        for n in 0..rng.between(3, 9) {
+            let key = *rng.pick(&["a", "b"]);
+            let request = match rng.below(4) {
+                0 | 1 => {
+                    Request::Put(Put { prev_kv: rng.chance(300), ..Put::of(key, format!("v{n}")) })
+                }
                 2 => Request::Delete(Delete { span: Span::one(key), prev_kv: true }),
                 _ => Request::Range(Range::of(Span::all())),
             };
-            effects.push((100 + stream.below(100), n, request));
+            effects.push((100 + rng.below(100), n, request));
         }
         effects.sort_by_key(|(at, n, _)| (*at, *n));
         let mut model = Model::default();
         let mut operations = Vec::new();
         for (at, client, request) in effects {
-            let (called, returned) = (at - stream.below(60), at + stream.below(60));
-            let outcome = if stream.chance(150) {
-                if stream.chance(500) {
+            let (called, returned) = (at - rng.below(60), at + rng.below(60));
+            let outcome = if rng.chance(150) {
+                if rng.chance(500) {
                     model.apply(&request);
                 }
                 Outcome::Unknown("timeout".into())
@@ -135,11 +134,11 @@ mod tests {
         History { operations, ..History::default() }
     }
 
-    fn falsify(history: &mut History, stream: &mut Stream) {
+    fn falsify(history: &mut History, rng: &mut SimRng) {
         let n = history.operations.len() as u64;
-        let i = stream.below(n) as usize;
-        let j = stream.below(n) as usize;
-        match stream.below(3) {
+        let i = rng.below(n) as usize;
+        let j = rng.below(n) as usize;
+        match rng.below(3) {
             0 => {
                 let outcome = history.operations[i].outcome.clone();
                 history.operations[j].outcome = outcome;
@@ -155,13 +154,13 @@ mod tests {
     }
 
     #[test]
-    fn both_judges_agree_on_true_and_on_falsified_histories() {
-        let mut stream = Stream::new(11, "judges");
+    fn both_checkers_agree_on_true_and_on_falsified_histories() {
+        let mut rng = SimRng::new(11, "judges");
         let (mut passed, mut rejected) = (0, 0);
         for round in 0..3000 {
-            let mut history = random_history(&mut stream);
+            let mut history = random_history(&mut rng);
             if round % 2 == 1 {
-                falsify(&mut history, &mut stream);
+                falsify(&mut history, &mut rng);
             }
             let by_revision = linearizability::check(&history);
             let by_search = search(&history.operations, 2_000_000);

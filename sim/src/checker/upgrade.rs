@@ -3,23 +3,23 @@
 //! would have to stop there.
 
 use super::{Guarantee, Violation};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
-/// Checks that `level` may be used by the entry `index`, or by a checkpoint after it. `known` is
-/// the level of the build that each present member runs, or ran last; members that never started
-/// are left out.
+/// Checks that `feature_version` may be used by the entry `index`, or by a checkpoint after it.
+/// `known` is the feature version of the build that each present member runs, or ran last; members
+/// that never started are left out.
 pub fn check(
     at: Nanos,
-    (index, level): (u64, u32),
+    (index, feature_version): (u64, u32),
     known: impl Iterator<Item = (usize, u32)>,
 ) -> Result<(), Violation> {
     let older: Vec<usize> =
-        known.filter(|(_, known)| *known < level).map(|(member, _)| member).collect();
+        known.filter(|(_, known)| *known < feature_version).map(|(member, _)| member).collect();
     if older.is_empty() {
         return Ok(());
     }
     let text = format!(
-        "entry {index} or a checkpoint after it needs level {level}, which members {older:?} do \
+        "entry {index} or a checkpoint after it needs feature version {feature_version}, which members {older:?} do \
          not know"
     );
     Err(Violation::new(Guarantee::SafeUpgrade, Some(at), text))
@@ -31,9 +31,12 @@ mod tests {
 
     #[test]
     fn an_operation_that_one_member_does_not_know_is_named() {
-        let levels = |levels: &[u32]| levels.iter().copied().enumerate().collect::<Vec<_>>();
-        assert_eq!(check(7, (9, 2), levels(&[2, 3]).into_iter()), Ok(()));
-        let broken = check(7, (9, 2), levels(&[2, 1]).into_iter()).expect_err("member 1 is older");
+        let feature_versions = |feature_versions: &[u32]| {
+            feature_versions.iter().copied().enumerate().collect::<Vec<_>>()
+        };
+        assert_eq!(check(7, (9, 2), feature_versions(&[2, 3]).into_iter()), Ok(()));
+        let broken =
+            check(7, (9, 2), feature_versions(&[2, 1]).into_iter()).expect_err("member 1 is older");
         assert_eq!(broken.guarantee, Guarantee::SafeUpgrade);
         assert!(broken.text.ends_with("members [1] do not know"), "{}", broken.text);
     }

@@ -1,27 +1,28 @@
-//! Values: each value that a member does not hold in memory is in a run that it can read, even if
-//! no client asks for it.
+//! Values: each value that a member does not hold in memory is in a data file that it can read,
+//! even if no client asks for it.
 
 use super::{Guarantee, Violation};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
-/// A value that is only in a run.
+/// A value that is only in a data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Left {
+pub struct OnDisk {
     pub revision: i64,
-    pub run: u64,
+    pub file: u64,
 }
 
-/// Checks that all values of `member` which are only in runs are in one of its open runs.
+/// Checks that all values of `member` which are only in data files are in one of its open data
+/// files.
 pub fn check(
     at: Nanos,
     member: usize,
-    left: impl IntoIterator<Item = Left>,
+    left: impl IntoIterator<Item = OnDisk>,
     is_open: impl Fn(u64) -> bool,
 ) -> Result<(), Violation> {
-    let lost = left.into_iter().find(|left| !is_open(left.run));
-    lost.map_or(Ok(()), |Left { revision, run }| {
+    let lost = left.into_iter().find(|left| !is_open(left.file));
+    lost.map_or(Ok(()), |OnDisk { revision, file }| {
         let text = format!(
-            "the value of revision {revision} stands in run {run}, which member {member} has closed"
+            "the value of revision {revision} is in data file {file}, which member {member} has closed"
         );
         Err(Violation::new(Guarantee::ValuesReachable, Some(at), text))
     })
@@ -32,9 +33,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_in_a_closed_run_is_seen() {
-        let left = |revision, run| Left { revision, run };
-        let is_open = |run| run > 3;
+    fn a_value_in_a_closed_data_file_is_seen() {
+        let left = |revision, file| OnDisk { revision, file };
+        let is_open = |file| file > 3;
         check(0, 1, [left(7, 4), left(8, 5)], is_open).expect("all can be read");
         check(0, 1, [], is_open).expect("all is in memory");
         let broken = check(0, 1, [left(7, 4), left(8, 3)], is_open).expect_err("one is closed");

@@ -18,10 +18,10 @@
 use super::{Guarantee, Violation};
 use crate::history::streams::Stream;
 use crate::model::{Model, WatchEvent};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 use std::collections::BTreeSet;
 
-/// Judges one stream against the true changes in `model`. `compactions` are the revisions of the
+/// Checks one stream against the true changes in `model`. `compactions` are the revisions of the
 /// compactions that were asked for, each with the moment of the call.
 pub fn check(
     model: &Model,

@@ -15,8 +15,8 @@ pub struct DiskFaults {
     pub cold_reads_per_mille: u64,
     /// How many of a thousand writes fail without effect.
     pub write_error_per_mille: u64,
-    /// How many of a thousand syncs fail. Only a part of the data is then on the platter, but all
-    /// of it counts as clean: another sync succeeds without writing the rest.
+    /// How many of a thousand syncs fail. Only a part of the data is then durable, but all of it
+    /// counts as clean: another sync succeeds without writing the rest.
     pub sync_error_per_mille: u64,
     pub read_error_per_mille: u64,
     /// In how many of a thousand syncs one write goes to the wrong place of its file.
@@ -74,7 +74,7 @@ pub struct DiskCounters {
     pub failed_syncs: u64,
     pub failed_reads: u64,
     pub full: u64,
-    pub rotten_bits: u64,
+    pub flipped_bits: u64,
     pub misdirected: u64,
 }
 
@@ -90,7 +90,7 @@ pub enum Operation {
     SetLength,
     /// Before anything of the sync has happened.
     SyncBegin,
-    /// After the data is on the platter and before the caller is told.
+    /// After the data is durable and before the caller is told.
     SyncEnd,
     SyncDirBegin,
     SyncDirEnd,

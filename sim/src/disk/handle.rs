@@ -1,7 +1,7 @@
 //! A simulated disk as a server sees it.
 
 use crate::disk::faults::Operation;
-use crate::disk::platter::{Change, FileRef, NameChange};
+use crate::disk::filesystem::{Change, FileRef, NameChange};
 use crate::disk::{SimDisk, State, broken, dead};
 use bytes::Bytes;
 use detcd_env::disk::{Disk, File};
@@ -37,7 +37,7 @@ impl SimDisk {
     }
 
     /// Makes the process stand still until the device has answered a read.
-    fn hold_up(&self, latency: Duration) {
+    fn block_process(&self, latency: Duration) {
         let mut state = self.state();
         let State { stalled_until, reads_stalled_until, held_until, .. } = *state;
         let begin = held_until.max(Some(Instant::now())).expect("now is a moment");
@@ -147,21 +147,21 @@ impl Disk for SimDisk {
     fn sync_dir(&self, dir: &Path) -> BoxFuture<'_, io::Result<()>> {
         let dir = dir.to_path_buf();
         Box::pin(async move {
-            let (process, mark) = {
+            let (process, seq) = {
                 let mut state = self.state();
                 state.step(Operation::SyncDirBegin, &dir)?;
                 if !state.tree.cached.dirs.contains(&dir) {
                     return Err(not_found(&dir));
                 }
                 state.counters.dir_syncs += 1;
-                (state.process, state.tree.mark())
+                (state.process, state.tree.seq())
             };
             self.wait_for_device().await;
             let mut state = self.state_of(process)?;
             if state.crashed {
                 return Err(dead());
             }
-            state.tree.persist(&dir, mark);
+            state.tree.persist(&dir, seq);
             state.step(Operation::SyncDirEnd, &dir)
         })
     }
@@ -219,7 +219,7 @@ impl SimFile {
         let mut state = self.state()?;
         state.step(operation, &self.path)?;
         let per_mille = state.faults.write_error_per_mille;
-        if state.stream.chance(per_mille) {
+        if state.rng.chance(per_mille) {
             state.counters.failed_writes += 1;
             return Err(broken());
         }
@@ -238,7 +238,7 @@ impl SimFile {
         // killed, so its reads have no effect, but an error would end it in another way.
         let mut state = self.disk.state_of(self.process)?;
         let per_mille = state.faults.read_error_per_mille;
-        if state.stream.chance(per_mille) {
+        if state.rng.chance(per_mille) {
             state.counters.failed_reads += 1;
             return Err(broken());
         }
@@ -249,8 +249,8 @@ impl SimFile {
         }
     }
 
-    async fn bring_to_platter(&self) -> io::Result<()> {
-        let mark = {
+    async fn make_durable(&self) -> io::Result<()> {
+        let seq = {
             let mut state = self.state()?;
             state.step(Operation::SyncBegin, &self.path)?;
             self.file.get().next_change
@@ -260,16 +260,16 @@ impl SimFile {
         let state = &mut *state;
         let mut inode = self.file.get();
         let sector = state.faults.sector_bytes;
-        if state.stream.chance(state.faults.sync_error_per_mille) {
+        if state.rng.chance(state.faults.sync_error_per_mille) {
             state.counters.failed_syncs += 1;
-            inode.persist_some(mark, sector, &mut state.stream);
+            inode.persist_some(seq, sector, &mut state.rng);
             return Err(broken());
         }
-        if state.stream.chance(state.faults.misdirect_per_mille) {
+        if state.rng.chance(state.faults.misdirect_per_mille) {
             state.counters.misdirected += 1;
-            inode.persist_misdirected(mark, sector, &mut state.stream);
+            inode.persist_misdirected(seq, sector, &mut state.rng);
         } else {
-            inode.persist(mark);
+            inode.persist(seq);
         }
         state.counters.syncs += 1;
         drop(inode);
@@ -286,7 +286,7 @@ impl File for SimFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let latency = self.disk.state().read_latency();
         if let Some(latency) = latency {
-            self.disk.hold_up(latency);
+            self.disk.block_process(latency);
         }
         self.copy_out(offset, buf)
     }
@@ -331,14 +331,14 @@ impl File for SimFile {
     }
 
     fn sync(&self) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(self.bring_to_platter())
+        Box::pin(self.make_durable())
     }
 
     fn write_and_sync(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             self.write_at(offset, &data)?;
             drop(data);
-            self.bring_to_platter().await
+            self.make_durable().await
         })
     }
 }

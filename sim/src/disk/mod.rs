@@ -1,9 +1,9 @@
-//! The disk of one simulated node, with its page cache, its platter, and its faults.
+//! The disk of one simulated node, with its page cache, its durable image, and its faults.
 //!
-//! The platter is what survives a power failure. The simulator owns the disk, so it survives the
-//! node. After a kill the page cache is still there. After a power cut only the platter is left,
-//! with a random part of the unsynced data. Handles of a dead process fail from then on, so a task
-//! that outlives its node can't write.
+//! The durable image is what survives a power failure. The simulator owns the disk, so it survives
+//! the node. After a kill the page cache is still there. After a power cut only the durable image
+//! is left, with a random part of the unsynced data. Handles of a dead process fail from then on,
+//! so a task that outlives its node can't write.
 //!
 //! A read that the page cache can't answer takes time. If the reading task does not let others run
 //! meanwhile, the simulator makes the whole process stand still for as long.
@@ -11,15 +11,15 @@
 //! All random choices come from the disk's own streams.
 
 pub mod faults;
+mod filesystem;
 mod handle;
 mod pages;
-mod platter;
 #[cfg(test)]
 mod tests;
 
 use crate::disk::faults::{DiskCounters, DiskFaults, Operation};
-use crate::disk::platter::{FileRef, NameChange, Tree};
-use crate::random::Stream;
+use crate::disk::filesystem::{FileRef, NameChange, Tree};
+use crate::random::SimRng;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -46,9 +46,9 @@ struct Armed {
 }
 
 struct State {
-    stream: Stream,
+    rng: SimRng,
     /// A separate stream, because not every run has cold reads.
-    reads: Stream,
+    reads: SimRng,
     faults: DiskFaults,
     counters: DiskCounters,
     tree: Tree,
@@ -120,10 +120,10 @@ impl State {
 
     /// Draws how long a sync takes.
     fn sync_latency(&mut self) -> Duration {
-        let mut latency = draw(&mut self.stream, &self.faults.sync_latency);
-        if self.stream.chance(self.faults.stall_per_mille) {
+        let mut latency = draw(&mut self.rng, &self.faults.sync_latency);
+        if self.rng.chance(self.faults.stall_per_mille) {
             self.counters.stalls += 1;
-            latency += draw(&mut self.stream, &self.faults.stall);
+            latency += draw(&mut self.rng, &self.faults.stall);
         }
         latency
     }
@@ -148,17 +148,17 @@ impl State {
     }
 }
 
-fn draw(stream: &mut Stream, range: &Range<Duration>) -> Duration {
+fn draw(rng: &mut SimRng, range: &Range<Duration>) -> Duration {
     let nanos = range.end.saturating_sub(range.start).as_nanos();
-    range.start + Duration::from_nanos(stream.below(u64::try_from(nanos).unwrap_or(u64::MAX)))
+    range.start + Duration::from_nanos(rng.below(u64::try_from(nanos).unwrap_or(u64::MAX)))
 }
 
 impl SimDisk {
     /// A new empty disk. `label` makes its random stream different from those of other disks.
     pub fn new(seed: u64, label: &str, faults: DiskFaults) -> SimDisk {
         let state = State {
-            stream: Stream::new(seed, label),
-            reads: Stream::new(seed, &format!("{label}/reads")),
+            rng: SimRng::new(seed, label),
+            reads: SimRng::new(seed, &format!("{label}/reads")),
             faults,
             counters: DiskCounters::default(),
             tree: Tree::default(),
@@ -254,7 +254,7 @@ impl SimDisk {
         let state = &mut *state;
         state.counters.power_cuts += 1;
         let sector = state.faults.sector_bytes;
-        // Each file once, though the cache and the platter may know it by different names.
+        // Each file once, though the cache and the durable image may know it by different names.
         let mut files: Vec<FileRef> = Vec::new();
         let names = [&state.tree.cached, &state.tree.durable];
         for file in names.iter().flat_map(|names| names.files.values()) {
@@ -263,9 +263,9 @@ impl SimDisk {
             }
         }
         for file in files {
-            state.counters.torn_writes += file.get().power_cut(sector, &mut state.stream);
+            state.counters.torn_writes += file.get().power_cut(sector, &mut state.rng);
         }
-        state.counters.lost_name_changes += state.tree.power_cut(&mut state.stream);
+        state.counters.lost_name_changes += state.tree.power_cut(&mut state.rng);
         state.begin_process();
     }
 
@@ -285,20 +285,20 @@ impl SimDisk {
 
     /// Replaces the contents of this disk with the durable image of `copy`.
     pub fn go_back_to(&self, copy: &SimDisk) {
-        let tree = std::mem::take(&mut copy.platter_image().state().tree);
+        let tree = std::mem::take(&mut copy.durable_image().state().tree);
         let mut state = self.state();
         state.tree = tree;
         state.begin_process();
     }
 
-    /// Flips a bit, on the platter and in the cache; false if there is no such byte.
+    /// Flips a bit, in the durable image and in the cache; false if there is no such byte.
     pub fn rot(&self, path: &Path, offset: u64, bit: u8) -> bool {
         let mut state = self.state();
         let Some(file) = state.tree.cached.files.get(path).cloned() else { return false };
         let mut inode = file.get();
         let cached = inode.cached.flip(offset, bit);
         let durable = inode.durable.flip(offset, bit);
-        state.counters.rotten_bits += u64::from(cached || durable);
+        state.counters.flipped_bits += u64::from(cached || durable);
         cached || durable
     }
 
@@ -309,12 +309,12 @@ impl SimDisk {
         let files = &state.tree.cached.files;
         let both = (files.get(from.0).cloned(), files.get(to.0).cloned());
         let (Some(source), Some(target)) = both else { return false };
-        let mut astray = vec![0; usize::try_from(bytes).expect("a few sectors")];
-        if !source.get().cached.read(from.1, &mut astray) {
+        let mut misdirected = vec![0; usize::try_from(bytes).expect("a few sectors")];
+        if !source.get().cached.read(from.1, &mut misdirected) {
             return false;
         }
-        source.get().overwrite(from.1, &vec![0; astray.len()]);
-        target.get().overwrite(to.1, &astray);
+        source.get().overwrite(from.1, &vec![0; misdirected.len()]);
+        target.get().overwrite(to.1, &misdirected);
         state.counters.misdirected += 1;
         true
     }
@@ -324,7 +324,7 @@ impl SimDisk {
     pub fn rot_somewhere(&self, part: &str, limit: u64) -> Option<(PathBuf, u64)> {
         let (path, offset, bit) = {
             let mut state = self.state();
-            let State { tree, stream, .. } = &mut *state;
+            let State { tree, rng, .. } = &mut *state;
             let files: Vec<(&PathBuf, u64)> = tree
                 .cached
                 .files
@@ -336,29 +336,29 @@ impl SimDisk {
             if files.is_empty() {
                 return None;
             }
-            let (path, len) = files[stream.below(files.len() as u64) as usize];
-            (path.clone(), stream.below(len), stream.below(8) as u8)
+            let (path, len) = files[rng.below(files.len() as u64) as usize];
+            (path.clone(), rng.below(len), rng.below(8) as u8)
         };
         self.rot(&path, offset, bit).then_some((path, offset))
     }
 
-    /// The part of a file that is certainly on the platter.
-    pub fn platter(&self, path: &Path) -> Option<Vec<u8>> {
+    /// The part of a file that is certainly durable.
+    pub fn durable_bytes(&self, path: &Path) -> Option<Vec<u8>> {
         let file = self.state().tree.durable.files.get(path).cloned()?;
         let bytes = file.get().durable.to_vec();
         Some(bytes)
     }
 
     /// The files of a directory that exist even after a power cut.
-    pub fn platter_names(&self, dir: &Path) -> Vec<PathBuf> {
+    pub fn durable_names(&self, dir: &Path) -> Vec<PathBuf> {
         let state = self.state();
         let paths = state.tree.durable.files.keys();
         paths.filter(|path| path.parent() == Some(dir)).cloned().collect()
     }
 
-    /// A copy for a checker: a disk without faults that holds everything that is certainly on this
-    /// platter. It shares the pages, so it costs little.
-    pub fn platter_image(&self) -> SimDisk {
+    /// A copy for a checker: a disk without faults that holds everything that is certainly durable
+    /// on this one. It shares the pages, so it costs little.
+    pub fn durable_image(&self) -> SimDisk {
         let image = SimDisk::new(0, "image", DiskFaults::none());
         let state = self.state();
         let mut copy = image.state();

@@ -90,16 +90,16 @@ impl Pages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::Stream;
+    use crate::random::SimRng;
 
-    /// The dumb twin is one vector.
+    /// The reference model is one vector.
     #[test]
     fn pages_behave_like_a_vector() {
-        let mut stream = Stream::new(1, "pages");
+        let mut rng = SimRng::new(1, "pages");
         let (mut pages, mut twin) = (Pages::default(), Vec::new());
         for step in 0..2_000 {
-            let offset = stream.below(20_000);
-            match stream.below(4) {
+            let offset = rng.below(20_000);
+            match rng.below(4) {
                 0 => {
                     pages.set_len(offset);
                     twin.resize(offset as usize, 0);
@@ -110,8 +110,7 @@ mod tests {
                     twin[offset as usize] ^= 8;
                 }
                 _ => {
-                    let data: Vec<u8> =
-                        (0..stream.below(9_000)).map(|_| stream.next() as u8).collect();
+                    let data: Vec<u8> = (0..rng.below(9_000)).map(|_| rng.next() as u8).collect();
                     pages.write(offset, &data);
                     let end = offset as usize + data.len();
                     if !data.is_empty() {

@@ -24,7 +24,7 @@ fn path(name: &str) -> PathBuf {
     Path::new("/d").join(name)
 }
 
-/// A file of `len` bytes of 1 that is on the platter with its name.
+/// A file of `len` bytes of 1 that is durable with its name.
 fn durable_file(disk: &SimDisk, name: &str, len: usize) -> Arc<dyn File> {
     let file = disk.create(&path(name)).expect("it is healthy");
     done(file.write_and_sync(0, Bytes::from(vec![1; len]))).expect("it is healthy");
@@ -47,7 +47,7 @@ fn a_power_cut_keeps_what_was_synced_and_any_sectors_of_the_rest() {
         let file = durable_file(&disk, "a", 4096);
         file.write_at(1024, &[2; 2048]).expect("it is healthy");
         assert_eq!(contents(&disk, "a")[1024..3072], [2; 2048], "a reader sees the cache");
-        assert_eq!(disk.platter(&path("a")).expect("it is there"), vec![1; 4096]);
+        assert_eq!(disk.durable_bytes(&path("a")).expect("it is there"), vec![1; 4096]);
         disk.power_cut();
         let bytes = contents(&disk, "a");
         assert_eq!(bytes[..1024], [1; 1024]);
@@ -164,7 +164,7 @@ fn a_crash_comes_at_the_operation_it_was_armed_for() {
     done(other.sync()).expect("another file");
     assert!(done(file.write_and_sync(0, Bytes::from_static(b"x"))).is_err());
     assert!(disk.has_crashed());
-    assert_eq!(disk.platter(&path("a")).expect("it is there")[0], b'x', "it came that far");
+    assert_eq!(disk.durable_bytes(&path("a")).expect("it is there")[0], b'x', "it came that far");
 }
 
 #[test]
@@ -183,34 +183,34 @@ fn a_full_disk_refuses_growth_and_takes_the_rest() {
 }
 
 #[test]
-fn rot_and_misdirected_writes_reach_the_platter() {
+fn bit_rot_and_misdirected_writes_are_durable() {
     let disk = disk(3);
     let file = durable_file(&disk, "a", 8192);
-    let (rotten, offset) = disk.rot_somewhere("/d/", 100).expect("there is a file");
-    assert_eq!(rotten, path("a"));
+    let (corrupt, offset) = disk.rot_somewhere("/d/", 100).expect("there is a file");
+    assert_eq!(corrupt, path("a"));
     assert_ne!(contents(&disk, "a")[offset as usize], 1);
     assert!(!disk.rot(&path("a"), 8192, 0), "behind the end there is nothing");
     disk.set_faults(|faults| faults.misdirect_per_mille = 1000);
     done(file.write_and_sync(512, Bytes::from(vec![9; 512]))).expect("nobody notices");
-    let platter = disk.platter(&path("a")).expect("it is there");
-    assert_eq!(platter.iter().filter(|byte| **byte == 9).count(), 512);
-    assert_eq!(platter.len(), 8192);
-    let DiskCounters { rotten_bits, misdirected, .. } = disk.counters();
-    assert_eq!((rotten_bits, misdirected), (1, 1));
+    let durable = disk.durable_bytes(&path("a")).expect("it is there");
+    assert_eq!(durable.iter().filter(|byte| **byte == 9).count(), 512);
+    assert_eq!(durable.len(), 8192);
+    let DiskCounters { flipped_bits, misdirected, .. } = disk.counters();
+    assert_eq!((flipped_bits, misdirected), (1, 1));
 }
 
 #[test]
-fn a_write_astray_leaves_zeros_where_it_belongs() {
+fn a_misdirected_write_leaves_zeros_where_it_belongs() {
     let disk = disk(3);
     let file = durable_file(&disk, "a", 2048);
     durable_file(&disk, "b", 2048);
     file.write_at(512, &[9; 512]).expect("it is healthy");
     done(file.sync()).expect("it is healthy");
     assert!(disk.misdirect((&path("a"), 512), (&path("b"), 1024), 512));
-    assert_eq!(disk.platter(&path("a")).expect("it is there")[512..1024], [0; 512]);
+    assert_eq!(disk.durable_bytes(&path("a")).expect("it is there")[512..1024], [0; 512]);
     assert_eq!(contents(&disk, "b")[1024..1536], [9; 512]);
     disk.power_cut();
-    assert_eq!(contents(&disk, "b")[1024..1536], [9; 512], "it is on the platter");
+    assert_eq!(contents(&disk, "b")[1024..1536], [9; 512], "it is durable");
     assert!(!disk.misdirect((&path("a"), 2000), (&path("b"), 0), 512), "behind the end");
     assert!(!disk.misdirect((&path("a"), 0), (&path("c"), 0), 512), "there is no such file");
 }
@@ -230,12 +230,12 @@ fn failed_writes_and_reads_have_no_effect() {
 }
 
 #[test]
-fn an_image_of_the_platter_holds_what_is_safe_and_lives_alone() {
+fn a_durable_image_holds_synced_data_and_is_independent() {
     let disk = disk(3);
     let file = durable_file(&disk, "a", 100);
     file.write_at(0, &[2; 100]).expect("it is healthy");
     disk.create(&path("b")).expect("it is healthy");
-    let image = disk.platter_image();
+    let image = disk.durable_image();
     assert_eq!(image.list(Path::new("/d")).expect("it is there"), ["a"]);
     assert_eq!(contents(&image, "a"), [1; 100]);
     image.remove(&path("a")).expect("it is healthy");
@@ -244,7 +244,7 @@ fn an_image_of_the_platter_holds_what_is_safe_and_lives_alone() {
 
 #[test]
 fn one_seed_is_one_disk() {
-    let story = |seed| {
+    let history = |seed| {
         let disk = disk(seed);
         let file = durable_file(&disk, "a", 20_000);
         file.write_at(100, &[2; 15_000]).expect("it is healthy");
@@ -253,8 +253,8 @@ fn one_seed_is_one_disk() {
         disk.power_cut();
         (contents(&disk, "a"), disk.counters())
     };
-    assert_eq!(story(4), story(4));
-    assert!((5..20).any(|seed| story(seed) != story(4)));
+    assert_eq!(history(4), history(4));
+    assert!((5..20).any(|seed| history(seed) != history(4)));
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Backups, as they were decoded.
 
 use crate::model::KeyValue;
-use crate::moment::Nanos;
+use crate::time::Nanos;
 use std::collections::BTreeMap;
 
 /// The versions of a key, each with its revision; `None` is a deletion.

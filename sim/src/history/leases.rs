@@ -1,6 +1,6 @@
-//! The calls of clients about leases, the answers, and the grants and ends of leases.
+//! The calls of clients about leases, the responses, and the grants and ends of leases.
 
-use crate::moment::Nanos;
+use crate::time::Nanos;
 use std::collections::BTreeMap;
 
 /// The times of all members' monotonic clocks at one moment.
@@ -8,16 +8,16 @@ pub type Clocks = Vec<Nanos>;
 
 /// The kind of a call about a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum LeaseRequest {
     Grant,
     Renew,
     Revoke,
     TimeToLive,
 }
 
-/// The answer to it.
+/// The response to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum LeaseResponse {
     /// The TTL of the lease in seconds, or the remaining time.
     Alive(i64),
     /// The keys that are attached to it, at a revision.
@@ -39,12 +39,12 @@ pub struct LeaseCall {
     pub client: u64,
     pub member: usize,
     pub id: i64,
-    pub ask: Ask,
+    pub ask: LeaseRequest,
     pub called: Nanos,
     pub clocks: Clocks,
     pub returned: Nanos,
-    pub told: Told,
-    /// The revision that the answer to a grant or a revocation names.
+    pub told: LeaseResponse,
+    /// The revision that the response to a grant or a revocation names.
     pub revision: i64,
 }
 
@@ -111,7 +111,7 @@ impl Leases {
     pub fn renewals<'a>(&'a self, grant: &'a LeaseGrant) -> impl Iterator<Item = &'a LeaseCall> {
         self.calls.iter().filter(|call| {
             call.id == grant.id
-                && matches!(call.ask, Ask::Grant | Ask::Renew)
+                && matches!(call.ask, LeaseRequest::Grant | LeaseRequest::Renew)
                 && call.returned >= grant.at
         })
     }
@@ -121,7 +121,10 @@ impl Leases {
         let acknowledged = |grant: &LeaseGrant| {
             self.calls.iter().any(|call| {
                 call.id == id
-                    && matches!((call.ask, &call.told), (Ask::Grant | Ask::Renew, Told::Alive(_)))
+                    && matches!(
+                        (call.ask, &call.told),
+                        (LeaseRequest::Grant | LeaseRequest::Renew, LeaseResponse::Alive(_))
+                    )
                     && call.returned >= grant.at
                     && call.returned < called
             })

@@ -10,7 +10,7 @@ pub mod queues;
 pub mod streams;
 
 use crate::model::{Reply, Request};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 use backups::Backup;
 use leases::Leases;
 use queues::Queues;
@@ -84,7 +84,7 @@ impl History {
         for operation in &self.operations {
             if let Outcome::Done(reply) = &operation.outcome {
                 highest = highest.max(reply.revision);
-                if reply.answer.wrote() {
+                if reply.body.wrote() {
                     explained.insert(reply.revision);
                 }
             }

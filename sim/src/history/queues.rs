@@ -1,22 +1,22 @@
 //! The holders of locks and elections, as their clients were told.
 
 use crate::model::{KeyValue, Span};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
 /// A client was told that it has the lock or was elected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Turn {
+pub struct Acquisition {
     pub client: u64,
     pub queue: Span,
     pub key: String,
-    /// The revision of the answer.
+    /// The revision of the response.
     pub revision: i64,
     pub at: Nanos,
 }
 
 /// A client found that its lock key is gone, although it had not released the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LostTurn {
+pub struct LostLock {
     pub client: u64,
     pub key: String,
     /// The revision at which it had the lock, and the one at which the key was gone.
@@ -35,7 +35,7 @@ pub struct Observed {
 /// Everything about locks and elections.
 #[derive(Clone, Debug, Default)]
 pub struct Queues {
-    pub turns: Vec<Turn>,
-    pub losses: Vec<LostTurn>,
+    pub acquisitions: Vec<Acquisition>,
+    pub losses: Vec<LostLock>,
     pub observed: Vec<Observed>,
 }

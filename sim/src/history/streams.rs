@@ -1,7 +1,7 @@
 //! The events that watchers received, stream by stream.
 
 use crate::model::{Span, WatchEvent};
-use crate::moment::Nanos;
+use crate::time::Nanos;
 
 /// One message of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,8 +51,8 @@ pub struct Stream {
     pub owed: Option<i64>,
     /// The time at which the server cancelled it without a request.
     pub cut_off: Option<Nanos>,
-    /// The watcher asked to be kept informed: after this time without a word it must have heard of
-    /// the newest revision, even if nothing has changed.
+    /// The watcher asked to be kept informed: after this time without a message it must have heard
+    /// of the newest revision, even if nothing has changed.
     pub informed_within: Nanos,
 }
 

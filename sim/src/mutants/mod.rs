@@ -5,16 +5,16 @@
 //! switch exists only in the copy. A failed assertion near the mutant does not count as caught by a
 //! checker.
 
-/// Copies the tree, builds the copy, and runs the mutants.
-pub mod bench;
+/// Measures the CPU time of this process.
+pub mod cpu_time;
 /// The findings, saved in a file.
-pub mod found;
-/// Runs seeds until one fails.
-pub mod hunt;
+pub mod findings;
 /// Writes the table of mutants.
 pub mod page;
-/// Measures the processor time of this process.
-pub mod work;
+/// Copies the tree, builds the copy, and runs the mutants.
+pub mod runner;
+/// Runs seeds until one fails.
+pub mod seed_search;
 
 use serde::Deserialize;
 

@@ -1,8 +1,8 @@
 //! Writes `docs/mutants.md` from the list of mutants and the findings.
 
 use super::Mutant;
-use super::found::{Finding, Findings};
-use super::hunt::Verdict;
+use super::findings::{Finding, Findings};
+use super::seed_search::Verdict;
 use std::fmt::Write;
 
 const HEADER: &str = "\
@@ -15,7 +15,7 @@ the first. For bugs of the core the ring of bare consensus cores runs up to 2,00
 and a row that it catches gets 500 of the whole server. The control runs 25 seeds without faults.
 A checker names a guarantee that was broken; a kill by an assertion beside the mutant, or by a run
 that never ends, does not count as one. A block that its time cut short names the seeds that it ran,
-and rows are judged at different times: `cargo sim mutants ROW` judges one again, on this tree. The
+and rows are checked at different times: `cargo sim mutants ROW` checks one again, on this tree. The
 table is made of `sim/mutants-found.toml`.
 
 | row | bug | seen in | breaks | median seeds | caught by | blocks | bare cores | control |
@@ -53,14 +53,14 @@ pub fn page(mutants: &[Mutant], findings: &Findings) -> String {
         let slow = names(slow);
         writeln!(out, "\nP0 rows that take more than 500 seeds: {slow}.").expect("see above");
     }
-    let unjudged: Vec<&str> = mutants
+    let not_run: Vec<&str> = mutants
         .iter()
         .filter(|mutant| findings.of(&mutant.row).is_none())
         .map(|mutant| mutant.row.as_str())
         .collect();
-    if !unjudged.is_empty() {
-        let unjudged = names(unjudged);
-        writeln!(out, "\nNot judged yet: {unjudged}.").expect("a String takes everything");
+    if !not_run.is_empty() {
+        let not_run = names(not_run);
+        writeln!(out, "\nNot run yet: {not_run}.").expect("a String takes everything");
     }
     out
 }
@@ -70,7 +70,7 @@ fn summary(judged: &[(&Mutant, &Finding)]) -> String {
     let caught = count(&|(_, finding)| finding.is_caught_by_checker());
     let percent = caught * 100 / judged.len().max(1);
     format!(
-        "{} mutants were judged. Within 2,000 seeds a checker caught {caught} of them \
+        "{} mutants were checked. Within 2,000 seeds a checker caught {caught} of them \
          ({percent} %); of the {} P0 rows, {} within 500. Without faults {} of them survived.\n",
         judged.len(),
         count(&|(mutant, _)| mutant.p0),
@@ -86,7 +86,7 @@ pub fn row(mutant: &Mutant, finding: &Finding) -> String {
         None => "not caught".into(),
         Some(seeds) => seeds.to_string(),
     };
-    let blocks: Vec<String> = finding.blocks.iter().map(words).collect();
+    let blocks: Vec<String> = finding.blocks.iter().map(describe).collect();
     format!(
         "| {}{} | {} | {} | {} | {median} | {} | {} | {} | {} |\n",
         mutant.row,
@@ -96,12 +96,12 @@ pub fn row(mutant: &Mutant, finding: &Finding) -> String {
         mutant.guarantee,
         finding.caught_by(),
         blocks.join("; "),
-        words(&finding.cores),
-        words(&finding.control)
+        describe(&finding.cores),
+        describe(&finding.control)
     )
 }
 
-fn words(verdict: &Verdict) -> String {
+fn describe(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Caught { seeds, guarantee } => format!("{seeds} ({guarantee})"),
         Verdict::Survived { seeds: 0 } => "-".into(),

@@ -6,8 +6,8 @@ use prost::bytes::Bytes;
 use prost_reflect::{DynamicMessage, MethodDescriptor, ReflectMessage};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use sim::odd::spare::spare;
-use sim::odd::{self, Known};
+use sim::fuzzed::sanitize::sanitize;
+use sim::fuzzed::{self, Known};
 use std::time::Duration;
 
 /// The format of a request.
@@ -53,17 +53,17 @@ impl Fuzzed {
 /// Generates requests for all calls.
 pub struct Generator {
     seed: u64,
-    drawer: odd::Drawer,
+    fuzzer: fuzzed::Fuzzer,
 }
 
 impl Generator {
     pub fn new(seed: u64) -> Generator {
-        Generator { seed, drawer: odd::Drawer::new(seed) }
+        Generator { seed, fuzzer: fuzzed::Fuzzer::new(seed) }
     }
 
     /// The request with this number.
     pub fn draw(&self, number: u64, known: &Known) -> Fuzzed {
-        let drawn = self.drawer.draw(number, known);
+        let drawn = self.fuzzer.draw(number, known);
         let mut rng = StdRng::seed_from_u64(self.seed ^ number.rotate_left(32));
         let mut chance = |percent: u32| rng.random_range(0..100) < percent;
         let (by_json, is_broken) = (chance(30), chance(5));
@@ -85,7 +85,7 @@ impl Generator {
             }
         };
         let may_wait = drawn.may_wait();
-        let odd::Odd { method, patience: timeouts, open, .. } = drawn;
+        let fuzzed::FuzzedRequest { method, timeouts, open, .. } = drawn;
         Fuzzed { number, method, form, timeouts, open, may_wait, text }
     }
 }
@@ -106,7 +106,7 @@ fn broken(message: &DynamicMessage, known: &Known, rng: &mut StdRng) -> Bytes {
     }
     match DynamicMessage::decode(message.descriptor(), &bytes[..]) {
         Ok(mut message) => {
-            spare(&mut message, known);
+            sanitize(&mut message, known);
             message.encode_to_vec().into()
         }
         Err(_) => bytes.into(),

@@ -59,7 +59,7 @@ impl Observations {
         let (from, to) = (from.as_nanos() as u64, to.as_nanos() as u64);
         let history = self.history.lock().expect("no panic here");
         let wrote = |o: &&Operation| match &o.outcome {
-            Outcome::Done(reply) => reply.answer.wrote() && members.contains(&o.member),
+            Outcome::Done(reply) => reply.body.wrote() && members.contains(&o.member),
             Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) => false,
         };
         // Writes that were sent before `from` do not count: they may have succeeded before the cut.

@@ -9,7 +9,7 @@ use crate::settings::{self, value};
 use sim::checker::{linearizability, watch};
 use sim::histories::Written;
 use sim::history::{History, Operation, Outcome};
-use sim::random::Stream;
+use sim::random::SimRng;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -93,7 +93,7 @@ fn hold(partition: Partition, leader: usize, seed: u64) -> Result<(), String> {
         std::thread::sleep(CUT);
         return Ok(());
     }
-    let (mut rng, mut left) = (Stream::new(seed, "flapping"), CUT);
+    let (mut rng, mut left) = (SimRng::new(seed, "flapping"), CUT);
     while left > Duration::ZERO {
         for cuts in [&[], &cuts[..]] {
             let pause = Duration::from_millis(rng.between(50, 700));

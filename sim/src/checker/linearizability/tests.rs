@@ -6,17 +6,17 @@ use crate::history::leases::LeaseEnd;
 use crate::history::streams::{Delivery, Filter};
 use crate::model::{Compare, Delete, Operand, Put, Range, Relation, Span, Txn, WatchEvent};
 
-/// Writes a history. A model carries out every operation, so each answer is true until a test
+/// Writes a history. A model carries out every operation, so each response is true until a test
 /// falsifies it.
-struct Story {
+struct HistoryBuilder {
     model: Model,
     history: History,
     at: Nanos,
 }
 
-impl Story {
-    fn new() -> Story {
-        Story { model: Model::default(), history: History::default(), at: 0 }
+impl HistoryBuilder {
+    fn new() -> HistoryBuilder {
+        HistoryBuilder { model: Model::default(), history: History::default(), at: 0 }
     }
 
     fn done(&mut self, request: Request) -> usize {
@@ -51,7 +51,7 @@ impl Story {
     }
 
     fn accepted(&self) {
-        assert_eq!(check(&self.history), Ok(Ruling::Consistent));
+        assert_eq!(check(&self.history), Ok(Verdict::Consistent));
     }
 }
 
@@ -69,7 +69,7 @@ fn delete(key: &str) -> Request {
 
 #[test]
 fn a_true_history_passes() {
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(put("a", "1"));
     s.done(get("a"));
     s.unknown(put("a", "2"), false);
@@ -86,7 +86,7 @@ fn a_true_history_passes() {
 
 #[test]
 fn a_last_write_that_only_a_watcher_saw_is_explained() {
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(put("a", "1"));
     s.unknown(put("a", "2"), false);
     s.unknown(put("b", "3"), true);
@@ -108,14 +108,14 @@ fn a_last_write_that_only_a_watcher_saw_is_explained() {
         informed_within: 0,
     };
     s.history.streams.push(stream.clone());
-    let (ruling, model) = replay(&s.history, &BTreeMap::new()).expect("a true history");
-    assert_eq!(ruling, Ruling::Consistent);
+    let (verdict, model) = replay(&s.history, &BTreeMap::new()).expect("a true history");
+    assert_eq!(verdict, Verdict::Consistent);
     crate::checker::watch::check(&model, &[], &stream).expect("the write explains the event");
 }
 
 #[test]
 fn a_stale_read_is_rejected() {
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(put("a", "1"));
     let stale = s.done(get("a"));
     let old = s.reply(stale).clone();
@@ -123,7 +123,7 @@ fn a_stale_read_is_rejected() {
     let read = s.done(get("a"));
     *s.reply(read) = old;
     s.rejected("saw or made revision 3");
-    // The same answer to a serializable read is allowed.
+    // The same response to a serializable read is allowed.
     let Request::Range(range) = &mut s.history.operations[read].request else { panic!() };
     range.serializable = true;
     s.accepted();
@@ -131,12 +131,12 @@ fn a_stale_read_is_rejected() {
 
 #[test]
 fn a_lost_write_is_rejected() {
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(put("a", "1"));
     s.model.undo_to(1);
     s.done(put("a", "2"));
     s.rejected("two acknowledged writes have revision 2");
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(put("a", "1"));
     s.model.undo_to(1);
     s.done(get("a"));
@@ -145,12 +145,12 @@ fn a_lost_write_is_rejected() {
 
 #[test]
 fn a_write_applied_twice_is_rejected() {
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(put("a", "1"));
     s.model.apply(&put("a", "1"));
     s.done(get("a"));
     s.rejected("revision 3");
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.unknown(put("a", "1"), true);
     s.model.apply(&put("a", "1"));
     s.done(get("a"));
@@ -159,7 +159,7 @@ fn a_write_applied_twice_is_rejected() {
 
 #[test]
 fn a_refused_write_that_was_applied_is_rejected() {
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(put("a", "1"));
     s.model.apply(&put("a", "2"));
     s.push(put("a", "2"), Outcome::Failed("no leader".into()));
@@ -168,9 +168,9 @@ fn a_refused_write_that_was_applied_is_rejected() {
 }
 
 #[test]
-fn falsified_answers_are_rejected() {
+fn falsified_responses_are_rejected() {
     let falsify = |change: &dyn Fn(&mut Reply)| {
-        let mut s = Story::new();
+        let mut s = HistoryBuilder::new();
         s.done(put("a", "1"));
         s.done(put("b", "2"));
         let read = s.done(Request::Range(Range::of(Span::all())));
@@ -179,8 +179,8 @@ fn falsified_answers_are_rejected() {
         assert!(check(&s.history).is_err());
     };
     let in_kvs = |change: &'static dyn Fn(&mut Vec<KeyValue>)| {
-        move |reply: &mut Reply| match &mut reply.answer {
-            Answer::Range { kvs, .. } => change(kvs),
+        move |reply: &mut Reply| match &mut reply.body {
+            ReplyBody::Range { kvs, .. } => change(kvs),
             other => panic!("{other:?}"),
         }
     };
@@ -199,12 +199,12 @@ fn falsified_answers_are_rejected() {
 fn refusals_need_a_reason() {
     let old = |revision| Request::Range(Range { revision, ..Range::of(Span::one("a")) });
     let compact = Request::Compact { revision: 3, physical: false };
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(put("a", "1"));
     s.done(put("a", "2"));
     s.push(old(2), Outcome::Refused(Refusal::Compacted));
     s.rejected("nobody asked");
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(put("a", "1"));
     s.done(put("a", "2"));
     s.done(compact.clone());
@@ -222,7 +222,7 @@ fn refusals_need_a_reason() {
 #[test]
 fn the_end_of_a_lease_is_a_write_of_its_own() {
     let attach = |key: &str, lease| Request::Put(Put { lease, ..Put::of(key, "v") });
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(attach("a", 7));
     s.done(attach("b", 7));
     s.done(put("c", "1"));
@@ -245,7 +245,7 @@ fn the_end_of_a_lease_is_a_write_of_its_own() {
 
 #[test]
 fn a_value_from_nowhere_is_rejected() {
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.done(put("a", "1"));
     s.unknown(put("a", "2"), false);
     s.model.apply(&put("a", "ghost"));
@@ -255,13 +255,13 @@ fn a_value_from_nowhere_is_rejected() {
 
 #[test]
 fn an_unknown_write_may_land_late_but_not_before_its_call() {
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.unknown(put("a", "1"), false);
     s.done(put("b", "1"));
     s.model.apply(&put("a", "1"));
     s.done(get("a"));
     s.accepted();
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     s.model.apply(&put("a", "1"));
     s.done(put("b", "1"));
     s.done(get("a"));
@@ -271,23 +271,23 @@ fn an_unknown_write_may_land_late_but_not_before_its_call() {
 
 #[test]
 fn a_settled_history_has_the_writes_that_took_effect() {
-    let mut story = Story::new();
-    let taken = story.unknown(put("a", "1"), true);
-    story.unknown(put("a", "2"), false);
-    story.unknown(put("b", "3"), true);
-    story.done(Request::Range(Range::of(Span::all())));
-    let settled = settle(&story.history).expect("a true history").expect("a short search");
+    let mut builder = HistoryBuilder::new();
+    let taken = builder.unknown(put("a", "1"), true);
+    builder.unknown(put("a", "2"), false);
+    builder.unknown(put("b", "3"), true);
+    builder.done(Request::Range(Range::of(Span::all())));
+    let settled = settle(&builder.history).expect("a true history").expect("a short search");
     let outcomes: Vec<&Outcome> = settled.operations.iter().map(|o| &o.outcome).collect();
-    let done = |revision| Outcome::Done(Reply { revision, answer: Answer::Put { prev: None } });
+    let done = |revision| Outcome::Done(Reply { revision, body: ReplyBody::Put { prev: None } });
     assert_eq!(outcomes[..2], [&done(2), &done(3)]);
-    assert_eq!((outcomes.len(), check(&settled)), (3, Ok(Ruling::Consistent)));
+    assert_eq!((outcomes.len(), check(&settled)), (3, Ok(Verdict::Consistent)));
     let returned = |i: usize| settled.operations[i].returned;
     assert_eq!(returned(taken), returned(2), "it may have taken effect until the end");
 }
 
 #[test]
 fn an_early_exception_from_the_order_is_found_behind_many_others() {
-    let mut s = Story::new();
+    let mut s = HistoryBuilder::new();
     let value_is = |value: &str| {
         let operand = Operand::Value(value.into());
         Compare { key: "a".into(), relation: Relation::Equal, operand }

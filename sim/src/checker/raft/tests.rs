@@ -72,7 +72,7 @@ fn states_that_differ_are_seen_also_across_a_restart() {
 }
 
 #[test]
-fn a_state_that_was_damaged_on_purpose_is_passed_over_until_it_is_replaced() {
+fn a_state_that_was_corrupted_on_purpose_is_ignored_until_it_is_replaced() {
     let loaded = |index, state_hash| Fact::Loaded { index, revision: index as i64, state_hash };
     let mut facts = vec![(0, applied(1, 10)), (0, applied(2, 20)), (0, applied(3, 30))];
     facts.extend([(1, Fact::Corrupted), (1, applied(1, 11)), (1, loaded(1, 11))]);
@@ -106,9 +106,9 @@ fn a_checkpoint_within_an_entry_is_seen_when_it_is_written() {
         assert_eq!(broken(&[(0, applied(1, 10)), last]), Guarantee::StateMachineSafety);
     }
     let mut raft = Raft::default();
-    let damaged = [(0, Fact::Corrupted), wrote(1, 11)];
-    for (member, fact) in [(0, applied(1, 10)), wrote(1, 10)].into_iter().chain(damaged) {
-        raft.observe(0, member, fact).expect("the state after entry 1, or a damaged one");
+    let corrupt = [(0, Fact::Corrupted), wrote(1, 11)];
+    for (member, fact) in [(0, applied(1, 10)), wrote(1, 10)].into_iter().chain(corrupt) {
+        raft.observe(0, member, fact).expect("the state after entry 1, or a corrupt one");
     }
 }
 
@@ -142,12 +142,12 @@ fn a_member_that_lost_what_was_durable_is_seen() {
     assert_eq!(broken(&facts), Guarantee::MonotonicState);
     let mut raft = Raft::default();
     for (member, fact) in [state, kept, (1, Fact::Damaged), (1, Fact::Started), up(0, 0, 0)] {
-        raft.observe(0, member, fact).expect("damage by the harness voids the promises");
+        raft.observe(0, member, fact).expect("corruption by the harness voids the promises");
     }
 }
 
 #[test]
-fn a_state_of_anothers_is_durable_unless_it_was_damaged() {
+fn an_installed_state_is_durable_unless_it_was_corrupted() {
     let up = |last_index| (1, Fact::Recovered { term: 4, vote: 2, last_index, commit: 7 });
     let state = (1, Fact::HardState { term: 4, vote: 2, commit: 7 });
     let kept = (1, Fact::Persisted { last_index: 7 });
@@ -155,12 +155,12 @@ fn a_state_of_anothers_is_durable_unless_it_was_damaged() {
     let facts = [state, kept, installed, (1, Fact::Started), up(7)];
     assert_eq!(broken(&facts), Guarantee::CommittedIsDurable);
     let mut raft = Raft::default();
-    for (member, fact) in [state, kept, (1, Fact::RunsDamaged), installed, up(7)] {
+    for (member, fact) in [state, kept, (1, Fact::CheckpointsCorrupted), installed, up(7)] {
         raft.observe(0, member, fact).expect("its log is whole");
     }
     // The entries in the log after the state still count as promised.
     let kept = (1, Fact::Persisted { last_index: 20 });
-    let facts = [state, (1, Fact::RunsDamaged), installed, kept, up(19)];
+    let facts = [state, (1, Fact::CheckpointsCorrupted), installed, kept, up(19)];
     assert_eq!(broken(&facts), Guarantee::CommittedIsDurable);
 }
 
@@ -179,19 +179,19 @@ fn a_commit_before_a_quorum_has_it_durable_is_seen() {
 }
 
 #[test]
-fn a_commit_without_a_quorum_of_platters_is_seen() {
+fn a_commit_without_a_quorum_of_durable_images_is_seen() {
     let mut raft = Raft::default();
     let commit = Fact::Committed { index: 5, term: 1, checksum: 0 };
     raft.observe(0, 1, commit).expect("true");
-    let (held, other) = (Platter::Holds { term: 1 }, Platter::Holds { term: 2 });
-    let quorum = [held, Platter::EndsAt(4), held];
-    raft.check_platters(0, &quorum).expect("a quorum holds it");
-    raft.check_platters(0, &[held, other, Platter::EndsAt(4)]).expect_err("one holds it");
-    let rotten = [held, Platter::Destroyed, Platter::EndsAt(4)];
-    raft.check_platters(0, &rotten).expect("what was destroyed may have held it");
+    let (held, other) = (DurableEntry::Holds { term: 1 }, DurableEntry::Holds { term: 2 });
+    let quorum = [held, DurableEntry::EndsAt(4), held];
+    raft.check_durable(0, &quorum).expect("a quorum holds it");
+    raft.check_durable(0, &[held, other, DurableEntry::EndsAt(4)]).expect_err("one holds it");
+    let corrupt = [held, DurableEntry::Destroyed, DurableEntry::EndsAt(4)];
+    raft.check_durable(0, &corrupt).expect("what was destroyed may have held it");
 }
 
-fn members(index: u64, voters: Seats, removed: Seats) -> (usize, Fact) {
+fn members(index: u64, voters: MemberSet, removed: MemberSet) -> (usize, Fact) {
     (0, Fact::Members { index, voters, learners: 0, removed })
 }
 

@@ -6,7 +6,7 @@ use crate::checker::{Guarantee, Violation};
 use crate::history::Outcome;
 use crate::history::backups::Backup;
 use crate::model::{Put, Request};
-use crate::random::Stream;
+use crate::random::SimRng;
 use crate::timer;
 use crate::wire;
 use crate::world::harness::cluster::Cluster;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A backup that takes longer is given up: its member is down, or waits for a repair.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The highest number of writes that are on their way when a backup begins.
 pub const WRITES_MAX: usize = 32;
 /// About how many pauses a slow reader makes.
@@ -31,79 +31,79 @@ const PAUSES: u64 = 8;
 /// Takes backups until `until`.
 pub async fn run(cluster: Cluster, number: u64, until: Instant) {
     let plan = cluster.plan().clone();
-    let mut chance = Stream::new(plan.seed, &format!("backup/{number}"));
+    let mut rng = SimRng::new(plan.seed, &format!("backup/{number}"));
     loop {
-        let pause = Duration::from_millis(chance.log_between(200, 10_000));
-        if Instant::now() + pause + PATIENCE >= until {
+        let pause = Duration::from_millis(rng.log_between(200, 10_000));
+        if Instant::now() + pause + TIMEOUT >= until {
             return;
         }
         tokio::time::sleep(pause).await;
-        let member = *chance.pick(&cluster.current());
-        if chance.chance(500) {
-            write_meanwhile(&cluster, number, &mut chance).await;
+        let member = *rng.pick(&cluster.current());
+        if rng.chance(500) {
+            write_meanwhile(&cluster, number, &mut rng).await;
         }
-        if plan.workload.weights.compact > 0 && chance.chance(300) {
-            let life = compact_meanwhile(cluster.clone(), number, chance.log_between(1, 500));
-            cluster.await_guest(tokio::spawn(life));
+        if plan.workload.weights.compact > 0 && rng.chance(300) {
+            let task = compact_meanwhile(cluster.clone(), number, rng.log_between(1, 500));
+            cluster.add_burst_call(tokio::spawn(task));
         }
         let Some(server) = cluster.server(member) else { continue };
-        let begun = cluster.book().now();
-        let pull = pull(&server, plan.options.election_ms, &mut chance);
-        let pulled = timer::timeout(PATIENCE, pull).await;
-        // A flipped bit in memory is also in the backup, until the damage is found.
-        if cluster.book().lock().damage[member].taints(begun) {
+        let begun = cluster.event_log().now();
+        let pull = pull(&server, plan.options.election_ms, &mut rng);
+        let pulled = timer::timeout(TIMEOUT, pull).await;
+        // A flipped bit in memory is also in the backup, until the corruption is found.
+        if cluster.event_log().lock().corruption[member].taints(begun) {
             continue;
         }
         if let Ok(Some((begun, file))) = pulled {
-            look_into(&cluster, member, begun, file).await;
+            check_backup(&cluster, member, begun, file).await;
         }
     }
 }
 
 /// Writes through all members at about the same time, so that many entries are applied while the
 /// backup is read. Waits until the writes may be arriving.
-async fn write_meanwhile(cluster: &Cluster, number: u64, chance: &mut Stream) {
+async fn write_meanwhile(cluster: &Cluster, number: u64, rng: &mut SimRng) {
     let options = &cluster.plan().options;
-    let patience = Duration::from_millis(options.election_ms);
+    let timeout = Duration::from_millis(options.election_ms);
     let client = BACKUP_NODES + number;
-    let caller = Caller::new(client, cluster.members(), patience, cluster.book().clone());
+    let caller = Caller::new(client, cluster.members(), timeout, cluster.event_log().clone());
     let members = cluster.current();
-    let at = cluster.book().now();
-    for nth in 0..chance.between(4, WRITES_MAX as u64) {
+    let at = cluster.event_log().now();
+    for nth in 0..rng.between(4, WRITES_MAX as u64) {
         let (mut caller, member) = (caller.clone(), members[nth as usize % members.len()]);
-        let delay = Duration::from_micros(chance.below(options.latency_us.1));
+        let delay = Duration::from_micros(rng.below(options.latency_us.1));
         let put = Request::Put(Put::of("backup", format!("b{number}-{at}-{nth}")));
-        cluster.await_guest(tokio::spawn(async move {
+        cluster.add_burst_call(tokio::spawn(async move {
             tokio::time::sleep(delay).await;
             caller.ask(member, put).await;
         }));
     }
     // At most about the time that it takes to commit a write.
     let most = 4 * options.latency_us.1 + options.fsync_us.1;
-    tokio::time::sleep(Duration::from_micros(chance.below(most))).await;
+    tokio::time::sleep(Duration::from_micros(rng.below(most))).await;
 }
 
 /// Replaces a value that the backup has still to read, and compacts up to the new one.
 async fn compact_meanwhile(cluster: Cluster, number: u64, after_ms: u64) {
     tokio::time::sleep(Duration::from_millis(after_ms)).await;
-    let (book, members) = (cluster.book().clone(), cluster.members());
-    let patience = Duration::from_millis(cluster.plan().options.election_ms);
-    let mut caller = Caller::new(BACKUP_NODES + number, members, patience, book);
+    let (event_log, members) = (cluster.event_log().clone(), cluster.members());
+    let timeout = Duration::from_millis(cluster.plan().options.election_ms);
+    let mut caller = Caller::new(BACKUP_NODES + number, members, timeout, event_log);
     let member = cluster.current()[0];
-    let put = Put::of("backup", format!("b{number}-{}-compacted", cluster.book().now()));
+    let put = Put::of("backup", format!("b{number}-{}-compacted", cluster.event_log().now()));
     if let Outcome::Done(reply) = caller.ask(member, Request::Put(put)).await {
         caller.ask(member, Request::Compact { revision: reply.revision, physical: false }).await;
-        cluster.book().reach("compacted during a backup");
+        cluster.event_log().reach("compacted during a backup");
     }
 }
 
 /// Reads a whole backup. Returns it with the revision that the member had reached when it began, or
 /// nothing if the backup ended early.
-async fn pull(server: &Handle, slow_ms: u64, chance: &mut Stream) -> Option<(i64, Vec<u8>)> {
+async fn pull(server: &Handle, slow_ms: u64, rng: &mut SimRng) -> Option<(i64, Vec<u8>)> {
     let mut pieces = server.backup(&handle::Caller::anonymous()).await.ok()?;
     let begun = server.shared().state().store.revision();
     // Some readers are slow, so that the state changes a lot between the first piece and the last.
-    let slow = chance.chance(500);
+    let slow = rng.chance(500);
     let mut file = Vec::new();
     let mut pauses = None;
     while let Some(piece) = pieces.recv().await {
@@ -113,16 +113,16 @@ async fn pull(server: &Handle, slow_ms: u64, chance: &mut Stream) -> Option<(i64
         // the end.
         let count = piece.remaining / piece.bytes.len().max(1) as u64 + 1;
         let pauses = *pauses.get_or_insert(1_000 * PAUSES / count);
-        if slow && chance.chance(pauses) {
-            tokio::time::sleep(Duration::from_millis(chance.between(0, slow_ms))).await;
+        if slow && rng.chance(pauses) {
+            tokio::time::sleep(Duration::from_millis(rng.between(0, slow_ms))).await;
         }
     }
     Some((begun, file))
 }
 
-async fn look_into(cluster: &Cluster, member: usize, begun: i64, file: Vec<u8>) {
-    let book = cluster.book();
-    let at = book.now();
+async fn check_backup(cluster: &Cluster, member: usize, begun: i64, file: Vec<u8>) {
+    let event_log = cluster.event_log();
+    let at = event_log.now();
     let bytes = file.len();
     let (disk, path) = (Arc::new(MemDisk::new()), Path::new("/backup.db"));
     disk.set_contents(path, file);
@@ -136,15 +136,15 @@ async fn look_into(cluster: &Cluster, member: usize, begun: i64, file: Vec<u8>) 
     match backup {
         Ok(backup) => {
             let (revision, compacted) = (backup.revision, backup.compacted);
-            book.line(format_args!(
+            event_log.line(format_args!(
                 "a backup of m{member}: {bytes} bytes, revision {revision}, compacted {compacted}"
             ));
-            book.reach("backup taken");
-            book.lock().history.backups.push(backup);
+            event_log.reach("backup taken");
+            event_log.lock().history.backups.push(backup);
         }
         Err(what) => {
             let text = format!("a backup of member {member} can't be read: {what}");
-            book.violated(Violation::new(Guarantee::BackupIsExact, Some(at), text));
+            event_log.violated(Violation::new(Guarantee::BackupIsExact, Some(at), text));
         }
     }
 }

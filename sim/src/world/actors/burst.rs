@@ -19,14 +19,14 @@ pub async fn run(cluster: &Cluster, number: usize, member: usize, requests: u64)
     let node = cluster.client_node(client);
     let mut generator = Generator::new(plan.seed, client, &plan.workload);
     let timeout = Duration::from_millis(plan.workload.timeout_ms);
-    let caller = Caller::new(client, cluster.members(), timeout, cluster.book().clone());
+    let caller = Caller::new(client, cluster.members(), timeout, cluster.event_log().clone());
     for _ in 0..requests {
         let (mut caller, request) = (caller.clone(), generator.request());
-        let book = cluster.book().clone();
-        cluster.await_guest(node.spawn(async move {
+        let event_log = cluster.event_log().clone();
+        cluster.add_burst_call(node.spawn(async move {
             let outcome = caller.ask(member, request).await;
             if matches!(outcome, Outcome::Failed(text) if text.contains("too many requests")) {
-                book.reach("refused as too many");
+                event_log.reach("refused as too many");
             }
         }));
     }

@@ -4,11 +4,11 @@
 use crate::history::{Operation, Outcome};
 use crate::model::Request;
 use crate::plan::Plan;
-use crate::random::Stream;
+use crate::random::SimRng;
 use crate::timer;
 use crate::wire;
 use crate::workload::Generator;
-use crate::world::book::SharedBook;
+use crate::world::event_log::SharedEventLog;
 use crate::world::harness::addresses::client_address;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use std::pin::pin;
@@ -17,43 +17,48 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
 /// How many of a thousand reads go to another member than the client's own.
-const WANDERS_PER_MILLE: u64 = 300;
+const REMOTE_READS_PER_MILLE: u64 = 300;
 
 /// Sends the requests of one client to all members.
 #[derive(Clone)]
 pub struct Caller {
     pub client: u64,
-    book: SharedBook,
+    event_log: SharedEventLog,
     timeout: Duration,
     channels: Vec<KvClient<Channel>>,
 }
 
 impl Caller {
-    pub fn new(client: u64, members: usize, timeout: Duration, book: SharedBook) -> Caller {
+    pub fn new(
+        client: u64,
+        members: usize,
+        timeout: Duration,
+        event_log: SharedEventLog,
+    ) -> Caller {
         let channel = |member| {
             let uri = format!("http://{}", client_address(member));
             let endpoint = Endpoint::from_shared(uri).expect("an address is a valid URI");
             KvClient::new(endpoint.connect_lazy())
         };
-        Caller { client, book, timeout, channels: (0..members).map(channel).collect() }
+        Caller { client, event_log, timeout, channels: (0..members).map(channel).collect() }
     }
 
     /// Sends a request to `member` once, and records the outcome.
     pub async fn ask(&mut self, member: usize, request: Request) -> Outcome {
-        let called = self.book.now();
-        let answer = {
+        let called = self.event_log.now();
+        let response = {
             // Pinned here, because it is large and would be moved at every step.
             let call = pin!(wire::send(&mut self.channels[member], &request));
-            let call = pin!(self.book.unless_reset(member, call));
+            let call = pin!(self.event_log.unless_reset(member, call));
             timer::timeout(self.timeout, call).await
         };
-        let outcome = match answer {
+        let outcome = match response {
             Ok(Some(Ok(reply))) => Outcome::Done(reply),
             Ok(Some(Err(status))) => wire::failure(&status),
             Ok(None) => Outcome::Unknown("the connection was reset".into()),
             Err(_) => Outcome::Unknown("the client gave up".into()),
         };
-        let returned = self.book.now();
+        let returned = self.event_log.now();
         let operation = Operation {
             client: self.client,
             member,
@@ -62,32 +67,32 @@ impl Caller {
             returned,
             outcome: outcome.clone(),
         };
-        self.book.operation(operation);
+        self.event_log.operation(operation);
         outcome
     }
 }
 
 /// Runs one client until `until`: a request, a pause, the next request.
-pub async fn run(plan: Plan, client: u64, book: SharedBook, until: Instant) {
-    let members = plan.seats();
+pub async fn run(plan: Plan, client: u64, event_log: SharedEventLog, until: Instant) {
+    let members = plan.slots();
     let timeout = Duration::from_millis(plan.workload.timeout_ms);
-    let mut caller = Caller::new(client, members, timeout, book);
+    let mut caller = Caller::new(client, members, timeout, event_log);
     let mut generator = Generator::new(plan.seed, client, &plan.workload);
-    let mut chance = Stream::new(plan.seed, &format!("client/{client}/pace"));
+    let mut rng = SimRng::new(plan.seed, &format!("client/{client}/pace"));
     let pause_us =
         plan.duration_ms * 1000 * plan.workload.clients / plan.workload.operations.max(1);
-    let mut member = chance.below(members as u64) as usize;
-    let mut next = Instant::now() + Duration::from_micros(chance.below(pause_us + 1));
+    let mut member = rng.below(members as u64) as usize;
+    let mut next = Instant::now() + Duration::from_micros(rng.below(pause_us + 1));
     while next < until {
         tokio::time::sleep_until(next).await;
         let request = generator.request();
-        if matches!(request, Request::Range(_)) && chance.chance(WANDERS_PER_MILLE) {
+        if matches!(request, Request::Range(_)) && rng.chance(REMOTE_READS_PER_MILLE) {
             // Some reads go to another member, which may be out of date without knowing it.
-            let other = chance.below(members as u64) as usize;
+            let other = rng.below(members as u64) as usize;
             caller.timeout = timeout.min(Duration::from_millis(plan.options.election_ms));
             caller.ask(other, request).await;
             caller.timeout = timeout;
-            next = Instant::now() + Duration::from_micros(chance.between(1, pause_us));
+            next = Instant::now() + Duration::from_micros(rng.between(1, pause_us));
             continue;
         }
         let outcome = caller.ask(member, request.clone()).await;
@@ -96,13 +101,13 @@ pub async fn run(plan: Plan, client: u64, book: SharedBook, until: Instant) {
             Outcome::Refused(_) => {}
             // After a failure the client may try another member.
             Outcome::Failed(_) | Outcome::Unknown(_) => {
-                member = chance.below(members as u64) as usize;
+                member = rng.below(members as u64) as usize;
             }
         }
-        if chance.chance(50) {
-            member = chance.below(members as u64) as usize;
+        if rng.chance(50) {
+            member = rng.below(members as u64) as usize;
         }
-        let pause = Duration::from_micros(chance.between(pause_us / 2, pause_us * 3 / 2));
+        let pause = Duration::from_micros(rng.between(pause_us / 2, pause_us * 3 / 2));
         // Requests that were missed are not sent later, because an outage must not end in a burst.
         next = (next + pause).max(Instant::now() + Duration::from_micros(100));
     }

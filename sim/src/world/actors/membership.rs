@@ -1,15 +1,15 @@
 //! Changes of the members: operators ask for them over the network, and the processes of added
 //! members are started.
 //!
-//! An operator knows only the answers, like a real one. If there is no answer, the change may still
-//! be made. Then no disk is destroyed, because nobody can say which members vote.
+//! An operator knows only the responses, like a real one. If there is no response, the change may
+//! still be made. Then no disk is destroyed, because nobody can say which members vote.
 
 use super::operator;
 use crate::checker::{Guarantee, Violation};
 use crate::fault::{Action, Fault};
-use crate::random::Stream;
+use crate::random::SimRng;
 use crate::timer;
-use crate::world::book::SharedBook;
+use crate::world::event_log::SharedEventLog;
 use crate::world::harness::addresses::{client_address, peer_url, second_peer_url};
 use crate::world::harness::cluster::{Cluster, Stop};
 use crate::world::harness::owned::Owned;
@@ -28,30 +28,30 @@ use tonic::{Code, Status};
 const OPERATOR_NODES: u64 = 200;
 /// The number of attempts before an operator gives up.
 const ATTEMPTS: u64 = 15;
-/// How long it waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(4);
+/// How long it waits for a response.
+const TIMEOUT: Duration = Duration::from_secs(4);
 /// The time between two checks for added members.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the process of each added member. Runs until the end.
-pub async fn enrol(cluster: Cluster) {
+pub async fn start_added(cluster: Cluster) {
     if !cluster.plan().changes_members() {
         return;
     }
     loop {
         for member in cluster.current() {
-            if cluster.is_newcomer(member) {
-                cluster.enrol(member);
+            if cluster.is_added_member(member) {
+                cluster.start_added(member);
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Whether a member stopped because it was removed.
 pub fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
     let told = stop.reason == "Removed" || stop.reason.contains("permanently removed");
-    told && cluster.book().lock().is_removed(stop.member)
+    told && cluster.event_log().lock().is_removed(stop.member)
 }
 
 /// Whether an added member stopped because no other member could tell it the list of members. Then
@@ -60,7 +60,7 @@ pub fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
     const REASONS: [&str; 3] =
         ["cannot fetch cluster info", "error validating peerURLs", "couldn't find local name"];
     let known = REASONS.iter().any(|reason| stop.reason.starts_with(reason));
-    stop.at_start && known && cluster.is_newcomer(stop.member)
+    stop.at_start && known && cluster.is_added_member(stop.member)
 }
 
 /// Carries out one change, after the earlier ones.
@@ -71,30 +71,30 @@ pub async fn change(cluster: &Cluster, action: &Action) {
     let label = format!("nemesis/members at {}", action.at_ms);
     let operator = Operator {
         cluster: cluster.clone(),
-        book: cluster.book().clone(),
-        chance: Stream::new(cluster.plan().seed, &label),
-        asks_two: Stream::new(cluster.plan().seed, &format!("{label}, twice")).chance(500),
-        alarms: Stream::new(cluster.plan().seed, &format!("{label}, alarm")).chance(250),
+        event_log: cluster.event_log().clone(),
+        rng: SimRng::new(cluster.plan().seed, &label),
+        asks_two: SimRng::new(cluster.plan().seed, &format!("{label}, twice")).chance(500),
+        alarms: SimRng::new(cluster.plan().seed, &format!("{label}, alarm")).chance(250),
         doubtful: changes.doubtful.clone(),
     };
-    // The state of the members is uncertain until an answer arrives.
+    // The state of the members is uncertain until a response arrives.
     let certain = !std::mem::replace(&mut changes.uncertain, true);
-    let (done, answer) = tokio::sync::oneshot::channel();
+    let (done, response) = tokio::sync::oneshot::channel();
     let fault = action.fault.clone();
     let work = async move {
         // Once the faults are over, no task waits for this.
-        let _over = done.send(operator.carry_out(fault, certain).await);
+        let _over = done.send(operator.execute(fault, certain).await);
     };
     let _work = Owned(node.spawn(work));
-    if let Ok((is_certain, doubtful)) = answer.await {
+    if let Ok((is_certain, doubtful)) = response.await {
         (changes.uncertain, changes.doubtful) = (!(is_certain && certain), doubtful);
     }
 }
 
 struct Operator {
     cluster: Cluster,
-    book: SharedBook,
-    chance: Stream,
+    event_log: SharedEventLog,
+    rng: SimRng,
     /// Every request goes to two members at once, as if two operators did not know of each other.
     asks_two: bool,
     /// A member has a NOSPACE alarm when it is removed. The alarm must go with it.
@@ -104,8 +104,8 @@ struct Operator {
 }
 
 impl Operator {
-    /// Returns whether the result of the change is known, and the places that are doubtful now.
-    async fn carry_out(mut self, fault: Fault, certain: bool) -> (bool, BTreeSet<usize>) {
+    /// Returns whether the result of the change is known, and the slots that are doubtful now.
+    async fn execute(mut self, fault: Fault, certain: bool) -> (bool, BTreeSet<usize>) {
         let is_certain = self.change(fault, certain).await;
         (is_certain, self.doubtful)
     }
@@ -133,13 +133,13 @@ impl Operator {
                     return false;
                 }
                 if certain && self.may_lose(lost) {
-                    self.book.line(format_args!("m{lost} is lost with its disk"));
-                    self.book.lock().members[lost].out = true;
+                    self.event_log.line(format_args!("m{lost} is lost with its disk"));
+                    self.event_log.lock().members[lost].out = true;
                     self.cluster.hold_down(lost, true);
                 }
                 let replaced = self.remove(lost).await && self.add(seat, false).await;
                 if replaced {
-                    self.book.reach("member replaced");
+                    self.event_log.reach("member replaced");
                 }
                 replaced
             }
@@ -147,12 +147,12 @@ impl Operator {
         }
     }
 
-    /// Whether the member at this place may be removed. It may not while an unanswered request
-    /// could add it again under another id.
+    /// Whether the member in this slot may be removed. It may not while an unanswered request could
+    /// add it again under another id.
     fn may_be_removed(&self, seat: usize) -> bool {
         let is_doubtful = self.doubtful.contains(&seat);
         if is_doubtful {
-            self.book.line(format_args!("m{seat} is left alone: it may be added once more"));
+            self.event_log.line(format_args!("m{seat} is left alone: it may be added once more"));
         }
         !is_doubtful
     }
@@ -160,11 +160,12 @@ impl Operator {
     /// Whether a quorum keeps its disks without this member. An added member that has not come up
     /// yet does not count. A removed one is needed until it stops: the others may not know yet.
     fn may_lose(&self, lost: usize) -> bool {
-        let book = self.book.lock();
-        let voters = book.voters();
-        let keeps = |m: &&usize| !book.members[**m].out && book.members[**m].persisted > 0;
+        let event_log = self.event_log.lock();
+        let voters = event_log.voters();
+        let keeps =
+            |m: &&usize| !event_log.members[**m].out && event_log.members[**m].persisted > 0;
         let left = voters.iter().filter(|m| **m != lost).filter(keeps).count();
-        left > voters.len() / 2 && !book.is_removed(lost)
+        left > voters.len() / 2 && !event_log.is_removed(lost)
     }
 
     async fn add(&mut self, seat: usize, is_learner: bool) -> bool {
@@ -175,14 +176,14 @@ impl Operator {
                 let request = request.clone();
                 async move { client.member_add(request).await.map(drop) }
             };
-            let (added, is_answered) = self.ask(add).await;
-            if !is_answered {
+            let (added, has_response) = self.ask(add).await;
+            if !has_response {
                 self.doubtful.insert(seat);
             }
-            self.book.line(format_args!("adding m{seat}: {}", Said(&added)));
+            self.event_log.line(format_args!("adding m{seat}: {}", ShortResult(&added)));
             match added {
                 Ok(()) => return true,
-                // An earlier request was successful, and only its answer was lost.
+                // An earlier request was successful, and only its response was lost.
                 Err(status) if status.message().contains("already exist") => return true,
                 Err(_) => self.pause().await,
             }
@@ -192,7 +193,7 @@ impl Operator {
 
     /// Adds a second address, and checks that the list of members shows it.
     async fn update(&mut self, seat: usize) -> bool {
-        let Some(id) = self.book.lock().id_of(seat) else { return false };
+        let Some(id) = self.event_log.lock().id_of(seat) else { return false };
         let urls = vec![peer_url(seat), second_peer_url(seat)];
         for _ in 0..ATTEMPTS {
             let request = MemberUpdateRequest { id, peer_ur_ls: urls.clone() };
@@ -201,7 +202,7 @@ impl Operator {
                 async move { client.member_update(request).await.map(drop) }
             };
             let (updated, _) = self.ask(update).await;
-            self.book.line(format_args!("updating m{seat}: {}", Said(&updated)));
+            self.event_log.line(format_args!("updating m{seat}: {}", ShortResult(&updated)));
             match updated {
                 Ok(()) => {
                     self.look_for(id, &urls).await;
@@ -218,7 +219,7 @@ impl Operator {
     async fn look_for(&mut self, id: u64, urls: &[String]) {
         let mut client = self.client();
         let list = client.member_list(MemberListRequest { linearizable: true });
-        let Ok(Ok(listed)) = timer::timeout(PATIENCE, list).await else { return };
+        let Ok(Ok(listed)) = timer::timeout(TIMEOUT, list).await else { return };
         let members = listed.into_inner().members;
         let Some(member) = members.iter().find(|member| member.id == id) else { return };
         if member.peer_ur_ls != urls {
@@ -226,18 +227,18 @@ impl Operator {
                 "members are listed at {:?}, but were moved to {urls:?}",
                 member.peer_ur_ls
             );
-            self.book.violated(Violation::new(Guarantee::MembershipSafety, None, text));
+            self.event_log.violated(Violation::new(Guarantee::MembershipSafety, None, text));
         }
-        self.book.reach("member updated");
+        self.event_log.reach("member updated");
     }
 
     async fn remove(&mut self, seat: usize) -> bool {
-        let Some(id) = self.book.lock().id_of(seat) else { return false };
+        let Some(id) = self.event_log.lock().id_of(seat) else { return false };
         if self.alarms {
-            let member = *self.chance.pick(&self.cluster.current());
+            let member = *self.rng.pick(&self.cluster.current());
             let alarm = AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() };
             if !operator::ask(member, AlarmAction::Activate, alarm).await.is_empty() {
-                self.book.reach("member removed with its alarm");
+                self.event_log.reach("member removed with its alarm");
             }
         }
         for _ in 0..ATTEMPTS {
@@ -245,7 +246,7 @@ impl Operator {
                 client.member_remove(MemberRemoveRequest { id }).await.map(drop)
             };
             let (removed, _) = self.ask(remove).await;
-            self.book.line(format_args!("removing m{seat}: {}", Said(&removed)));
+            self.event_log.line(format_args!("removing m{seat}: {}", ShortResult(&removed)));
             match removed {
                 Ok(()) => return true,
                 Err(status) if status.message().contains("member not found") => return true,
@@ -258,11 +259,11 @@ impl Operator {
     async fn promote(&mut self, seat: usize) -> bool {
         for _ in 0..ATTEMPTS {
             self.pause().await;
-            let Some(id) = self.book.lock().id_of(seat) else { continue };
+            let Some(id) = self.event_log.lock().id_of(seat) else { continue };
             let mut client = self.client();
             let request = MemberPromoteRequest { id };
             let promoted = bounded(async { client.member_promote(request).await.map(drop) }).await;
-            self.book.line(format_args!("promoting m{seat}: {}", Said(&promoted)));
+            self.event_log.line(format_args!("promoting m{seat}: {}", ShortResult(&promoted)));
             match promoted {
                 Ok(()) => return true,
                 Err(status) if status.message().contains("can only promote a learner member") => {
@@ -276,7 +277,7 @@ impl Operator {
         false
     }
 
-    /// Sends a request and returns the answer; of two answers, the successful one. Also returns
+    /// Sends a request and returns the response; of two responses, the successful one. Also returns
     /// whether every request was answered, so that none of them can take effect later.
     async fn ask<F>(
         &mut self,
@@ -287,19 +288,19 @@ impl Operator {
     {
         let first = bounded(call(self.client()));
         if !self.asks_two {
-            let answer = first.await;
-            let is_answered = is_answer(&answer);
-            return (answer, is_answered);
+            let response = first.await;
+            let has_response = is_conclusive(&response);
+            return (response, has_response);
         }
         let second = bounded(call(self.client()));
         let (first, second) = futures::join!(first, second);
-        let is_answered = is_answer(&first) && is_answer(&second);
-        (first.or(second), is_answered)
+        let has_response = is_conclusive(&first) && is_conclusive(&second);
+        (first.or(second), has_response)
     }
 
     /// A client for one of the present members.
     fn client(&mut self) -> ClusterClient<Channel> {
-        let member = *self.chance.pick(&self.cluster.current());
+        let member = *self.rng.pick(&self.cluster.current());
         let uri = format!("http://{}", client_address(member));
         let endpoint = Endpoint::from_shared(uri).expect("an address is a valid URI");
         ClusterClient::new(endpoint.connect_lazy())
@@ -307,28 +308,28 @@ impl Operator {
 
     async fn pause(&mut self) {
         let election_ms = self.cluster.plan().options.election_ms;
-        let pause = self.chance.between(election_ms / 4, election_ms);
+        let pause = self.rng.between(election_ms / 4, election_ms);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }
 
 async fn bounded(call: impl Future<Output = Result<(), Status>>) -> Result<(), Status> {
-    match timer::timeout(PATIENCE, call).await {
-        Ok(answer) => answer,
+    match timer::timeout(TIMEOUT, call).await {
+        Ok(response) => response,
         Err(_) => Err(Status::deadline_exceeded("the operator gave up")),
     }
 }
 
-/// Whether this answer tells the result of a request.
-fn is_answer(answer: &Result<(), Status>) -> bool {
+/// Whether this response tells the result of a request.
+fn is_conclusive(response: &Result<(), Status>) -> bool {
     let open = [Code::DeadlineExceeded, Code::Unavailable, Code::Unknown, Code::Cancelled];
-    answer.as_ref().err().is_none_or(|status| !open.contains(&status.code()))
+    response.as_ref().err().is_none_or(|status| !open.contains(&status.code()))
 }
 
-/// A short text for an answer.
-struct Said<'a>(&'a Result<(), Status>);
+/// A short text for a response.
+struct ShortResult<'a>(&'a Result<(), Status>);
 
-impl std::fmt::Display for Said<'_> {
+impl std::fmt::Display for ShortResult<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 {
             Ok(()) => f.write_str("done"),

@@ -4,11 +4,11 @@
 use super::client::Caller;
 use crate::history::Outcome;
 use crate::model::{Delete, Request, Span};
-use crate::moment::Nanos;
 use crate::plan::Plan;
-use crate::random::Stream;
+use crate::random::SimRng;
+use crate::time::Nanos;
 use crate::timer;
-use crate::world::book::SharedBook;
+use crate::world::event_log::SharedEventLog;
 use crate::world::harness::addresses::client_address;
 use crate::world::harness::cluster::{Cluster, id_of};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -26,21 +26,21 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub const CLIENT: u64 = 60;
 
 /// Works until `until`: lists alarms and clears one, compacts, or deletes everything.
-pub async fn run(plan: Plan, book: SharedBook, until: Instant) {
-    let mut chance = Stream::new(plan.seed, "operator");
+pub async fn run(plan: Plan, event_log: SharedEventLog, until: Instant) {
+    let mut rng = SimRng::new(plan.seed, "operator");
     let members = plan.options.members;
-    let mut caller = Caller::new(CLIENT, members, TIMEOUT, book.clone());
+    let mut caller = Caller::new(CLIENT, members, TIMEOUT, event_log.clone());
     loop {
-        let pause = Duration::from_millis(chance.between(300, 3_000));
+        let pause = Duration::from_millis(rng.between(300, 3_000));
         if Instant::now() + pause >= until {
             return;
         }
         tokio::time::sleep(pause).await;
-        let member = chance.below(members as u64) as usize;
-        match chance.below(3) {
-            0 => disarm_one(&book, member, &mut chance).await,
+        let member = rng.below(members as u64) as usize;
+        match rng.below(3) {
+            0 => disarm_one(&event_log, member, &mut rng).await,
             1 => {
-                let revision = book.lock().acknowledged_revision;
+                let revision = event_log.lock().acknowledged_revision;
                 caller.ask(member, Request::Compact { revision, physical: false }).await;
             }
             _ => {
@@ -60,26 +60,27 @@ fn maintenance(member: usize) -> MaintenanceClient<Channel> {
     MaintenanceClient::new(endpoint.connect_lazy())
 }
 
-/// Sends an alarm request. Returns nothing if there was no answer.
+/// Sends an alarm request. Returns nothing if there was no response.
 pub async fn ask(member: usize, action: AlarmAction, alarm: AlarmMember) -> Vec<AlarmMember> {
     let AlarmMember { member_id, alarm } = alarm;
     let request = AlarmRequest { action: action.into(), member_id, alarm };
     let mut client = maintenance(member);
     match timer::timeout(TIMEOUT, client.alarm(request)).await {
-        Ok(Ok(answer)) => answer.into_inner().alarms,
+        Ok(Ok(response)) => response.into_inner().alarms,
         Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }
 
-async fn disarm_one(book: &SharedBook, member: usize, chance: &mut Stream) {
+async fn disarm_one(event_log: &SharedEventLog, member: usize, rng: &mut SimRng) {
     let raised = ask(member, AlarmAction::Get, AlarmMember::default()).await;
     if raised.is_empty() {
         return;
     }
-    let alarm = *chance.pick(&raised);
+    let alarm = *rng.pick(&raised);
     let gone = ask(member, AlarmAction::Deactivate, alarm).await;
-    book.line(format_args!("the operator disarms {:x} of m{member}: {gone:?}", alarm.member_id));
-    book.reach("alarm taken back by hand");
+    event_log
+        .line(format_args!("the operator disarms {:x} of m{member}: {gone:?}", alarm.member_id));
+    event_log.reach("alarm taken back by hand");
 }
 
 /// The NOSPACE alarms that this member knows of.
@@ -93,9 +94,9 @@ fn raised(cluster: &Cluster, member: usize) -> Vec<AlarmMember> {
 pub async fn clear_alarms_of_lost(cluster: &Cluster, member: usize) {
     for alarm in raised(cluster, member) {
         let is_lost = {
-            let book = cluster.book().lock();
-            let seat = book.ids().get(&alarm.member_id).copied();
-            seat.is_some_and(|seat| book.members[seat].out && !book.is_removed(seat))
+            let event_log = cluster.event_log().lock();
+            let seat = event_log.ids().get(&alarm.member_id).copied();
+            seat.is_some_and(|seat| event_log.members[seat].out && !event_log.is_removed(seat))
         };
         if is_lost {
             ask(member, AlarmAction::Deactivate, alarm).await;
@@ -103,20 +104,20 @@ pub async fn clear_alarms_of_lost(cluster: &Cluster, member: usize) {
     }
 }
 
-/// Makes room as the runbook says, and waits until the members of `core` have cleared their alarms.
-/// Clears the alarms of lost members by hand.
-pub async fn make_room(cluster: &Cluster, core: &[usize], until: Nanos) {
+/// Frees space as the runbook says, and waits until the members of `core` have cleared their
+/// alarms. Clears the alarms of lost members by hand.
+pub async fn free_space(cluster: &Cluster, core: &[usize], until: Nanos) {
     let node = cluster.client_node(CLIENT + 1);
     let (cluster, core) = (cluster.clone(), core.to_vec());
     let work = node.spawn(async move {
-        let book = cluster.book().clone();
-        let mut caller = Caller::new(CLIENT, cluster.members(), TIMEOUT, book.clone());
+        let event_log = cluster.event_log().clone();
+        let mut caller = Caller::new(CLIENT, cluster.members(), TIMEOUT, event_log.clone());
         loop {
-            if book.now() > until || book.is_broken() {
+            if event_log.now() > until || event_log.is_broken() {
                 return;
             }
             // A change that was requested during the faults may have removed a member since.
-            let voters = book.lock().voters();
+            let voters = event_log.lock().voters();
             let core: Vec<usize> = core.iter().copied().filter(|m| voters.contains(m)).collect();
             let Some(first) = core.first().copied() else { return };
             let own = |alarm: &AlarmMember| core.iter().any(|m| id_of(*m) == alarm.member_id);

@@ -1,15 +1,15 @@
-//! Clients that overwrite values which were just damaged, and ask for the previous value. So the
-//! member that can't read the value finds the damage while it applies a write. It has to apply that
-//! write like all other members.
+//! Clients that overwrite values which were just corrupted, and ask for the previous value. So the
+//! member that can't read the value finds the corruption while it applies a write. It has to apply
+//! that write like all other members.
 
 use super::client::Caller;
 use crate::model::{Delete, Put, Range, Request, Span, Txn};
-use crate::moment::Nanos;
-use crate::random::Stream;
+use crate::random::SimRng;
+use crate::time::Nanos;
 use crate::world::harness::cluster::Cluster;
 use std::time::Duration;
 
-/// The numbers of these clients' nodes come after those of `onlookers`.
+/// The numbers of these clients' nodes come after those of `stale_read_probe`.
 const NODES: u64 = 450;
 /// Only the first faults of a run have such clients, up to this number.
 const FAULTS_MAX: u64 = 20;
@@ -19,9 +19,9 @@ const KEYS_MAX: usize = 6;
 /// Starts a client that overwrites the first ones of these keys.
 pub fn send(cluster: &Cluster, keys: Vec<String>) {
     let number = {
-        let mut book = cluster.book().lock();
-        book.overwriters += 1;
-        book.overwriters - 1
+        let mut event_log = cluster.event_log().lock();
+        event_log.overwriters += 1;
+        event_log.overwriters - 1
     };
     if number >= FAULTS_MAX {
         return;
@@ -30,22 +30,22 @@ pub fn send(cluster: &Cluster, keys: Vec<String>) {
     let election_ms = cluster.plan().options.election_ms;
     let until = cluster.plan().duration_ms.saturating_sub(election_ms) * 1_000_000;
     let client = NODES + number;
-    let life = overwrite(cluster.clone(), client, keys, until);
-    drop(cluster.client_node(client).spawn(life));
+    let task = overwrite(cluster.clone(), client, keys, until);
+    drop(cluster.client_node(client).spawn(task));
 }
 
 /// Writes each key once, at any member, and asks for the previous value.
 async fn overwrite(cluster: Cluster, client: u64, keys: Vec<String>, until: Nanos) {
-    let patience = Duration::from_millis(cluster.plan().options.election_ms);
-    let mut caller = Caller::new(client, cluster.members(), patience, cluster.book().clone());
-    let mut stream = Stream::new(cluster.plan().seed, &format!("client/{client}/overwrites"));
+    let timeout = Duration::from_millis(cluster.plan().options.election_ms);
+    let mut caller = Caller::new(client, cluster.members(), timeout, cluster.event_log().clone());
+    let mut rng = SimRng::new(cluster.plan().seed, &format!("client/{client}/overwrites"));
     for (n, key) in keys.into_iter().take(KEYS_MAX).enumerate() {
-        if cluster.book().now() >= until || cluster.book().is_broken() {
+        if cluster.event_log().now() >= until || cluster.event_log().is_broken() {
             return;
         }
         let span = Span::one(key.clone());
         let put = Put::of(key, format!("c{client}-{n}"));
-        let request = match stream.below(4) {
+        let request = match rng.below(4) {
             0 => Request::Delete(Delete { span, prev_kv: true }),
             1 => Request::Txn(Txn {
                 compares: Vec::new(),
@@ -54,7 +54,7 @@ async fn overwrite(cluster: Cluster, client: u64, keys: Vec<String>, until: Nano
             }),
             _ => Request::Put(Put { prev_kv: true, ..put }),
         };
-        let member = stream.below(cluster.members() as u64) as usize;
+        let member = rng.below(cluster.members() as u64) as usize;
         caller.ask(member, request).await;
     }
 }

@@ -10,7 +10,7 @@ use super::client::Caller;
 use crate::history::Outcome;
 use crate::history::streams::{Filter, Stream as Watched};
 use crate::model::{Range, Request, Span};
-use crate::random::Stream;
+use crate::random::SimRng;
 use crate::timer;
 use crate::wire;
 use crate::world::harness::addresses::client_address;
@@ -65,58 +65,58 @@ enum End {
 
 /// Runs one watcher until the end of the run.
 pub async fn run(cluster: Cluster, watcher: u64) {
-    let (plan, book) = (cluster.plan().clone(), cluster.book().clone());
-    let mut chance = Stream::new(plan.seed, &format!("watcher/{watcher}"));
-    let wish = Wish::draw(&mut chance, plan.workload.keys);
-    let kind = [Kind::Plain, Kind::Informer, Kind::Slow][chance.weighted(&[4, 3, 3])];
+    let (plan, event_log) = (cluster.plan().clone(), cluster.event_log().clone());
+    let mut rng = SimRng::new(plan.seed, &format!("watcher/{watcher}"));
+    let spec = WatchSpec::draw(&mut rng, plan.workload.keys);
+    let kind = [Kind::Plain, Kind::Informer, Kind::Slow][rng.weighted(&[4, 3, 3])];
     // 0 means from now on.
-    let mut start = chance.below(2) as i64;
-    let mut early = Stream::new(plan.seed, &format!("watcher/{watcher}/early"));
+    let mut start = rng.below(2) as i64;
+    let mut early = SimRng::new(plan.seed, &format!("watcher/{watcher}/early"));
     if kind != Kind::Informer && early.chance(EARLY_PER_MILLE) {
         start = early.between(2, AHEAD_MAX) as i64;
     }
     let mut listed = kind != Kind::Informer;
     loop {
-        let ending = book.ending().get();
+        let goal = event_log.watch_goal().get();
         // Only a member that was chosen after the faults has to deliver everything.
-        let at_end = !ending.core.is_empty();
+        let at_end = !goal.core.is_empty();
         let member = match at_end {
-            false => chance.below(plan.options.members as u64) as usize,
-            true => *chance.pick(&ending.core),
+            false => rng.below(plan.options.members as u64) as usize,
+            true => *rng.pick(&goal.core),
         };
-        if !listed && let Some(revision) = list(&cluster, watcher, member, &wish.span).await {
+        if !listed && let Some(revision) = list(&cluster, watcher, member, &spec.span).await {
             (start, listed) = (revision + 1, true);
         }
         let mut finished = false;
         if listed {
-            let mut life = Life {
+            let mut state = Watcher {
                 watcher,
                 member,
-                wish: wish.clone(),
+                spec: spec.clone(),
                 cluster: cluster.clone(),
                 start,
                 watched: None,
                 decoy: None,
                 cancel_sent: false,
             };
-            let end = life.stream(kind, at_end, &mut chance).await;
-            finished = matches!(end, End::Finished) && life.watched.is_some();
-            let main = life.watched.take();
+            let end = state.stream(kind, at_end, &mut rng).await;
+            finished = matches!(end, End::Finished) && state.watched.is_some();
+            let main = state.watched.take();
             if let Some(mut watched) = main {
                 start = watched.seen() + 1;
                 if finished {
-                    watched.owed = Some(book.ending().get().owed);
+                    watched.owed = Some(event_log.watch_goal().get().owed);
                 }
-                book.streamed(watched);
+                event_log.streamed(watched);
             }
-            life.decoy.take().into_iter().for_each(|decoy| book.streamed(decoy));
+            state.decoy.take().into_iter().for_each(|decoy| event_log.streamed(decoy));
             if let End::Compacted(revision) = end {
-                book.reach("watcher compacted");
+                event_log.reach("watcher compacted");
                 start = revision.max(start);
                 listed = kind != Kind::Informer;
             }
         }
-        if finished || book.ending().get().over {
+        if finished || event_log.watch_goal().get().over {
             return;
         }
         tokio::time::sleep(RETRY).await;
@@ -126,8 +126,8 @@ pub async fn run(cluster: Cluster, watcher: u64) {
 /// Reads the keys of a watcher, and returns the revision.
 async fn list(cluster: &Cluster, watcher: u64, member: usize, span: &Span) -> Option<i64> {
     let client = WATCHER_NODES + watcher;
-    let book = cluster.book().clone();
-    let mut caller = Caller::new(client, cluster.members(), Duration::from_secs(1), book);
+    let event_log = cluster.event_log().clone();
+    let mut caller = Caller::new(client, cluster.members(), Duration::from_secs(1), event_log);
     match caller.ask(member, Request::Range(Range::of(span.clone()))).await {
         Outcome::Done(reply) => Some(reply.revision),
         Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) => None,
@@ -136,22 +136,22 @@ async fn list(cluster: &Cluster, watcher: u64, member: usize, span: &Span) -> Op
 
 /// The keys and options of a watcher.
 #[derive(Clone)]
-struct Wish {
+struct WatchSpec {
     span: Span,
     prev_kv: bool,
     filter: Filter,
 }
 
-impl Wish {
-    fn draw(chance: &mut Stream, keys: u64) -> Wish {
-        let key = format!("k{:02}", chance.below(keys));
-        let span = match chance.below(3) {
+impl WatchSpec {
+    fn draw(rng: &mut SimRng, keys: u64) -> WatchSpec {
+        let key = format!("k{:02}", rng.below(keys));
+        let span = match rng.below(3) {
             0 => Span::one(key),
             1 => Span { key, end: "\0".into() },
             _ => Span::all(),
         };
-        let filter = [Filter::None, Filter::NoPut, Filter::NoDelete][chance.weighted(&[8, 1, 1])];
-        Wish { span, prev_kv: chance.chance(500), filter }
+        let filter = [Filter::None, Filter::NoPut, Filter::NoDelete][rng.weighted(&[8, 1, 1])];
+        WatchSpec { span, prev_kv: rng.chance(500), filter }
     }
 
     fn request(&self, start: i64) -> WatchCreateRequest {
@@ -220,53 +220,53 @@ impl Source {
     }
 }
 
-struct Life {
+struct Watcher {
     watcher: u64,
     member: usize,
-    wish: Wish,
+    spec: WatchSpec,
     cluster: Cluster,
     start: i64,
     watched: Option<Watched>,
     /// Another watcher of the same stream, which is cancelled at some point.
     decoy: Option<Watched>,
-    /// Its cancellation was sent. Until the reply arrives, it is judged like any other watcher.
+    /// Its cancellation was sent. Until the reply arrives, it is checked like any other watcher.
     cancel_sent: bool,
 }
 
-impl Life {
+impl Watcher {
     /// Opens one stream and listens until it ends.
-    async fn stream(&mut self, kind: Kind, began_at_end: bool, chance: &mut Stream) -> End {
-        let book = self.cluster.book().clone();
+    async fn stream(&mut self, kind: Kind, began_at_end: bool, rng: &mut SimRng) -> End {
+        let event_log = self.cluster.event_log().clone();
         let boot = self.cluster.boots(self.member);
         let opened = Source::open(kind, &self.cluster, self.member).await;
         let Some(mut source) = opened else { return End::Broken };
-        let main = self.create_all(&source, chance);
+        let main = self.create_all(&source, rng);
         loop {
-            let ending = book.ending().get();
+            let goal = event_log.watch_goal().get();
             // Every watcher opens a new stream once the faults are over.
-            if !began_at_end && !ending.core.is_empty() {
+            if !began_at_end && !goal.core.is_empty() {
                 return End::Broken;
             }
-            if ending.over {
+            if goal.over {
                 return End::Finished;
             }
             // A handle survives its process. A connection would not, so the stream ends here.
             if kind == Kind::Slow && !self.is_in_boot(boot) {
                 return End::Broken;
             }
-            let has_arrived = |w: &Watched| w.seen() >= ending.owed;
-            if began_at_end && ending.owed > 0 && self.watched.as_ref().is_some_and(has_arrived) {
+            let has_arrived = |w: &Watched| w.seen() >= goal.owed;
+            if began_at_end && goal.owed > 0 && self.watched.as_ref().is_some_and(has_arrived) {
                 return End::Finished;
             }
             if kind == Kind::Slow {
                 // Pulled events arrive at once. Without a pause, simulated time would not advance.
-                let pause = if began_at_end { 5 } else { chance.log_between(1, SLOW_MS_MAX) };
+                let pause = if began_at_end { 5 } else { rng.log_between(1, SLOW_MS_MAX) };
                 tokio::time::sleep(Duration::from_millis(pause)).await;
             }
-            self.ask_along(&source, main, chance, began_at_end);
-            let patience = if began_at_end { RETRY } else { SILENCE };
-            let arrival = book.unless_reset(self.member, source.next());
-            let response = match timer::timeout(patience, arrival).await {
+            self.send_control_requests(&source, main, rng, began_at_end);
+            let timeout = if began_at_end { RETRY } else { SILENCE };
+            let arrival = event_log.unless_reset(self.member, source.next());
+            let response = match timer::timeout(timeout, arrival).await {
                 Ok(Some(Some(response))) => response,
                 Err(_) if began_at_end => continue,
                 Ok(Some(None) | None) | Err(_) => return End::Broken,
@@ -284,50 +284,56 @@ impl Life {
     }
 
     /// Creates the watcher, and sometimes another one before or after it. Returns the watcher's id.
-    fn create_all(&mut self, source: &Source, chance: &mut Stream) -> i64 {
+    fn create_all(&mut self, source: &Source, rng: &mut SimRng) -> i64 {
         let create = RequestUnion::CreateRequest;
-        let own = create(self.wish.request(self.start));
-        if !chance.chance(300) {
+        let own = create(self.spec.request(self.start));
+        if !rng.chance(300) {
             source.send(own);
             return 0;
         }
-        let wish = Wish { span: Span::all(), prev_kv: false, filter: Filter::None };
-        let other = create(wish.request(0));
-        let first = chance.chance(500);
+        let spec = WatchSpec { span: Span::all(), prev_kv: false, filter: Filter::None };
+        let other = create(spec.request(0));
+        let first = rng.chance(500);
         let [before, behind] = if first { [other, own] } else { [own, other] };
         source.send(before);
         source.send(behind);
-        self.decoy = Some(self.blank(&wish, i64::MAX));
+        self.decoy = Some(self.blank(&spec, i64::MAX));
         i64::from(first)
     }
 
     /// Requests a progress report now and then, and cancels the other watcher at some point.
-    fn ask_along(&mut self, source: &Source, main: i64, chance: &mut Stream, at_end: bool) {
+    fn send_control_requests(
+        &mut self,
+        source: &Source,
+        main: i64,
+        rng: &mut SimRng,
+        at_end: bool,
+    ) {
         // At the end of the run, half of the watchers wait for the reports that come without a
         // request.
-        let asks = if at_end { self.watcher.is_multiple_of(2) } else { chance.chance(100) };
+        let asks = if at_end { self.watcher.is_multiple_of(2) } else { rng.chance(100) };
         if asks {
             source.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         }
         let created = self.decoy.as_ref().is_some_and(|w| w.start < i64::MAX);
         let both = created && self.watched.is_some();
-        if both && !self.cancel_sent && chance.chance(150) {
+        if both && !self.cancel_sent && rng.chance(150) {
             let cancel = WatchCancelRequest { watch_id: 1 - main };
             source.send(RequestUnion::CancelRequest(cancel));
-            self.cluster.book().reach("watcher canceled beside another");
+            self.cluster.event_log().reach("watcher canceled beside another");
             self.cancel_sent = true;
         }
     }
 
-    fn blank(&self, wish: &Wish, start: i64) -> Watched {
+    fn blank(&self, spec: &WatchSpec, start: i64) -> Watched {
         Watched {
             client: self.watcher,
             member: self.member,
-            span: wish.span.clone(),
-            filter: wish.filter,
-            prev_kv: wish.prev_kv,
+            span: spec.span.clone(),
+            filter: spec.filter,
+            prev_kv: spec.prev_kv,
             start,
-            opened: self.cluster.book().now(),
+            opened: self.cluster.event_log().now(),
             closed: 0,
             deliveries: Vec::new(),
             owed: None,
@@ -340,14 +346,14 @@ impl Life {
 
     /// Handles a response for one of the watchers. If the main watcher ends, the stream ends.
     fn take(&mut self, main: i64, response: WatchResponse) -> Option<End> {
-        let book = self.cluster.book().clone();
-        let (at, id) = (book.now(), response.watch_id);
+        let event_log = self.cluster.event_log().clone();
+        let (at, id) = (event_log.now(), response.watch_id);
         let revision = response.header.as_ref().map_or(0, |h| h.revision);
         if response.canceled {
             if id != main {
-                // It has ended. Its events are judged.
+                // It has ended. Its events are checked.
                 let decoy = self.decoy.take().filter(|w| w.start < i64::MAX);
-                decoy.into_iter().for_each(|watched| book.streamed(watched));
+                decoy.into_iter().for_each(|watched| event_log.streamed(watched));
                 return None;
             }
             let compacted = response.compact_revision;
@@ -364,7 +370,7 @@ impl Life {
             return None;
         }
         let delivery = wire::delivery(at, response);
-        book.line(format_args!(
+        event_log.line(format_args!(
             "w{} <- m{} {} events for {id}, header {revision}",
             self.watcher,
             self.member,
@@ -381,13 +387,13 @@ impl Life {
     }
 
     fn created(&mut self, is_main: bool, revision: i64) {
-        let book = self.cluster.book();
+        let event_log = self.cluster.event_log();
         if !is_main {
             self.decoy.iter_mut().for_each(|w| w.start = revision + 1);
             return;
         }
         let start = if self.start > 0 { self.start } else { revision + 1 };
-        book.line(format_args!("w{} watches at m{} from {start}", self.watcher, self.member));
-        self.watched = Some(self.blank(&self.wish, start));
+        event_log.line(format_args!("w{} watches at m{} from {start}", self.watcher, self.member));
+        self.watched = Some(self.blank(&self.spec, start));
     }
 }

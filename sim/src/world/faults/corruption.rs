@@ -1,4 +1,5 @@
-//! Damages values in the memory of members, and checks after the faults that the damage is gone.
+//! Corrupts values in the memory of members, and checks after the faults that the corruption is
+//! gone.
 
 use crate::checker::containment::{self, FOUND_WITHIN};
 use crate::checker::raft::Fact;
@@ -15,35 +16,35 @@ use std::time::Duration;
 /// A checkpoint is nearly due when this many entries are missing.
 const NEARLY: u64 = 3;
 /// The time between two checks for that, and the highest number of checks.
-const LOOK: Duration = Duration::from_millis(5);
-const LOOKS_MAX: usize = 1_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const POLLS_MAX: usize = 1_000;
 
-/// Flips a bit in a value of the target. If the plan has no other faults but handovers, also waits
-/// until the target has found the damage.
+/// Flips a bit in a value of the target. If the plan has no other faults but leadership transfers,
+/// also waits until the target has found the corruption.
 pub async fn corrupt(cluster: &Cluster, fault: &Fault) {
     let Fault::Corrupt { target, nth, shows, unwritten } = *fault else {
         unreachable!("{fault:?} is another fault");
     };
     let member = cluster.resolve(target);
     let from = if unwritten { nearly_due(cluster, member).await } else { 0 };
-    let Some(server) = cluster.server(member).filter(|_| !cluster.is_rotten(member)) else {
+    let Some(server) = cluster.server(member).filter(|_| !cluster.is_corrupt(member)) else {
         return;
     };
     let flipped = server.shared().state_mut().store.flip_bit(from, nth);
     let Some(revision) = flipped else { return };
     let Revision { main, .. } = revision;
-    if let Some(value) = damaged_value(&server, revision) {
-        drop(tokio::spawn(watch_runs(cluster.clone(), member, revision, value)));
+    if let Some(value) = corrupt_value(&server, revision) {
+        drop(tokio::spawn(watch_data_files(cluster.clone(), member, revision, value)));
     }
-    let book = cluster.book();
-    book.line(format_args!("m{member} has a flipped bit in the value of revision {main}"));
-    book.fact(member, Fact::Corrupted);
+    let event_log = cluster.event_log();
+    event_log.line(format_args!("m{member} has a flipped bit in the value of revision {main}"));
+    event_log.fact(member, Fact::Corrupted);
     if from > 0 {
-        book.reach("value damaged before it was written down");
+        event_log.reach("value corrupt before it was persisted");
     }
     if shows {
-        let damage = damage(&server);
-        server.shared().state_mut().store.set_corruption(damage);
+        let corruption = corruption(&server);
+        server.shared().state_mut().store.set_corruption(corruption);
     }
     let is_calm =
         |fault: &Fault| matches!(fault, Fault::Corrupt { .. } | Fault::TransferLeader { .. });
@@ -58,19 +59,19 @@ pub async fn corrupt(cluster: &Cluster, fault: &Fault) {
 /// revision that the previous checkpoint does not hold.
 async fn nearly_due(cluster: &Cluster, member: usize) -> i64 {
     let entries = cluster.plan().options.checkpoint_entries;
-    for _ in 0..LOOKS_MAX {
-        let view = cluster.book().lock().members[member].clone();
+    for _ in 0..POLLS_MAX {
+        let view = cluster.event_log().lock().members[member].clone();
         let (index, revision) = view.checkpoint;
         if view.up && view.applied + NEARLY >= index + entries {
             return revision + 1;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     0
 }
 
-/// The value of a record in memory, if it is damaged. A second flip may have repaired it.
-fn damaged_value(server: &Handle, revision: Revision) -> Option<Bytes> {
+/// The value of a record in memory, if it is corrupt. A second flip may have repaired it.
+fn corrupt_value(server: &Handle, revision: Revision) -> Option<Bytes> {
     let state = server.shared().state();
     if state.store.is_intact(revision, revision) {
         return None;
@@ -82,27 +83,27 @@ fn damaged_value(server: &Handle, revision: Revision) -> Option<Bytes> {
     }
 }
 
-/// Checks whether the next checkpoint of a member contains its damaged value.
-async fn watch_runs(cluster: Cluster, member: usize, revision: Revision, damaged: Bytes) {
+/// Checks whether the next checkpoint of a member contains its corrupt value.
+async fn watch_data_files(cluster: Cluster, member: usize, revision: Revision, flipped: Bytes) {
     let boot = cluster.boots(member);
-    for _ in 0..LOOKS_MAX {
-        tokio::time::sleep(LOOK).await;
-        if cluster.boots(member) != boot || cluster.book().is_broken() {
+    for _ in 0..POLLS_MAX {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if cluster.boots(member) != boot || cluster.event_log().is_broken() {
             return;
         }
-        let (_, written) = cluster.book().lock().members[member].checkpoint;
+        let (_, written) = cluster.event_log().lock().members[member].checkpoint;
         let Some(server) = cluster.server(member).filter(|_| written >= revision.main) else {
             continue;
         };
-        if is_in_a_run(&server, revision, &damaged).await {
-            let at = cluster.book().now();
-            cluster.book().violated(containment::written_down(at, member, revision.main));
+        if is_in_data_file(&server, revision, &flipped).await {
+            let at = cluster.event_log().now();
+            cluster.event_log().violated(containment::persisted(at, member, revision.main));
         }
         return;
     }
 }
 
-async fn is_in_a_run(server: &Handle, revision: Revision, value: &Bytes) -> bool {
+async fn is_in_data_file(server: &Handle, revision: Revision, value: &Bytes) -> bool {
     let files = &server.shared().files;
     let at = RecordRevision { main: revision.main, sub: revision.sub };
     for file in files.metas().iter().filter_map(|meta| files.get(meta.id)) {
@@ -120,52 +121,53 @@ async fn is_in_a_run(server: &Handle, revision: Revision, value: &Bytes) -> bool
 
 /// The difference between the true hash of the memory's contents and the hash that the member
 /// keeps.
-fn damage(server: &Handle) -> u64 {
+fn corruption(server: &Handle) -> u64 {
     let state = server.shared().state();
-    let (mut next, mut damage) = (Some(Revision::default()), 0_u64);
+    let (mut next, mut corruption) = (Some(Revision::default()), 0_u64);
     while let Some(from) = next {
         let step = state.store.recheck(from, usize::MAX);
-        (next, damage) = (step.next, damage.wrapping_add(step.corruption));
+        (next, corruption) = (step.next, corruption.wrapping_add(step.corruption));
     }
-    damage
+    corruption
 }
 
-/// Updates which members are undamaged. A member is undamaged if its state is the one that belongs
-/// to its index and its memory has no damage. The damaged value may have been compacted away, or
-/// read from the disk again.
+/// Updates which members are intact. A member is intact if its state is the one that belongs to its
+/// index and its memory has no corruption. The corrupt value may have been compacted away, or read
+/// from the disk again.
 fn look(cluster: &Cluster, members: &[usize]) {
     for member in members {
-        let is_damaged = cluster.book().lock().damage[*member].since.is_some();
+        let is_damaged = cluster.event_log().lock().corruption[*member].since.is_some();
         let Some(server) = cluster.server(*member).filter(|_| is_damaged) else { continue };
-        let agrees = cluster.book().lock().raft.agrees(*member);
-        if agrees && damage(&server) == 0 && !server.shared().state().store.is_corrupt() {
-            cluster.book().fact(*member, Fact::Sound);
+        let agrees = cluster.event_log().lock().raft.agrees(*member);
+        if agrees && corruption(&server) == 0 && !server.shared().state().store.is_corrupt() {
+            cluster.event_log().fact(*member, Fact::Sound);
         }
     }
 }
 
-/// Whether none of these members has a damaged state or regards its state as damaged.
+/// Whether none of these members has a corrupt state or regards its state as corrupt.
 pub fn is_over(cluster: &Cluster, members: &[usize]) -> bool {
     look(cluster, members);
-    let book = cluster.book().lock();
-    let is_well =
-        |m: &usize| book.damage[*m].since.is_none() && book.damage[*m].distrusted.is_none();
+    let event_log = cluster.event_log().lock();
+    let is_well = |m: &usize| {
+        event_log.corruption[*m].since.is_none() && event_log.corruption[*m].distrusted.is_none()
+    };
     members.iter().all(is_well)
 }
 
-/// Reports the first of these members whose damage was not repaired or was written to disk. From
-/// there the damage would come back with a valid checksum.
+/// Reports the first of these members whose corruption was not repaired or was written to disk.
+/// From there the corruption would come back with a valid checksum.
 pub fn report(cluster: &Cluster, members: &[usize]) {
-    let at = cluster.book().now();
+    let at = cluster.event_log().now();
     for member in members {
         let server = cluster.server(*member);
         let written = server.and_then(|server| server.shared().state().store.corrupt_on_disk());
         if let Some(Revision { main, .. }) = written {
-            return cluster.book().violated(containment::written_down(at, *member, main));
+            return cluster.event_log().violated(containment::persisted(at, *member, main));
         }
-        let damage = cluster.book().lock().damage[*member];
-        if damage.since.is_some() || damage.distrusted.is_some() {
-            return cluster.book().violated(containment::not_found(at, *member, &damage));
+        let corruption = cluster.event_log().lock().corruption[*member];
+        if corruption.since.is_some() || corruption.distrusted.is_some() {
+            return cluster.event_log().violated(containment::not_found(at, *member, &corruption));
         }
     }
 }

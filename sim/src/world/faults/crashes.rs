@@ -9,16 +9,16 @@ use std::pin::pin;
 use std::time::Duration;
 
 /// The time between two checks whether a process has ended or is up again.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Waits until another member's state is on its way to this one, and cuts the power after the n-th
 /// sync of its log from then on. The first of these syncs is that of a log that starts over.
 pub async fn in_install(cluster: &Cluster, member: usize, nth: u64, within: Duration) {
-    let book = cluster.book();
-    let until = book.now() + nanos(within);
-    while !book.lock().members[member].receives {
-        let left = Duration::from_nanos(until.saturating_sub(book.now()));
-        if timer::timeout(left, pin!(book.next_transfer())).await.is_err() {
+    let event_log = cluster.event_log();
+    let until = event_log.now() + nanos(within);
+    while !event_log.lock().members[member].receives {
+        let left = Duration::from_nanos(until.saturating_sub(event_log.now()));
+        if timer::timeout(left, pin!(event_log.next_transfer())).await.is_err() {
             return;
         }
     }
@@ -31,16 +31,16 @@ pub async fn in_install(cluster: &Cluster, member: usize, nth: u64, within: Dura
 pub async fn after_lost_sync(cluster: &Cluster, member: usize, worked: Duration) {
     let disk = cluster.disk(member);
     let (boots, failed) = (cluster.boots(member), disk.counters().failed_syncs);
-    let until = cluster.book().now() + cluster.plan().options.election_ms * 4_000_000;
+    let until = cluster.event_log().now() + cluster.plan().options.election_ms * 4_000_000;
     cluster.set_keeps_cache(member, true);
     cluster.set_down_ms(member, 0);
     disk.set_faults(|faults| faults.sync_error_per_mille = 1000);
     let has_failed = || disk.counters().failed_syncs > failed;
-    let has_failed = wait_until(cluster, until, LOOK, has_failed).await.is_some();
-    cluster.mend_disk(member);
+    let has_failed = wait_until(cluster, until, POLL_INTERVAL, has_failed).await.is_some();
+    cluster.heal_disk(member);
     let is_back = || cluster.boots(member) > boots && cluster.server(member).is_some();
-    if has_failed && wait_until(cluster, until, LOOK, is_back).await.is_some() {
-        cluster.book().reach("went on behind a lost sync");
+    if has_failed && wait_until(cluster, until, POLL_INTERVAL, is_back).await.is_some() {
+        cluster.event_log().reach("went on behind a lost sync");
         tokio::time::sleep(worked).await;
     }
     cluster.set_keeps_cache(member, false);

@@ -26,30 +26,31 @@ use tonic::transport::{Channel, Endpoint};
 /// The number of the operator's node comes after those of all other operators.
 const OPERATOR_NODE: u64 = 240;
 /// How long one call may take.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
-type Judged<T> = Result<T, Violation>;
+type Checked<T> = Result<T, Violation>;
 
-/// Carries out the disaster of the plan, if all members are up and undamaged.
-pub async fn strike(cluster: &Cluster) {
+/// Carries out the disaster of the plan, if all members are up and intact.
+pub async fn run(cluster: &Cluster) {
     let Some(disaster) = cluster.plan().disaster else { return };
     let whole = {
-        let book = cluster.book().lock();
+        let event_log = cluster.event_log().lock();
         let all: Vec<usize> = founders(cluster);
-        book.voters() == all && all.iter().all(|m| book.members[*m].up && !cluster.is_rotten(*m))
+        event_log.voters() == all
+            && all.iter().all(|m| event_log.members[*m].up && !cluster.is_corrupt(*m))
     };
-    if !whole || cluster.book().is_broken() {
+    if !whole || cluster.event_log().is_broken() {
         return;
     }
-    let scene = Scene { cluster: cluster.clone(), survivor: disaster.survivor };
+    let recovery = Recovery { cluster: cluster.clone(), survivor: disaster.survivor };
     let node = cluster.client_node(OPERATOR_NODE);
-    let work = node.spawn(async move { scene.play(disaster).await });
+    let work = node.spawn(async move { recovery.play(disaster).await });
     if let Err(violation) = work.await.expect("the operator does not panic") {
-        cluster.book().violated(violation);
+        cluster.event_log().violated(violation);
     }
 }
 
-struct Scene {
+struct Recovery {
     cluster: Cluster,
     survivor: usize,
 }
@@ -61,9 +62,9 @@ struct State {
     keys: Vec<(Vec<u8>, Vec<u8>, i64)>,
 }
 
-impl Scene {
-    async fn play(&self, disaster: Disaster) -> Judged<()> {
-        let (cluster, book) = (&self.cluster, self.cluster.book());
+impl Recovery {
+    async fn play(&self, disaster: Disaster) -> Checked<()> {
+        let (cluster, event_log) = (&self.cluster, self.cluster.event_log());
         let mut others = founders(cluster);
         others.retain(|member| *member != self.survivor);
         if disaster.shrinks {
@@ -77,16 +78,17 @@ impl Scene {
             let _maybe = self.add(others[0], true).await;
         }
         self.leave_behind(&others, disaster.unheard_writes).await;
-        let held = self.answered("what it holds", || self.state(0)).await?;
+        let held = self.responded("what it holds", || self.state(0)).await?;
         let Some(before) = held else { unreachable!("the newest revision is not compacted") };
-        let Some((applied, ..)) = book.lock().raft.last_applied(self.survivor) else {
+        let Some((applied, ..)) = event_log.lock().raft.last_applied(self.survivor) else {
             return Ok(());
         };
-        book.line(format_args!("m{others:?} are lost, m{} is left at {applied}", self.survivor));
+        event_log
+            .line(format_args!("m{others:?} are lost, m{} is left at {applied}", self.survivor));
         others.iter().for_each(|other| cluster.hold_down(*other, true));
         cluster.heal_links(&founders(cluster));
         cluster.hold_down(self.survivor, true);
-        book.fact(self.survivor, Fact::Forced { index: applied });
+        event_log.fact(self.survivor, Fact::Forced { index: applied });
         cluster.set_forced(self.survivor, true);
         cluster.release(self.survivor);
         let mut compared = self.serves(&before, "forced into a cluster of its own").await?;
@@ -95,14 +97,14 @@ impl Scene {
         cluster.set_forced(self.survivor, false);
         cluster.release(self.survivor);
         compared &= self.serves(&before, "started again").await?;
-        book.reach("forced into a new cluster");
+        event_log.reach("forced into a new cluster");
         // Less than a majority of the old members comes back.
         let back = &others[..disaster.back.min(others.len() / 2)];
         self.come_back(back).await?;
-        compared &= self.serves(&before, "with old members at its door").await?;
+        compared &= self.serves(&before, "with old members running").await?;
         self.is_alone().await?;
         if compared {
-            book.reach("forced new cluster compared");
+            event_log.reach("forced new cluster compared");
         }
         if disaster.restored > 0 {
             partial_restore::play(cluster, self.survivor, disaster.restored).await?;
@@ -111,18 +113,18 @@ impl Scene {
     }
 
     /// Asks the survivor until it answers, for as long as an election and a write may take.
-    async fn answered<T, A>(&self, asked: &str, ask: impl Fn() -> A) -> Judged<T>
+    async fn responded<T, A>(&self, asked: &str, ask: impl Fn() -> A) -> Checked<T>
     where
         A: Future<Output = Result<T, Status>>,
     {
-        let begun = self.cluster.book().now();
+        let begun = self.cluster.event_log().now();
         let until = begun + (self.election(10).as_nanos() as u64) + 2_000_000_000;
         loop {
             let refusal = match ask().await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(refusal) => refusal,
             };
-            if self.cluster.book().now() > until {
+            if self.cluster.event_log().now() > until {
                 let text = format!("m{} does not answer {asked}: {refusal:?}", self.survivor);
                 return Err(self.broken(Guarantee::Liveness, text));
             }
@@ -136,7 +138,7 @@ impl Scene {
 
     /// Asks to remove a healthy member while as many others are down as the cluster can spare. What
     /// would be left is no quorum, so this must be refused.
-    async fn shrink(&self, others: &[usize]) -> Judged<()> {
+    async fn shrink(&self, others: &[usize]) -> Checked<()> {
         let spared = others.len() / 2;
         let (down, up) = others.split_at(spared);
         let all = founders(&self.cluster);
@@ -151,7 +153,7 @@ impl Scene {
             return Err(self.broken(Guarantee::MembershipSafety, text));
         }
         if removed.is_err_and(|status| status.message().contains("unhealthy cluster")) {
-            self.cluster.book().reach("removal refused for the quorum");
+            self.cluster.event_log().reach("removal refused for the quorum");
         }
         down.iter().for_each(|member| self.cluster.release(*member));
         wait_for_leader(&self.cluster, &all).await;
@@ -160,7 +162,7 @@ impl Scene {
 
     /// Adds a sixth member while one of five is down. The four that are left are a quorum of six,
     /// so this must work.
-    async fn grow(&self, down: usize) -> Judged<()> {
+    async fn grow(&self, down: usize) -> Checked<()> {
         let asked = self.survivor;
         let all = founders(&self.cluster);
         if all.len() < 5 {
@@ -204,16 +206,16 @@ impl Scene {
             // It does not matter whether this write fails.
             let _maybe = self.put(others[number as usize % others.len()], &value).await;
         }
-        self.cluster.book().line(format_args!("m{} was left behind", self.survivor));
+        self.cluster.event_log().line(format_args!("m{} was left behind", self.survivor));
     }
 
     /// Checks that the survivor accepts a write and serves its old data. Returns false if that is
     /// compacted.
-    async fn serves(&self, before: &State, when: &str) -> Judged<bool> {
+    async fn serves(&self, before: &State, when: &str) -> Checked<bool> {
         let write = format!("a write, {when}");
-        self.answered(&write, || self.put(self.survivor, when)).await?;
+        self.responded(&write, || self.put(self.survivor, when)).await?;
         let read = format!("a read at revision {}, {when}", before.revision);
-        let held = self.answered(&read, || self.state(before.revision)).await?;
+        let held = self.responded(&read, || self.state(before.revision)).await?;
         let Some(now) = held else { return Ok(false) };
         if now.keys == before.keys {
             return Ok(true);
@@ -227,8 +229,8 @@ impl Scene {
     }
 
     /// Checks that the survivor is the only member.
-    async fn is_alone(&self) -> Judged<()> {
-        let urls = self.answered("who its members are", || self.members()).await?;
+    async fn is_alone(&self) -> Checked<()> {
+        let urls = self.responded("who its members are", || self.members()).await?;
         if urls == [peer_url(self.survivor)] {
             return Ok(());
         }
@@ -245,16 +247,16 @@ impl Scene {
     }
 
     /// Starts old members with their old disks.
-    async fn come_back(&self, back: &[usize]) -> Judged<()> {
+    async fn come_back(&self, back: &[usize]) -> Checked<()> {
         if back.is_empty() {
             return Ok(());
         }
         back.iter().for_each(|member| self.cluster.release(*member));
-        let book = self.cluster.book();
-        let until = book.now() + self.election(8).as_nanos() as u64;
-        while book.now() < until {
+        let event_log = self.cluster.event_log();
+        let until = event_log.now() + self.election(8).as_nanos() as u64;
+        while event_log.now() < until {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            let views = book.lock().members.clone();
+            let views = event_log.lock().members.clone();
             let follows = |m: &&usize| views[**m].up && views[**m].leader == Some(self.survivor);
             if let Some(member) = back.iter().find(follows) {
                 let text = format!("m{member} was left out for good, and follows again");
@@ -265,7 +267,7 @@ impl Scene {
                 return Err(self.broken(Guarantee::MembershipSafety, text));
             }
         }
-        book.reach("old member at a new cluster's door");
+        event_log.reach("old member returned to a new cluster");
         Ok(())
     }
 
@@ -279,14 +281,15 @@ impl Scene {
             serializable: true,
             ..Default::default()
         };
-        let answer = match bounded(async { client.range(request).await }).await {
-            Ok(answer) => answer.into_inner(),
+        let response = match bounded(async { client.range(request).await }).await {
+            Ok(response) => response.into_inner(),
             Err(refusal) if refusal.message().contains("compacted") => return Ok(None),
             Err(refusal) => return Err(refusal),
         };
-        let keys = answer.kvs.into_iter();
+        let keys = response.kvs.into_iter();
         let keys = keys.map(|kv| (kv.key.to_vec(), kv.value.to_vec(), kv.mod_revision)).collect();
-        let header = answer.header.ok_or_else(|| Status::internal("an answer without a header"))?;
+        let header =
+            response.header.ok_or_else(|| Status::internal("a response without a header"))?;
         Ok(Some(State { revision: header.revision, keys }))
     }
 
@@ -300,9 +303,9 @@ impl Scene {
         bounded(async { client.put(request).await.map(drop) }).await
     }
 
-    /// Adds a member that never starts, in a place behind all others.
+    /// Adds a member that never starts, in a slot after all others.
     async fn add(&self, asked: usize, is_learner: bool) -> Result<(), Status> {
-        let seat = self.cluster.plan().seats() + usize::from(is_learner);
+        let seat = self.cluster.plan().slots() + usize::from(is_learner);
         let mut client = ClusterClient::new(channel(asked));
         let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(seat)], is_learner };
         bounded(async { client.member_add(request).await.map(drop) }).await
@@ -316,7 +319,7 @@ impl Scene {
     }
 
     fn broken(&self, guarantee: Guarantee, text: String) -> Violation {
-        Violation::new(guarantee, Some(self.cluster.book().now()), text)
+        Violation::new(guarantee, Some(self.cluster.event_log().now()), text)
     }
 }
 
@@ -330,8 +333,8 @@ fn channel(member: usize) -> Channel {
 }
 
 async fn bounded<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    match timer::timeout(PATIENCE, call).await {
-        Ok(answer) => answer,
+    match timer::timeout(TIMEOUT, call).await {
+        Ok(response) => response,
         Err(_) => Err(Status::deadline_exceeded("the operator gave up")),
     }
 }

@@ -4,8 +4,8 @@
 use crate::fault::Fault;
 use crate::history::{Operation, Outcome};
 use crate::model::{Put, Request};
-use crate::moment::Nanos;
 use crate::options::Mode;
+use crate::time::Nanos;
 use crate::wire;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::FREEZE_CLIENT;
@@ -33,10 +33,10 @@ pub async fn repeat(cluster: &Cluster, core: &[usize]) {
     });
     let Some(time) = time.filter(|_| plan.mode == Mode::Safety && core.len() > 2) else { return };
     wait_for_leader(cluster, core).await;
-    let leader = cluster.book().lock().members[core[0]].leader;
+    let leader = cluster.event_log().lock().members[core[0]].leader;
     let Some(&follower) = core.iter().find(|member| Some(**member) != leader) else { return };
     let second = Duration::from_secs(1);
-    let latest = cluster.book().now() + second.as_nanos() as Nanos;
+    let latest = cluster.event_log().now() + second.as_nanos() as Nanos;
     freeze(cluster, plan.actions.len(), follower, time, latest).await;
     tokio::time::sleep(second * 2).await;
     wait_for_leader(cluster, core).await;
@@ -53,30 +53,30 @@ async fn freeze(cluster: &Cluster, number: usize, member: usize, time: Duration,
         // A tick that waits in the inbox before the put will find that it has timed out.
         let _full = shared.inbox.try_send(Event::Tick);
         let caller = Caller::anonymous();
-        let mut answer = pin!(server.put(&caller, sent));
+        let mut response = pin!(server.put(&caller, sent));
         poll_fn(|cx| {
             let before = shared.pending().len();
-            let polled = answer.as_mut().poll(cx);
-            if shared.pending().len() > before && frozen.book().now() < latest {
-                frozen.stand_still(member, Instant::now() + time);
-                frozen.book().reach("frozen with a request in its inbox");
+            let polled = response.as_mut().poll(cx);
+            if shared.pending().len() > before && frozen.event_log().now() < latest {
+                frozen.block_member(member, Instant::now() + time);
+                frozen.event_log().reach("frozen with a request in its inbox");
             }
             polled
         })
         .await
     });
     let Some(call) = call else { return };
-    let book = cluster.book().clone();
-    let called = book.now();
+    let event_log = cluster.event_log().clone();
+    let called = event_log.now();
     // The outcome is recorded even if the faults end first.
-    cluster.await_guest(tokio::spawn(async move {
+    cluster.add_burst_call(tokio::spawn(async move {
         let outcome = match call.await {
-            Some(Ok(answer)) => Outcome::Done(wire::put_reply(answer)),
+            Some(Ok(response)) => Outcome::Done(wire::put_reply(response)),
             Some(Err(error)) => wire::failure(&to_status(error)),
             None => Outcome::Unknown("its process has ended".into()),
         };
-        let (client, request, returned) = (FREEZE_CLIENT, Request::Put(put), book.now());
-        book.operation(Operation { client, member, request, called, returned, outcome });
+        let (client, request, returned) = (FREEZE_CLIENT, Request::Put(put), event_log.now());
+        event_log.operation(Operation { client, member, request, called, returned, outcome });
     }));
     tokio::time::sleep(time).await;
 }

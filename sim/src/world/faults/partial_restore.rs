@@ -7,7 +7,7 @@
 
 use crate::checker::{Guarantee, Violation};
 use crate::clock::SimClock;
-use crate::random::Stream;
+use crate::random::SimRng;
 use crate::timer;
 use crate::world::harness::addresses::{client_address, peer_address, peer_url};
 use crate::world::harness::cluster::Cluster;
@@ -56,7 +56,7 @@ pub async fn play(cluster: &Cluster, source: usize, restored: usize) -> Result<(
     if keys.is_empty() || read(source, revision).await.is_none() {
         return Ok(());
     }
-    let mut rng = Stream::new(cluster.plan().seed, "partial restore");
+    let mut rng = SimRng::new(cluster.plan().seed, "partial restore");
     let mut machines = MEMBERS.map(Machine::new);
     for machine in &machines[..restored] {
         machine.restore(&backup).await;
@@ -70,20 +70,20 @@ pub async fn play(cluster: &Cluster, source: usize, restored: usize) -> Result<(
     for machine in &machines {
         if machine.is_refused.load(Ordering::Relaxed) {
             let is_restored = machine.member < MEMBERS[0] + restored;
-            cluster.book().reach(match is_restored {
+            cluster.event_log().reach(match is_restored {
                 true => "restored member refused beside a cluster",
-                false => "empty founder refused beside a restored member",
+                false => "empty member refused beside a restored member",
             });
         }
     }
     let compared = compare(&mut machines, restored, (revision, &keys), &mut rng).await;
     machines.iter().for_each(|machine| Handle::current().kill(machine.node.id()));
     let Err((guarantee, what)) = compared else {
-        cluster.book().reach("backup restored on some members");
+        cluster.event_log().reach("backup restored on some members");
         return Ok(());
     };
     let text = format!("a backup was restored on {restored} of 3 members, and {what}");
-    Err(Violation::new(guarantee, Some(cluster.book().now()), text))
+    Err(Violation::new(guarantee, Some(cluster.event_log().now()), text))
 }
 
 /// What went wrong, and the guarantee that it breaks.
@@ -96,7 +96,7 @@ async fn compare(
     machines: &mut [Machine],
     restored: usize,
     saved: Saved<'_>,
-    rng: &mut Stream,
+    rng: &mut SimRng,
 ) -> Result<(), Failure> {
     for machine in &machines[..restored] {
         serves(machine.member, saved).await?;

@@ -1,14 +1,14 @@
 //! Carries out the faults of a plan, one task for each. The task also ends the fault.
 
-use super::{corruption, crashes, freeze, rot_faults};
+use super::{corruption, crashes, disk_corruption, freeze};
 use crate::clock::TRUE_RATE;
-use crate::fault::words;
+use crate::fault::describe;
 use crate::fault::{Action, Direction, Fault, Target};
 use crate::options::Mode;
 use crate::world::actors::slow_disk;
-use crate::world::actors::{burst, lease_onlookers, membership, onlookers};
+use crate::world::actors::{burst, lease_probe, membership, stale_read_probe};
 use crate::world::harness::cluster::Cluster;
-use crate::world::probes::platters;
+use crate::world::probes::durable_images;
 use detcd_server::service::handle::Caller;
 use detcd_timeline::record::What;
 use madsim::task::NodeId;
@@ -23,19 +23,19 @@ async fn pause(for_ms: u64) {
 }
 
 /// Carries out one action whose time has come.
-pub async fn carry_out(cluster: Cluster, number: usize, action: Action) {
+pub async fn execute(cluster: Cluster, number: usize, action: Action) {
     let class = action.fault.class();
-    cluster.book().line(format_args!("nemesis {class} {}", detail(&action.fault)));
+    cluster.event_log().line(format_args!("nemesis {class} {}", detail(&action.fault)));
     // The target is determined here only for the story. The fault itself determines it again.
-    let members = words::aimed_at(&action.fault, |target| cluster.resolve(target));
-    let text = words::words(&action.fault, &members);
-    cluster.book().keep(None, || What::Fault { number, class, words: text, members });
+    let members = describe::aimed_at(&action.fault, |target| cluster.resolve(target));
+    let text = describe::describe(&action.fault, &members);
+    cluster.event_log().keep(None, || What::Fault { number, class, words: text, members });
     {
-        let at = cluster.book().now();
-        let mut book = cluster.book().lock();
-        book.figures.faults += 1;
-        *book.figures.drawn.entry(class).or_default() += 1;
-        book.first_fault.get_or_insert(at);
+        let at = cluster.event_log().now();
+        let mut event_log = cluster.event_log().lock();
+        event_log.totals.faults += 1;
+        *event_log.totals.drawn.entry(class).or_default() += 1;
+        event_log.first_fault.get_or_insert(at);
     }
     match &action.fault {
         Fault::Isolate { .. }
@@ -67,7 +67,7 @@ pub async fn carry_out(cluster: Cluster, number: usize, action: Action) {
         | Fault::RunRot { .. }
         | Fault::ValueRot { .. }
         | Fault::InstallRot { .. }
-        | Fault::OfferRot { .. } => rot_faults::carry_out(&cluster, &action).await,
+        | Fault::OfferRot { .. } => disk_corruption::execute(&cluster, &action).await,
         Fault::FsyncStall { .. }
         | Fault::FsyncSlow { .. }
         | Fault::ReadStall { .. }
@@ -93,8 +93,8 @@ pub async fn carry_out(cluster: Cluster, number: usize, action: Action) {
             membership::change(&cluster, &action).await;
         }
     }
-    cluster.book().line(format_args!("nemesis {class} is over"));
-    cluster.book().keep(None, || What::FaultOver { number });
+    cluster.event_log().line(format_args!("nemesis {class} is over"));
+    cluster.event_log().keep(None, || What::FaultOver { number });
 }
 
 /// The text for a fault in the trace.
@@ -136,28 +136,28 @@ async fn network(cluster: &Cluster, fault: &Fault) {
         Fault::ResetConnections { target, times, period_ms } => {
             let member = cluster.resolve(*target);
             for _ in 0..*times {
-                cluster.book().reset_connections(member);
+                cluster.event_log().reset_connections(member);
                 pause(*period_ms).await;
             }
         }
         Fault::Lag { from, to, for_ms } => {
             let link = (cluster.resolve(*from), cluster.resolve(*to));
             if link.0 != link.1 {
-                let led = cluster.book().lock().members[link.0].leads;
-                onlookers::send(cluster, if led { link.1 } else { link.0 }, *for_ms);
+                let led = cluster.event_log().lock().members[link.0].leads;
+                stale_read_probe::send(cluster, if led { link.1 } else { link.0 }, *for_ms);
                 cut_for(cluster, &cluster.member_links(&[link]), *for_ms).await;
             }
         }
         Fault::Strand { target, per_mille, for_ms } => {
             let member = cluster.resolve(*target);
-            let led = cluster.book().lock().members[member].leads;
+            let led = cluster.event_log().lock().members[member].leads;
             cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
-            onlookers::send(cluster, member, *for_ms);
+            stale_read_probe::send(cluster, member, *for_ms);
             cut_for(cluster, &cluster.links_around(member, Direction::Both), *for_ms).await;
             usual_rate(cluster, member);
-            let book = cluster.book();
-            if led && book.lock().leaders[1] != Some(member) {
-                book.reach("leader replaced while stranded");
+            let event_log = cluster.event_log();
+            if led && event_log.lock().leaders[1] != Some(member) {
+                event_log.reach("leader replaced while stale");
             }
         }
         Fault::LateAnswers { target, .. } => {
@@ -178,20 +178,20 @@ async fn late_answers(cluster: &Cluster, member: usize, fault: &Fault) {
     let Fault::LateAnswers { per_mille, deaf_ms, late_ms, for_ms, .. } = *fault else {
         unreachable!("{fault:?} is another fault");
     };
-    let until = cluster.book().now() + for_ms * 1_000_000;
+    let until = cluster.event_log().now() + for_ms * 1_000_000;
     let inward = cluster.links_around(member, Direction::In);
     let outward = cluster.links_around(member, Direction::Out);
     cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
-    onlookers::send(cluster, member, for_ms);
+    stale_read_probe::send(cluster, member, for_ms);
     cluster.cut(&inward);
     pause(deaf_ms).await;
     cluster.cut(&outward);
-    let written = cluster.book().lock().acknowledged_revision;
+    let written = cluster.event_log().lock().acknowledged_revision;
     let has_gone_on = || {
-        let book = cluster.book().lock();
-        book.leaders[1] != Some(member) && book.acknowledged_revision > written
+        let event_log = cluster.event_log().lock();
+        event_log.leaders[1] != Some(member) && event_log.acknowledged_revision > written
     };
-    while !has_gone_on() && cluster.book().now() < until {
+    while !has_gone_on() && cluster.event_log().now() < until {
         pause(cluster.plan().options.heartbeat_ms).await;
     }
     pause(late_ms).await;
@@ -202,9 +202,10 @@ async fn late_answers(cluster: &Cluster, member: usize, fault: &Fault) {
 }
 
 async fn deaf_handover(cluster: &Cluster, member: usize, deaf_ms: u64) {
-    let held = lease_onlookers::about_to_end(cluster, member, deaf_ms).await;
-    let book = cluster.book();
-    let (true, Some(server)) = (book.lock().members[member].leads, cluster.server(member)) else {
+    let held = lease_probe::about_to_end(cluster, member, deaf_ms).await;
+    let event_log = cluster.event_log();
+    let (true, Some(server)) = (event_log.lock().members[member].leads, cluster.server(member))
+    else {
         return;
     };
     drop(tokio::spawn(async move {
@@ -215,11 +216,11 @@ async fn deaf_handover(cluster: &Cluster, member: usize, deaf_ms: u64) {
     if let Some(held) = held {
         held.keep(cluster, member, 4 * cluster.plan().options.election_ms);
     }
-    // By then its message to the next leader is on the way, and no answer can have arrived.
+    // By then its message to the next leader is on the way, and no response can have arrived.
     tokio::time::sleep(Duration::from_micros(cluster.plan().options.latency_us.0)).await;
     cut_for(cluster, &cluster.links_around(member, Direction::In), deaf_ms).await;
-    if book.lock().leaders[1] != Some(member) {
-        book.reach("leader replaced while deaf");
+    if event_log.lock().leaders[1] != Some(member) {
+        event_log.reach("leader replaced while its inbound links were cut");
     }
 }
 
@@ -245,7 +246,7 @@ async fn cut_for(cluster: &Cluster, links: &[(NodeId, NodeId)], for_ms: u64) {
 async fn down(cluster: &Cluster, member: usize, power_cut: bool, down_ms: u64) {
     cluster.hold_down(member, power_cut);
     if power_cut {
-        platters::check(cluster);
+        durable_images::check(cluster);
     }
     pause(down_ms).await;
     cluster.release(member);
@@ -264,7 +265,7 @@ async fn process(cluster: &Cluster, fault: &Fault) {
             for member in &members {
                 cluster.hold_down(*member, true);
             }
-            platters::check(cluster);
+            durable_images::check(cluster);
             pause(*down_ms).await;
             for member in members {
                 cluster.release(member);
@@ -293,12 +294,12 @@ async fn process(cluster: &Cluster, fault: &Fault) {
             crashes::in_install(cluster, member, *nth, ms(*within_ms)).await;
         }
         Fault::CrashAfterTruncation { nth, down_ms } => {
-            let member = cluster.book().next_truncation().await;
+            let member = cluster.event_log().next_truncation().await;
             cluster.set_down_ms(member, *down_ms);
             cluster.disk(member).arm_crash(*nth);
         }
         Fault::CrashNextLeader { after_ms, down_ms } => {
-            let member = cluster.book().next_leader().await;
+            let member = cluster.event_log().next_leader().await;
             pause(*after_ms).await;
             down(cluster, member, true, *down_ms).await;
         }
@@ -309,7 +310,7 @@ async fn process(cluster: &Cluster, fault: &Fault) {
 /// The length of a stall. It can't be changed later, so it ends with the run's faults at the
 /// latest.
 fn stall_ms(cluster: &Cluster, for_ms: u64) -> u64 {
-    let now_ms = cluster.book().now() / 1_000_000;
+    let now_ms = cluster.event_log().now() / 1_000_000;
     cluster.plan().duration_ms.saturating_sub(now_ms).min(for_ms)
 }
 
@@ -317,21 +318,21 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::FsyncStall { target, for_ms } => {
             let member = cluster.resolve(*target);
-            let led = cluster.book().lock().members[member].leads;
+            let led = cluster.event_log().lock().members[member].leads;
             let for_ms = stall_ms(cluster, *for_ms);
             cluster.disk(member).stall(ms(for_ms));
             match led {
-                true => lease_onlookers::send_granter(cluster, member, for_ms),
-                false => lease_onlookers::send_late_renewer(cluster, member, for_ms),
+                true => lease_probe::spawn_granter(cluster, member, for_ms),
+                false => lease_probe::spawn_late_renewer(cluster, member, for_ms),
             }
             if cluster.plan().mode == Mode::SlowDisk {
-                slow_disk::attend(cluster, member, for_ms).await;
+                slow_disk::observe(cluster, member, for_ms).await;
             } else {
                 pause(for_ms).await;
             }
-            let book = cluster.book();
-            if led && book.lock().leaders[1] != Some(member) {
-                book.reach("elected while the leader's disk stalled");
+            let event_log = cluster.event_log();
+            if led && event_log.lock().leaders[1] != Some(member) {
+                event_log.reach("elected while the leader's disk stalled");
             }
         }
         Fault::FsyncSlow { target, from_ms, to_ms, for_ms } => {
@@ -342,7 +343,7 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
                 slow_disk::begins(cluster, member, 1);
             }
             pause(*for_ms).await;
-            cluster.mend_disk(member);
+            cluster.heal_disk(member);
         }
         Fault::ReadStall { target, for_ms } => {
             let (member, for_ms) = (cluster.resolve(*target), stall_ms(cluster, *for_ms));
@@ -356,14 +357,14 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
             cluster.set_down_ms(member, *down_ms);
             cluster.disk(member).set_faults(|faults| faults.write_error_per_mille = 1000);
             pause(*down_ms).await;
-            cluster.mend_disk(member);
+            cluster.heal_disk(member);
         }
         Fault::FsyncError { target, down_ms } => {
             let member = cluster.resolve(*target);
             cluster.set_down_ms(member, *down_ms);
             cluster.disk(member).set_faults(|faults| faults.sync_error_per_mille = 1000);
             pause(*down_ms).await;
-            cluster.mend_disk(member);
+            cluster.heal_disk(member);
         }
         Fault::LostSync { target, worked_ms, down_ms } => {
             let member = cluster.resolve(*target);
@@ -376,7 +377,7 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
             let capacity = cluster.disk(member).used_bytes() + slack_bytes;
             cluster.disk(member).set_faults(|faults| faults.capacity_bytes = capacity);
             pause(*for_ms).await;
-            cluster.mend_disk(member);
+            cluster.heal_disk(member);
         }
         Fault::Rollback { target } => copy_disk(cluster, cluster.resolve(*target)),
         other => unreachable!("{other:?} is no fault of a disk"),
@@ -385,7 +386,7 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
 
 /// Keeps a copy of the disk of a member that has come up.
 fn copy_disk(cluster: &Cluster, member: usize) {
-    let copy = cluster.disk(member).platter_image();
+    let copy = cluster.disk(member).durable_image();
     let mut state = cluster.state(member);
     state.copy = state.came_up.then_some(copy);
 }
@@ -405,7 +406,7 @@ async fn other(cluster: &Cluster, fault: &Fault) {
         }
         Fault::TransferLeader { to } => {
             let to = cluster.resolve(*to);
-            let target = cluster.book().lock().id_of(to);
+            let target = cluster.event_log().lock().id_of(to);
             let leader = cluster.resolve(Target::Leader);
             if let (Some(server), Some(target)) = (cluster.server(leader), target) {
                 let moved = tokio::time::timeout(
@@ -413,7 +414,7 @@ async fn other(cluster: &Cluster, fault: &Fault) {
                     server.move_leader(&Caller::anonymous(), target),
                 )
                 .await;
-                cluster.book().line(format_args!("m{leader} hands over: {moved:?}"));
+                cluster.event_log().line(format_args!("m{leader} hands over: {moved:?}"));
             }
         }
         other => unreachable!("{other:?} is of another kind"),

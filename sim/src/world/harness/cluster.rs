@@ -3,7 +3,7 @@
 
 use super::addresses::{client_address, peer_address, peer_url};
 use super::owned::Owned;
-use super::resets::{Breaks, Resettable};
+use super::resets::{Breaks, ResettablePeer};
 use super::version;
 use super::work::{self, Worker};
 use crate::checker::responsive::{self, Step};
@@ -14,8 +14,8 @@ use crate::disk::faults::{DiskCounters, DiskFaults};
 use crate::fault::{Direction, Target};
 use crate::options::Options;
 use crate::plan::Plan;
-use crate::random::Stream;
-use crate::world::book::{Book, SharedBook};
+use crate::random::SimRng;
+use crate::world::event_log::{EventLog, SharedEventLog};
 use detcd_config::settings::AutoCompaction;
 use detcd_env::Env;
 use detcd_env::secrets::SeededSecrets;
@@ -56,21 +56,21 @@ pub fn ids(members: usize) -> BTreeMap<u64, usize> {
 
 /// Everything that a member's process is started with. It outlives the process.
 #[derive(Clone)]
-struct Seat {
+struct Slot {
     member: usize,
     plan: Plan,
-    book: SharedBook,
+    event_log: SharedEventLog,
     disk: SimDisk,
     clock: SimClock,
-    state: Arc<Mutex<SeatState>>,
+    state: Arc<Mutex<SlotState>>,
     stops: mpsc::UnboundedSender<Stop>,
     breaks: Breaks,
 }
 
 #[derive(Default)]
-pub struct SeatState {
-    /// The member is a founder or was added since, so its process may run.
-    enrolled: bool,
+pub struct SlotState {
+    /// The member is an initial member or was added since, so its process may run.
+    is_added: bool,
     server: Option<ServerHandle>,
     boots: u64,
     /// The counters of the disk when the process began.
@@ -78,10 +78,10 @@ pub struct SeatState {
     /// How many faults hold the process down.
     holds: u32,
     pauses: u32,
-    /// The plan damaged its log.
-    pub log_rotten: bool,
-    /// The plan damaged its checkpoints.
-    pub runs_rotten: bool,
+    /// The plan corrupted its log.
+    pub log_corrupt: bool,
+    /// The plan corrupted its checkpoints.
+    pub checkpoints_corrupt: bool,
     /// It is started with `--force-new-cluster`.
     forced: bool,
     /// It has come up once, so its data directory knows the place of the log.
@@ -109,7 +109,7 @@ pub struct Stop {
 
 struct Member {
     node: NodeId,
-    seat: Seat,
+    seat: Slot,
 }
 
 /// All members and links of a run.
@@ -127,11 +127,11 @@ struct Inner {
     devices: NodeHandle,
     net: Arc<NetSim>,
     pub plan: Plan,
-    pub book: SharedBook,
+    pub event_log: SharedEventLog,
     members: Vec<Member>,
     clients: Mutex<Vec<NodeId>>,
     /// The calls of bursts.
-    guests: Mutex<Vec<JoinHandle<()>>>,
+    burst_calls: Mutex<Vec<JoinHandle<()>>>,
     /// How many faults cut each link.
     cuts: Mutex<BTreeMap<(u64, u64), Cut>>,
     /// The transfers of states that are to break off.
@@ -146,35 +146,38 @@ pub struct Changes {
     pub operators: u64,
     /// The result of a change is unknown: it may still be made.
     pub uncertain: bool,
-    /// Places whose addition got no answer and may still be made. A member that is removed there
+    /// Slots whose addition got no response and may still be made. A member that is removed there
     /// may have to be added again, under another id.
     pub doubtful: BTreeSet<usize>,
 }
 
 impl Cluster {
     /// Makes the nodes and starts the members.
-    pub fn start(plan: &Plan, book: &SharedBook) -> (Cluster, mpsc::UnboundedReceiver<Stop>) {
+    pub fn start(
+        plan: &Plan,
+        event_log: &SharedEventLog,
+    ) -> (Cluster, mpsc::UnboundedReceiver<Stop>) {
         let runtime = Handle::current();
         let (stops, stopped) = mpsc::unbounded_channel();
         let breaks = Breaks::default();
         let member = |member: usize| {
             let clock = SimClock::new(EPOCH);
             clock.set_rate(plan.options.clock_rate(member) * (TRUE_RATE / 1000));
-            let chance = Stream::new(plan.seed, &format!("interruptions/{member}"));
-            clock.interrupt(chance, plan.options.interruptions_per_mille);
+            let rng = SimRng::new(plan.seed, &format!("interruptions/{member}"));
+            clock.interrupt(rng, plan.options.interruptions_per_mille);
             let label = format!("disk/{member}");
             let disk = SimDisk::new(plan.seed, &label, usual_disk(&plan.options));
-            let seat = Seat {
+            let seat = Slot {
                 member,
                 plan: plan.clone(),
-                book: book.clone(),
+                event_log: event_log.clone(),
                 disk,
                 clock,
                 state: Arc::default(),
                 stops: stops.clone(),
                 breaks: breaks.clone(),
             };
-            seat.state().enrolled = member < plan.options.members;
+            seat.state().is_added = member < plan.options.members;
             seat.report_crashes();
             let process = seat.clone();
             let node = runtime
@@ -185,35 +188,35 @@ impl Cluster {
                 .build();
             Member { node: node.id(), seat }
         };
-        let members: Vec<Member> = (0..plan.seats()).map(member).collect();
-        book.set_clocks(members.iter().map(|member| member.seat.clock.clone()).collect());
+        let members: Vec<Member> = (0..plan.slots()).map(member).collect();
+        event_log.set_clocks(members.iter().map(|member| member.seat.clock.clone()).collect());
         let devices = runtime.create_node().name("devices").build();
         let inner = Inner {
             runtime,
             devices,
             net: NetSim::current(),
             plan: plan.clone(),
-            book: book.clone(),
+            event_log: event_log.clone(),
             members,
             clients: Mutex::default(),
-            guests: Mutex::default(),
+            burst_calls: Mutex::default(),
             cuts: Mutex::default(),
             breaks: breaks.clone(),
             changes: tokio::sync::Mutex::default(),
         };
         let cluster = Cluster { inner: Arc::new(inner) };
-        cluster.hold_up_with_work();
+        cluster.block_for_work();
         (cluster, stopped)
     }
 
     /// Makes a member stand still for what blocks its thread: a read from the device, or long work.
-    fn hold_up_with_work(&self) {
+    fn block_for_work(&self) {
         for member in 0..self.members() {
             let inner = Arc::downgrade(&self.inner);
             let cluster = move || inner.upgrade().map(|inner| Cluster { inner });
             let owner = cluster.clone();
             self.disk(member).on_hold(move |until| {
-                owner().into_iter().for_each(|cluster| cluster.stand_still(member, until));
+                owner().into_iter().for_each(|cluster| cluster.block_member(member, until));
             });
             self.clock(member).on_work(move |records| {
                 cluster().map_or_else(Instant::now, |cluster| cluster.worked(member, records))
@@ -222,7 +225,7 @@ impl Cluster {
     }
 
     /// Stops all tasks of a member until then. (The simulated runtime first ends the present step.)
-    pub fn stand_still(&self, member: usize, until: Instant) {
+    pub fn block_member(&self, member: usize, until: Instant) {
         self.pause(member);
         // No task of this member runs meanwhile, so a task of another node has to resume it.
         let cluster = self.clone();
@@ -245,13 +248,13 @@ impl Cluster {
             (state.worker.add(records), state.worker.busy(time))
         };
         if until - Instant::now() >= work::NOTICED {
-            self.stand_still(member, until);
-            self.book().reach("stood still for its work");
+            self.block_member(member, until);
+            self.event_log().reach("stood still for its work");
         }
-        self.book().lock().figures.note_step(done);
-        let step = Step { at: self.book().now(), member, records: done };
+        self.event_log().lock().totals.note_step(done);
+        let step = Step { at: self.event_log().now(), member, records: done };
         if let Err(violation) = responsive::check(&step, options.apply_step_keys as u64) {
-            self.book().violated(violation);
+            self.event_log().violated(violation);
         }
         until
     }
@@ -260,11 +263,11 @@ impl Cluster {
         &self.inner.plan
     }
 
-    pub fn book(&self) -> &SharedBook {
-        &self.inner.book
+    pub fn event_log(&self) -> &SharedEventLog {
+        &self.inner.event_log
     }
 
-    /// The most members that this run may have (`Plan::seats`), including those that are not added
+    /// The most members that this run may have (`Plan::slots`), including those that are not added
     /// yet or already removed. `current` has the present ones.
     pub fn members(&self) -> usize {
         self.inner.members.len()
@@ -272,7 +275,7 @@ impl Cluster {
 
     /// The present members, by the newest configuration that any member has applied.
     pub fn current(&self) -> Vec<usize> {
-        self.inner.book.lock().current()
+        self.inner.event_log.lock().current()
     }
 
     pub fn breaks(&self) -> &Breaks {
@@ -284,9 +287,9 @@ impl Cluster {
     }
 
     /// Starts the process of a member that was added.
-    pub fn enrol(&self, member: usize) {
+    pub fn start_added(&self, member: usize) {
         let mut state = self.state(member);
-        if std::mem::replace(&mut state.enrolled, true) || state.holds > 0 {
+        if std::mem::replace(&mut state.is_added, true) || state.holds > 0 {
             return;
         }
         drop(state);
@@ -295,7 +298,7 @@ impl Cluster {
         self.inner.runtime.restart(node);
     }
 
-    pub fn is_newcomer(&self, member: usize) -> bool {
+    pub fn is_added_member(&self, member: usize) -> bool {
         member >= self.inner.plan.options.members
     }
 
@@ -315,12 +318,12 @@ impl Cluster {
     }
 
     /// Notes a call that the run has to wait for at its end.
-    pub fn await_guest(&self, call: JoinHandle<()>) {
-        self.inner.guests.lock().expect("not poisoned").push(call);
+    pub fn add_burst_call(&self, call: JoinHandle<()>) {
+        self.inner.burst_calls.lock().expect("not poisoned").push(call);
     }
 
-    pub fn take_guests(&self) -> Vec<JoinHandle<()>> {
-        std::mem::take(&mut *self.inner.guests.lock().expect("not poisoned"))
+    pub fn take_burst_calls(&self) -> Vec<JoinHandle<()>> {
+        std::mem::take(&mut *self.inner.burst_calls.lock().expect("not poisoned"))
     }
 
     pub fn disk(&self, member: usize) -> &SimDisk {
@@ -345,36 +348,36 @@ impl Cluster {
     ) -> Option<BoxFuture<'static, Option<T>>> {
         let work = work(self.server(member)?);
         let node = self.inner.runtime.get_node(self.inner.members[member].node)?;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let task = Owned(node.spawn(async move {
             let _gone = reply.send(work.await);
         }));
         let ended = async move {
             let _task = task;
-            answer.await.ok()
+            response.await.ok()
         };
         Some(ended.boxed())
     }
 
-    pub fn state(&self, member: usize) -> MutexGuard<'_, SeatState> {
+    pub fn state(&self, member: usize) -> MutexGuard<'_, SlotState> {
         self.inner.members[member].seat.state()
     }
 
     /// The member that a target means at this moment.
     pub fn resolve(&self, target: Target) -> usize {
-        let book = self.inner.book.lock();
-        let current = book.current();
+        let event_log = self.inner.event_log.lock();
+        let current = event_log.current();
         let by_log = |want_longest: bool| {
             let key = |m: &usize| {
-                let persisted = book.members[*m].persisted;
+                let persisted = event_log.members[*m].persisted;
                 if want_longest { u64::MAX - persisted } else { persisted }
             };
             current.iter().copied().min_by_key(key).expect("a cluster has members")
         };
         match target {
-            Target::Leader => book.leaders[1].unwrap_or(0),
+            Target::Leader => event_log.leaders[1].unwrap_or(0),
             Target::OldLeader => {
-                book.leaders[0].unwrap_or(*current.last().expect("a cluster has members"))
+                event_log.leaders[0].unwrap_or(*current.last().expect("a cluster has members"))
             }
             Target::LongestLog => by_log(true),
             Target::ShortestLog => by_log(false),
@@ -387,15 +390,15 @@ impl Cluster {
 
     /// Ends the process. It stays down until `release` was called as often as this.
     pub fn hold_down(&self, member: usize, power_cut: bool) {
-        let view = self.inner.book.lock().members[member].clone();
+        let view = self.inner.event_log.lock().members[member].clone();
         self.state(member).holds += 1;
         let disk = self.disk(member);
         if view.up && power_cut {
-            let book = &self.inner.book;
+            let event_log = &self.inner.event_log;
             if view.leads {
-                book.reach("leader crashed");
-                if book.now() < view.elected_at + 100_000_000 {
-                    book.reach("crash soon after election");
+                event_log.reach("leader crashed");
+                if event_log.now() < view.elected_at + 100_000_000 {
+                    event_log.reach("crash soon after election");
                 }
             }
         }
@@ -403,7 +406,7 @@ impl Cluster {
         let loss = if power_cut {
             let lost = cut_power(disk);
             if lost.torn > 0 {
-                self.inner.book.reach("crash with a write in flight");
+                self.inner.event_log.reach("crash with a write in flight");
             }
             Loss::PowerCut(lost)
         } else {
@@ -414,7 +417,7 @@ impl Cluster {
         state.server = None;
         state.pauses = 0;
         drop(state);
-        self.inner.book.went_down(member, loss);
+        self.inner.event_log.went_down(member, loss);
     }
 
     /// Undoes one `hold_down`. After the last one the process starts again.
@@ -424,7 +427,7 @@ impl Cluster {
         state.holds -= 1;
         let start = state.holds == 0;
         drop(state);
-        if start && !self.inner.book.lock().members[member].out {
+        if start && !self.inner.event_log.lock().members[member].out {
             let node = self.inner.members[member].node;
             // A restart without a kill leaves the address in use.
             self.inner.runtime.kill(node);
@@ -445,7 +448,7 @@ impl Cluster {
         let mut state = self.state(member);
         state.pauses += 1;
         if state.pauses == 1 {
-            self.inner.book.keep(Some(member), || What::Paused);
+            self.inner.event_log.keep(Some(member), || What::Paused);
             self.inner.runtime.pause(self.inner.members[member].node);
         }
     }
@@ -456,7 +459,7 @@ impl Cluster {
         let Some(left) = state.pauses.checked_sub(1) else { return };
         state.pauses = left;
         if left == 0 {
-            self.inner.book.keep(Some(member), || What::Resumed);
+            self.inner.event_log.keep(Some(member), || What::Resumed);
             self.inner.runtime.resume(self.inner.members[member].node);
         }
     }
@@ -487,7 +490,7 @@ impl Cluster {
     // --- disks ---
 
     /// Removes all faults from a disk and gives it its usual speed.
-    pub fn mend_disk(&self, member: usize) {
+    pub fn heal_disk(&self, member: usize) {
         let usual = usual_disk(&self.inner.plan.options);
         self.disk(member).set_faults(|faults| *faults = usual);
     }
@@ -581,7 +584,7 @@ impl Cluster {
 
     /// Ends all faults of a member: it runs, and its disk and its clock work as usual.
     pub fn heal_member(&self, member: usize) {
-        self.mend_disk(member);
+        self.heal_disk(member);
         self.disk(member).disarm_crash();
         self.clock(member).set_rate(TRUE_RATE);
         while self.state(member).pauses > 0 {
@@ -652,8 +655,8 @@ fn usual_disk(options: &Options) -> DiskFaults {
     }
 }
 
-impl Seat {
-    fn state(&self) -> MutexGuard<'_, SeatState> {
+impl Slot {
+    fn state(&self) -> MutexGuard<'_, SlotState> {
         self.state.lock().expect("no holder of this lock panics and goes on")
     }
 
@@ -661,10 +664,10 @@ impl Seat {
     fn report_crashes(&self) {
         let (member, stops) = (self.member, self.stops.clone());
         let state = self.state.clone();
-        let book = self.book.clone();
+        let event_log = self.event_log.clone();
         self.disk.on_crash(move || {
             let boot = state.lock().expect("not held while the disk works").boots;
-            book.reach("crash at a disk operation");
+            event_log.reach("crash at a disk operation");
             let reason = "the power failed at a disk operation".to_string();
             // If there is no receiver, the run is over.
             let _over = stops.send(Stop { member, boot, reason, at_start: false });
@@ -675,7 +678,7 @@ impl Seat {
     /// every second start after that.
     fn wal_dir(&self, boot: u64) -> Option<PathBuf> {
         let label = format!("wal-dir/{}/{boot}", self.member);
-        let left_out = self.state().came_up && Stream::new(self.plan.seed, &label).chance(500);
+        let left_out = self.state().came_up && SimRng::new(self.plan.seed, &label).chance(500);
         (self.plan.options.wal_elsewhere && !left_out).then(|| PathBuf::from(WAL_DIR))
     }
 
@@ -684,10 +687,10 @@ impl Seat {
         let founds = self.member < options.members;
         let others = match founds {
             true => (0..options.members).collect(),
-            false => self.book.lock().current(),
+            false => self.event_log.lock().current(),
         };
         // An added member names the others as `member list` does.
-        let urls = if founds { BTreeMap::new() } else { self.book.lock().urls.clone() };
+        let urls = if founds { BTreeMap::new() } else { self.event_log.lock().urls.clone() };
         let urls = |m: usize| urls.get(&m).cloned().unwrap_or_else(|| vec![peer_url(m)]);
         let cluster = |m: usize| (format!("m{m}"), urls(m));
         ServerConfig {
@@ -718,7 +721,7 @@ impl Seat {
             },
             progress_notify_interval: Duration::from_millis(options.election_ms),
             lease_checkpoint_interval: Duration::from_millis(options.lease_checkpoint_ms),
-            corrupt_check_interval: match self.plan.hides_damage() {
+            corrupt_check_interval: match self.plan.hides_corruption() {
                 true => Duration::from_secs(1),
                 false => Duration::ZERO,
             },
@@ -739,35 +742,36 @@ impl Seat {
     async fn run(self) {
         let boot = {
             let mut state = self.state();
-            if !state.enrolled {
+            if !state.is_added {
                 return;
             }
             state.boots += 1;
             state.counters = self.disk.counters();
             state.boots
         };
-        let level = version::level(&self.plan.options, self.member, boot);
-        self.book.started(self.member, level);
+        let feature_version = version::feature_version(&self.plan.options, self.member, boot);
+        self.event_log.started(self.member, feature_version);
         // A process draws a new seed at every start, as the daemon does.
-        let seed = Stream::new(self.plan.seed, &format!("member/{}/{boot}", self.member)).next();
+        let seed = SimRng::new(self.plan.seed, &format!("member/{}/{boot}", self.member)).next();
         let env = Env {
             clock: Arc::new(self.clock.clone()),
             disk: Arc::new(self.disk.clone()),
             seed,
             secrets: Arc::new(SeededSecrets::new(!seed)),
-            recorder: self.book.recorder(self.member, self.disk.clone()),
+            recorder: self.event_log.recorder(self.member, self.disk.clone()),
         };
         let stop = |reason, at_start| Stop { member: self.member, boot, reason, at_start };
         let server = match Server::start(self.config(boot), env).await {
             Ok(server) => server,
             Err(error) => {
-                self.book.line(format_args!("m{} does not start: {error}", self.member));
-                self.book.keep(Some(self.member), || What::Refused(error.to_string()));
+                self.event_log.line(format_args!("m{} does not start: {error}", self.member));
+                self.event_log.keep(Some(self.member), || What::Refused(error.to_string()));
                 let _over = self.stops.send(stop(error.to_string(), true));
                 return;
             }
         };
-        let service = Resettable::new(&server, self.book.clone(), self.member, self.breaks.clone());
+        let service =
+            ResettablePeer::new(&server, self.event_log.clone(), self.member, self.breaks.clone());
         let peers = tokio::spawn(serve_peers(service, peer_address(self.member)));
         self.state().came_up = true;
         self.state().server = Some(server.handle());
@@ -789,7 +793,7 @@ impl Seat {
 }
 
 /// Records that a member stopped without a fault, which is a violation.
-pub fn needless(book: &SharedBook, stop: &Stop) {
-    let at = book.now();
-    book.violated(Book::needless_stop(at, stop.member, &stop.reason));
+pub fn needless(event_log: &SharedEventLog, stop: &Stop) {
+    let at = event_log.now();
+    event_log.violated(EventLog::needless_stop(at, stop.member, &stop.reason));
 }

@@ -10,7 +10,7 @@ pub mod nodes;
 pub mod owned;
 /// Resets connections.
 pub mod resets;
-/// The version of the program that a member runs.
+/// The version of the binary that a member runs.
 pub mod version;
 /// Waits for conditions, with a limit.
 pub mod waiting;

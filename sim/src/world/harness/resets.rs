@@ -2,12 +2,12 @@
 //!
 //! The simulated network delays and cuts messages, but has no resets. So calls to a member's peer
 //! port go through this service, which drops them when the member's connections are reset. Clients
-//! drop their calls themselves (`SharedBook::unless_reset`). The service also checks the order of
-//! the messages between members.
+//! drop their calls themselves (`SharedEventLog::unless_reset`). The service also checks the order
+//! of the messages between members.
 
 use crate::checker::containment;
-use crate::checker::peer_streams::{PeerStream, Said};
-use crate::world::book::SharedBook;
+use crate::checker::peer_streams::{LeaderMessage, PeerStream};
+use crate::world::event_log::SharedEventLog;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
 use detcd_proto::raftpb::raft_message::Payload;
@@ -24,9 +24,9 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 /// The service of a member's peer port, over connections that may be reset.
 #[derive(Clone)]
-pub struct Resettable {
+pub struct ResettablePeer {
     service: PeerService,
-    book: SharedBook,
+    event_log: SharedEventLog,
     member: usize,
     breaks: Breaks,
     /// The index of the last entry that any member has sent to this process.
@@ -57,16 +57,21 @@ impl Breaks {
     }
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 fn reset() -> Status {
     Status::unavailable("connection reset by peer")
 }
 
-impl Resettable {
-    pub fn new(server: &Server, book: SharedBook, member: usize, breaks: Breaks) -> Resettable {
+impl ResettablePeer {
+    pub fn new(
+        server: &Server,
+        event_log: SharedEventLog,
+        member: usize,
+        breaks: Breaks,
+    ) -> ResettablePeer {
         let (service, shared) = (server.peer_service(), server.handle().shared().clone());
-        Resettable { service, book, member, breaks, received: Arc::default(), shared }
+        ResettablePeer { service, event_log, member, breaks, received: Arc::default(), shared }
     }
 
     /// Checks the order of the messages on a stream.
@@ -74,85 +79,85 @@ impl Resettable {
         let (listener, mut stream) = (self.clone(), PeerStream::default());
         let heard = move |batch: Result<pb::PeerBatch, Status>| {
             for message in batch.iter().flat_map(|batch| &batch.messages) {
-                listener.hear(&mut stream, message);
+                listener.check(&mut stream, message);
             }
             batch
         };
         Streaming::from_stream(batches.map(heard).boxed())
     }
 
-    fn hear(&self, stream: &mut PeerStream, message: &pb::RaftMessage) {
-        let said = match &message.payload {
+    fn check(&self, stream: &mut PeerStream, message: &pb::RaftMessage) {
+        let checked = match &message.payload {
             Some(Payload::Append(append)) => {
                 let last = append.prev_index + append.entries.len() as u64;
-                Said::Append { prev: append.prev_index, last, commit: append.commit }
+                LeaderMessage::Append { prev: append.prev_index, last, commit: append.commit }
             }
             Some(Payload::Heartbeat(beat)) => {
-                Said::Heartbeat { commit: beat.commit, read_seq: beat.read_seq }
+                LeaderMessage::Heartbeat { commit: beat.commit, read_seq: beat.read_seq }
             }
-            Some(Payload::Snapshot(offer)) => Said::Offer { index: offer.index },
+            Some(Payload::Snapshot(offer)) => LeaderMessage::Offer { index: offer.index },
             Some(_) | None => return,
         };
-        let now = self.book.now();
+        let now = self.event_log.now();
         let view = {
-            let mut book = self.book.lock();
-            book.members[self.member].heard = (message.term, now);
-            book.members[self.member].clone()
+            let mut event_log = self.event_log.lock();
+            event_log.members[self.member].heard = (message.term, now);
+            event_log.members[self.member].clone()
         };
         let held = self.received.load(Ordering::SeqCst).max(view.persisted).max(view.applied);
-        if let Err(violation) = stream.hear(now, (message.term, said), held) {
-            self.book.violated(violation);
+        if let Err(violation) = stream.check(now, (message.term, checked), held) {
+            self.event_log.violated(violation);
         }
-        if let Said::Append { last, .. } = said {
+        if let LeaderMessage::Append { last, .. } = checked {
             self.received.fetch_max(last, Ordering::SeqCst);
         }
     }
 
-    /// If a member does not send its state because of damage, checks that its repair knows the
-    /// damage.
+    /// If a member does not send its state because of corruption, checks that its repair knows the
+    /// corruption.
     fn refuses(&self, status: &Status) {
-        let damage = &self.shared.files.corruption;
-        let is_known = damage.files() > 0 || damage.wants_checkpoint();
+        let corruption = &self.shared.files.corruption;
+        let is_known = corruption.files() > 0 || corruption.wants_checkpoint();
         if status.code() == Code::DataLoss
-            && let Err(violation) = containment::told(self.book.now(), self.member, is_known)
+            && let Err(violation) = containment::told(self.event_log.now(), self.member, is_known)
         {
-            self.book.violated(violation);
+            self.event_log.violated(violation);
         }
     }
 
-    async fn serve<T>(&self, call: impl Future<Output = Answer<T>>) -> Answer<T> {
-        self.book.unless_reset(self.member, call).await.unwrap_or_else(|| Err(reset()))
+    async fn serve<T>(&self, call: impl Future<Output = RpcResult<T>>) -> RpcResult<T> {
+        self.event_log.unless_reset(self.member, call).await.unwrap_or_else(|| Err(reset()))
     }
 }
 
 #[tonic::async_trait]
-impl Peer for Resettable {
-    async fn messages(&self, r: Request<Streaming<pb::PeerBatch>>) -> Answer<pb::PeerClosed> {
+impl Peer for ResettablePeer {
+    async fn messages(&self, r: Request<Streaming<pb::PeerBatch>>) -> RpcResult<pb::PeerClosed> {
         self.serve(self.service.messages(r.map(|batches| self.listen(batches)))).await
     }
 
     async fn lease_renew(
         &self,
         r: Request<pb::LeaseRenewRequest>,
-    ) -> Answer<pb::LeaseRenewResponse> {
+    ) -> RpcResult<pb::LeaseRenewResponse> {
         self.serve(self.service.lease_renew(r)).await
     }
 
     async fn lease_time_to_live(
         &self,
         r: Request<pb::PeerLeaseTimeToLiveRequest>,
-    ) -> Answer<pb::PeerLeaseTimeToLiveResponse> {
+    ) -> RpcResult<pb::PeerLeaseTimeToLiveResponse> {
         self.serve(self.service.lease_time_to_live(r)).await
     }
 
     async fn change_members(
         &self,
         r: Request<pb::ChangeMembersRequest>,
-    ) -> Answer<pb::ChangeMembersResponse> {
+    ) -> RpcResult<pb::ChangeMembersResponse> {
         self.serve(self.service.change_members(r)).await
     }
 
-    async fn info(&self, r: Request<pb::InfoRequest>) -> Answer<pb::InfoResponse> {
+    async fn info(&self, r: Request<pb::InfoRequest>) -> RpcResult<pb::InfoResponse> {
         self.serve(self.service.info(r)).await
     }
 
@@ -161,18 +166,18 @@ impl Peer for Resettable {
     async fn fetch_snapshot(
         &self,
         r: Request<pb::FetchSnapshotRequest>,
-    ) -> Answer<Self::FetchSnapshotStream> {
+    ) -> RpcResult<Self::FetchSnapshotStream> {
         let opened = self.serve(self.service.fetch_snapshot(r)).await;
         let pieces = opened.inspect_err(|status| self.refuses(status))?.into_inner();
-        let (book, member, listener) = (self.book.clone(), self.member, self.clone());
+        let (event_log, member, listener) = (self.event_log.clone(), self.member, self.clone());
         let pieces = pieces.inspect_err(move |status| listener.refuses(status));
-        let before = book.resets(member);
+        let before = event_log.resets(member);
         let unless_reset =
-            move |piece| if book.resets(member) == before { piece } else { Err(reset()) };
+            move |piece| if event_log.resets(member) == before { piece } else { Err(reset()) };
         let pieces = pieces.map(unless_reset);
         Ok(Response::new(match self.breaks.take() {
             Some((count, Some(stall))) => {
-                self.book.line(format_args!("m{member} is not read behind piece {count}"));
+                self.event_log.line(format_args!("m{member} is not read behind piece {count}"));
                 let mut taken = 0;
                 let stalls = move |piece| {
                     taken += 1;
@@ -185,7 +190,7 @@ impl Peer for Resettable {
                 pieces.then(stalls).boxed()
             }
             Some((count, None)) => {
-                self.book.line(format_args!("m{member} will break off behind piece {count}"));
+                self.event_log.line(format_args!("m{member} will break off behind piece {count}"));
                 let breaks_off = futures::stream::once(async { Err(reset()) });
                 pieces.take(usize::try_from(count).unwrap_or(usize::MAX)).chain(breaks_off).boxed()
             }
@@ -193,14 +198,17 @@ impl Peer for Resettable {
         }))
     }
 
-    async fn state_hash(&self, r: Request<pb::StateHashRequest>) -> Answer<pb::StateHashResponse> {
+    async fn state_hash(
+        &self,
+        r: Request<pb::StateHashRequest>,
+    ) -> RpcResult<pb::StateHashResponse> {
         self.serve(self.service.state_hash(r)).await
     }
 
     async fn fetch_values(
         &self,
         r: Request<pb::FetchValuesRequest>,
-    ) -> Answer<pb::FetchValuesResponse> {
+    ) -> RpcResult<pb::FetchValuesResponse> {
         self.serve(self.service.fetch_values(r)).await
     }
 }

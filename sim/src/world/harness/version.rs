@@ -1,4 +1,4 @@
-//! The version of the program that a member runs. Some members begin with an older one, which does
+//! The version of the binary that a member runs. Some members begin with an older one, which does
 //! not know the operations on users, and are upgraded when they start again.
 
 use crate::options::Options;
@@ -6,19 +6,19 @@ use detcd_server::startup::server_config::ServerConfig;
 use detcd_state::apply::operations;
 use std::time::Duration;
 
-/// The level of the operations that this process knows.
-pub fn level(options: &Options, member: usize, boot: u64) -> u32 {
+/// The feature version of the operations that this process knows.
+pub fn feature_version(options: &Options, member: usize, boot: u64) -> u32 {
     let is_old = boot == 1 && member < options.old_members;
     if is_old { 1 } else { operations::FEATURE_VERSION }
 }
 
 /// The settings of this process that no plan changes.
 pub fn settings(options: &Options, member: usize, boot: u64) -> ServerConfig {
-    let level = level(options, member, boot);
+    let feature_version = feature_version(options, member, boot);
     let rollback_time = Duration::from_secs(3);
     // Passwords are hashed on the only thread here.
     ServerConfig {
-        feature_version: level,
+        feature_version: feature_version,
         rollback_time,
         bcrypt_cost: 4,
         ..ServerConfig::default()

@@ -1,27 +1,27 @@
 //! Waits for conditions that the members must reach, with a limit.
 
 use super::cluster::Cluster;
-use crate::moment::Nanos;
 use crate::options::Options;
+use crate::time::Nanos;
 use std::time::Duration;
 
 /// Waits until these members follow one leader. The limit is the longest time of an election.
 pub async fn wait_for_leader(cluster: &Cluster, members: &[usize]) {
     let options = &cluster.plan().options;
-    let until = cluster.book().now() + limit(options);
+    let until = cluster.event_log().now() + limit(options);
     let step = Duration::from_millis((options.heartbeat_ms / 2).max(5));
     wait_until(cluster, until, step, || agreed_leader(cluster, members)).await;
 }
 
 /// The leader that all these members follow in its term, if there is one.
 pub fn agreed_leader(cluster: &Cluster, core: &[usize]) -> bool {
-    let book = cluster.book().lock();
-    let Some(leader) = book.members[core[0]].leader else { return false };
-    let leading = &book.members[leader];
+    let event_log = cluster.event_log().lock();
+    let Some(leader) = event_log.members[core[0]].leader else { return false };
+    let leading = &event_log.members[leader];
     leading.up
         && leading.leads
         && core.iter().all(|m| {
-            let member = &book.members[*m];
+            let member = &event_log.members[*m];
             member.up && member.leader == Some(leader) && member.term == leading.term
         })
 }
@@ -40,11 +40,11 @@ pub async fn wait_until(
     done: impl Fn() -> bool,
 ) -> Option<Nanos> {
     loop {
-        let now = cluster.book().now();
+        let now = cluster.event_log().now();
         if done() {
             return Some(now);
         }
-        if now > until || cluster.book().is_broken() {
+        if now > until || cluster.event_log().is_broken() {
             return None;
         }
         tokio::time::sleep(step).await;

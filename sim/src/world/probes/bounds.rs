@@ -9,7 +9,7 @@ use detcd_server::service::load::Load;
 use std::time::Duration;
 
 /// The time between two samples.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of tasks of an idle process: its own, and those of the streams between members.
 const TASKS_IDLE: usize = 40;
 const TASKS_A_PEER: usize = 12;
@@ -23,12 +23,12 @@ const DELAYED: Duration = Duration::from_secs(12);
 pub async fn watch(cluster: Cluster) {
     let limits = limits(cluster.plan());
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         for member in 0..cluster.members() {
             let Some(sample) = sample(&cluster, member) else { continue };
-            cluster.book().lock().figures.note_tasks(sample.tasks as u64);
+            cluster.event_log().lock().totals.note_tasks(sample.tasks as u64);
             if let Err(violation) = limits.check_busy(&sample) {
-                cluster.book().violated(violation);
+                cluster.event_log().violated(violation);
                 return;
             }
         }
@@ -40,9 +40,9 @@ pub async fn watch(cluster: Cluster) {
 pub async fn settle(cluster: &Cluster, core: &[usize]) {
     let plan = cluster.plan();
     let limits = limits(plan);
-    let patience = request_timeout(plan) + DELAYED;
-    let book = cluster.book();
-    let until = book.now() + u64::try_from(patience.as_nanos()).expect("a short time");
+    let timeout = request_timeout(plan) + DELAYED;
+    let event_log = cluster.event_log();
+    let until = event_log.now() + u64::try_from(timeout.as_nanos()).expect("a short time");
     let mut busy = core.to_vec();
     loop {
         cluster.prune();
@@ -50,22 +50,22 @@ pub async fn settle(cluster: &Cluster, core: &[usize]) {
         let last: Vec<Sample> = busy.iter().filter_map(look).collect();
         let above = |sample: &&Sample| limits.above_idle(sample).is_some();
         busy = last.iter().filter(above).map(|sample| sample.member).collect();
-        if busy.is_empty() || book.is_broken() {
+        if busy.is_empty() || event_log.is_broken() {
             return;
         }
-        if book.now() > until {
+        if event_log.now() > until {
             if let Err(violation) = limits.check_idle(&last) {
-                book.violated(violation);
+                event_log.violated(violation);
             }
             return;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 fn sample(cluster: &Cluster, member: usize) -> Option<Sample> {
     let load = cluster.server(member)?.load();
-    let at = cluster.book().now();
+    let at = cluster.event_log().now();
     Some(Sample { at, member, load, tasks: cluster.tasks(member) })
 }
 
@@ -74,9 +74,9 @@ pub fn request_timeout(plan: &Plan) -> Duration {
     2 * Duration::from_millis(5_000 + 2 * plan.options.election_ms)
 }
 
-/// How many reads of `onlookers` may wait. They ask at every heartbeat as long as their fault
-/// lasts, and do not wait for answers.
-fn onlookers(plan: &Plan) -> usize {
+/// How many reads of `stale_read_probe` may wait. They ask at every heartbeat as long as their
+/// fault lasts, and do not wait for responses.
+fn stale_read_probes(plan: &Plan) -> usize {
     let held_ms = request_timeout(plan).as_millis() as u64;
     let reads = |fault: &Fault| {
         let (Fault::Lag { for_ms, .. }
@@ -98,17 +98,18 @@ fn limits(plan: &Plan) -> Limits {
     };
     let bursts: usize = plan.actions.iter().map(|action| burst(&action.fault)).sum();
     // Other callers that may ask at once: probes, operators, and clients that write during a stall.
-    let others = plan.seats() as u64 + 8;
-    let lockers = workload.lockers + workload.impatient + workload.crowd;
-    let callers = workload.clients + workload.lessees + lockers + workload.watchers;
+    let others = plan.slots() as u64 + 8;
+    let lock_clients =
+        workload.lock_clients + workload.retrying_lock_clients + workload.lock_waiters;
+    let callers = workload.clients + workload.lease_clients + lock_clients + workload.watchers;
     let callers = (callers + others) as usize + workload.backups as usize * backups::WRITES_MAX;
     // A caller that gave up may ask again while its request still waits.
-    let patience = workload.timeout_ms.min(options.election_ms).max(1);
-    let again = request_timeout(plan).as_millis() as usize / patience as usize + 1;
-    let requests = callers * again + bursts + onlookers(plan);
+    let timeout = workload.timeout_ms.min(options.election_ms).max(1);
+    let again = request_timeout(plan).as_millis() as usize / timeout as usize + 1;
+    let requests = callers * again + bursts + stale_read_probes(plan);
     // A stream of a watcher has two watches, and a client that waits for a lock has one. Broken
     // streams are noticed late.
-    let streams = 8 * (workload.watchers + lockers) as usize + 8;
+    let streams = 8 * (workload.watchers + lock_clients) as usize + 8;
     let checkpoint = options.checkpoint_entries + options.checkpoints.keep_entries;
     let busy = Load {
         pending_requests: options.pending_max,
@@ -124,16 +125,16 @@ fn limits(plan: &Plan) -> Limits {
         watchers: 2 * streams,
         watch_items: streams * (options.watch_queue + 8),
         log_entries: u64::MAX,
-        sent: 2 * plan.seats(),
+        sent: 2 * plan.slots(),
         backups: 4,
     };
     let idle = Load {
         inbox: EVENTS_IDLE,
         log_entries: 2 * checkpoint + 200,
         // States that are being sent to members which are lost for good.
-        sent: plan.seats(),
+        sent: plan.slots(),
         ..Load::default()
     };
-    let idle_tasks = TASKS_IDLE + TASKS_A_PEER * plan.seats();
+    let idle_tasks = TASKS_IDLE + TASKS_A_PEER * plan.slots();
     Limits { busy, busy_tasks: idle_tasks + 3 * requests + 4 * streams, idle, idle_tasks }
 }

@@ -1,8 +1,8 @@
-//! Checks the values that a member does not hold in memory: whenever runs were replaced by others,
-//! all of these values must still be readable.
+//! Checks the values that a member does not hold in memory: whenever data files were replaced by
+//! others, all of these values must still be readable.
 
 use crate::checker::Violation;
-use crate::checker::values::{self, Left};
+use crate::checker::values::{self, OnDisk};
 use crate::world::harness::cluster::Cluster;
 use detcd_state::mvcc::record::{Location, Value};
 use detcd_state::mvcc::revision::Revision;
@@ -10,23 +10,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time between two checks for new runs.
-const LOOK: Duration = Duration::from_millis(100);
-/// The same for a caller that must see a new run before other tasks do.
-const LOOK_OFTEN: Duration = Duration::from_millis(5);
+/// The time between two checks for new data files.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for a caller that must see a new data file before other tasks do.
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Checks the members until the run is over.
 pub async fn watch(cluster: Cluster) {
     let mut seen = vec![0; cluster.members()];
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         for (member, seen) in seen.iter_mut().enumerate() {
-            let rewrites = cluster.book().lock().members[member].rewrites;
+            let rewrites = cluster.event_log().lock().members[member].rewrites;
             if std::mem::replace(seen, rewrites) == rewrites {
                 continue;
             }
             if let Err(violation) = check(&cluster, member) {
-                cluster.book().violated(violation);
+                cluster.event_log().violated(violation);
                 return;
             }
         }
@@ -38,27 +38,29 @@ fn check(cluster: &Cluster, member: usize) -> Result<(), Violation> {
     let shared = server.shared();
     let state = shared.state();
     let left = state.store.records(Revision::default()).filter_map(|record| match &record.value {
-        Value::Cold(location) => Some(Left { revision: record.revision.main, run: location.file }),
+        Value::Cold(location) => {
+            Some(OnDisk { revision: record.revision.main, file: location.file })
+        }
         Value::Resident(_) => None,
     });
-    values::check(cluster.book().now(), member, left, |run| shared.files.get(run).is_some())
+    values::check(cluster.event_log().now(), member, left, |file| shared.files.get(file).is_some())
 }
 
-/// A key of the workload whose newest value is only in a run.
+/// A key of the workload whose newest value is only in a data file.
 pub struct Cold {
     pub key: String,
     pub location: Location,
 }
 
-/// Waits until a member has such keys in a new run, which hardly any task can have read yet.
+/// Waits until a member has such keys in a new data file, which hardly any task can have read yet.
 /// Returns the keys, or none if that does not happen in time.
 pub async fn cold_within(cluster: &Cluster, member: usize, within: Duration) -> Vec<Cold> {
     let until = Instant::now() + within;
-    let mut known = runs(cluster, member);
+    let mut known = data_files(cluster, member);
     while Instant::now() < until {
-        tokio::time::sleep(LOOK_OFTEN).await;
-        let now = runs(cluster, member);
-        let mut new = now.iter().filter(|run| !known.contains(run)).peekable();
+        tokio::time::sleep(FAST_POLL_INTERVAL).await;
+        let now = data_files(cluster, member);
+        let mut new = now.iter().filter(|file| !known.contains(file)).peekable();
         if new.peek().is_some() {
             let new: Vec<u64> = new.copied().collect();
             let mut cold = cold(cluster, member);
@@ -72,10 +74,10 @@ pub async fn cold_within(cluster: &Cluster, member: usize, within: Duration) -> 
     Vec::new()
 }
 
-fn runs(cluster: &Cluster, member: usize) -> Vec<u64> {
+fn data_files(cluster: &Cluster, member: usize) -> Vec<u64> {
     let server = cluster.server(member);
     let metas = server.map(|server| server.shared().files.metas()).unwrap_or_default();
-    metas.iter().map(|run| run.id).collect()
+    metas.iter().map(|file| file.id).collect()
 }
 
 fn cold(cluster: &Cluster, member: usize) -> Vec<Cold> {

@@ -1,0 +1,250 @@
+//! Coverage points: named states that a sweep should reach, and how often it did.
+//!
+//! If the simulator never reaches a state, it proves nothing about it. The everyday sweep must
+//! reach everything in `EVERYDAY`; a long sweep must reach all coverage points.
+
+use std::collections::BTreeMap;
+
+/// All coverage points, each with what it means.
+pub const ALL: [(&str, &str); 103] = [
+    ("leader changed", "a second term had a leader"),
+    ("two leaders at once", "a leader of an old term had not heard of the leader of a later one"),
+    ("quorum lost", "a majority of the members was down at once"),
+    ("all down", "every member was down at once"),
+    ("leader crashed", "the power of a leader failed"),
+    ("leader found gone", "a follower found that nobody listens where its leader was"),
+    ("crash soon after election", "a leader crashed within 100 ms of its election"),
+    ("crash with a write in flight", "the power failed while the log was being written"),
+    ("crash at a disk operation", "the power failed right after a chosen disk operation"),
+    ("recovered with entries", "a member came up with a log that was not empty"),
+    ("recovered uncommitted entries", "a member came up with entries that were not committed"),
+    ("log truncated", "a member replaced entries that were durable on it"),
+    ("stopped by its disk", "a member stopped because its disk failed"),
+    (
+        "went on behind a lost sync",
+        "a process worked on a page cache that took lost pages for written",
+    ),
+    ("refused to start", "a member found its log corrupt and refused to start"),
+    ("permissions checked", "the members began to check who may do what"),
+    ("protected value read", "a user read or watched what they were permitted to"),
+    ("protected value refused", "a user asked for what they were not permitted to read"),
+    ("fuzzed request taken", "a client sent boundary values, and got a response"),
+    ("stood still for its work", "a member did nothing else for a while, because it worked"),
+    ("slow sync reported", "a write to the log was outstanding for an election timeout"),
+    ("elected while the leader's disk stalled", "leadership moved away from a stalled disk"),
+    ("leader replaced while stale", "a leader that was cut off served on while another led"),
+    (
+        "leader replaced while its inbound links were cut",
+        "a leader that had handed over heard late of its successor",
+    ),
+    ("unknown write applied", "a write whose outcome was unknown turned out to be applied"),
+    ("unknown write lost", "a write whose outcome was unknown was never applied"),
+    ("stale serializable read", "a serializable read saw an older state than was acknowledged"),
+    ("swap refused", "a compare-and-swap found that somebody else had been faster"),
+    ("read of an old revision", "a read asked for a revision that was no longer the newest"),
+    ("compacted", "a compaction was acknowledged"),
+    ("refused as compacted", "a read asked for a revision that was compacted"),
+    ("refused without a leader", "a request was refused because no leader was known"),
+    ("refused without space", "a write was refused for a quota, an alarm or a full disk"),
+    ("refused as too many", "a member had as many requests waiting as it takes"),
+    ("connections reset", "connections between members, and with clients, were reset"),
+    ("alarm raised", "a member raised its NOSPACE alarm"),
+    ("alarm taken back", "a member took its alarm back because there was space again"),
+    ("alarm taken back by hand", "the operator took an alarm back"),
+    ("disk full", "a member saw that its disk was full"),
+    ("space on a full disk again", "a member saw space on a disk that had been full"),
+    ("automatic compaction", "a leader compacted without being asked"),
+    ("member joined", "a member that was added at run time had applied its own addition"),
+    ("learner promoted", "a learner became a voter"),
+    (
+        "member removed with its alarm",
+        "the alarm of a member that had no space stood when an operator removed it",
+    ),
+    ("member updated", "a member got a second address, and was found to have it"),
+    ("member removed", "a voter was removed"),
+    ("leader removed", "the member that led was removed"),
+    ("member replaced", "a member was lost with its disk, and another one took its place"),
+    ("removed member stopped", "a member that was removed heard of it and stopped"),
+    ("watcher compacted", "a watcher was canceled because a compaction had overtaken it"),
+    ("watcher canceled beside another", "one of two watchers of a stream was canceled"),
+    ("lease expired", "a lease ended because its time was up"),
+    ("lease revoked", "a lease ended because somebody revoked it"),
+    ("lease granted again", "an id was granted again after its lease had ended"),
+    ("lease carried over to another leader", "a lease expired under a later leader"),
+    ("lease carried over after the faults", "the leader of leases ended when all was healed"),
+    ("lease carried over twice", "the next leader ended as well, after it had led for a while"),
+    ("lease ended under overload", "a lease was due while its leader refused requests as too many"),
+    ("lease gone under its holder", "a client was told that its lease was gone"),
+    ("lock taken", "a client was told that it holds the lock"),
+    (
+        "lock taken by a call that was sent again",
+        "a client gave up waiting for its turn, asked again with the same lease, and got it",
+    ),
+    ("fenced out", "a holder found that its lock had been lost"),
+    ("election won", "a client was told that it leads"),
+    ("segments rolled", "a disk held more than one segment of the log"),
+    ("checkpoint taken", "a checkpoint was durable"),
+    ("data file rewritten", "a data file that was mostly dead was written anew"),
+    ("data files merged", "small data files were written as one"),
+    ("recovered from a checkpoint", "a member came up with the state of a checkpoint"),
+    ("snapshot installed", "a member took over the state of another"),
+    (
+        "install resumed after a break",
+        "a state that was on its way went on where it had broken off",
+    ),
+    ("crash during an install", "a member ended while another's state was on its way to it"),
+    ("second snapshot during an install", "a leader offered its state while one was on its way"),
+    (
+        "value corrupt before it was persisted",
+        "a value in memory changed just before the checkpoint that would persist it",
+    ),
+    ("corruption found", "a member found that its state is corrupt"),
+    ("corruption healed", "a member that was quarantined was trusted again"),
+    ("corruption of a leader", "a member found that its state is corrupt while it led"),
+    ("refused by a member that does not serve", "it was joining, catching up or quarantined"),
+    ("log released", "a disk no longer held the first segment of the log"),
+    ("cold value read", "a member read a value from a data file"),
+    ("fell back", "a member started from an older checkpoint, for the newest was corrupted"),
+    ("came up without a state", "a member started without a checkpoint that could be loaded"),
+    (
+        "checkpoints lost behind a release",
+        "a member lost its checkpoints when its log had just been released to the last segment",
+    ),
+    (
+        "data file corrupt before it was loaded",
+        "a data file that another member had sent was corrupted before its state was loaded",
+    ),
+    (
+        "data file corrupt as it was asked for",
+        "a leader was asked for a state of which a data file was corrupted",
+    ),
+    ("data file corrupt", "a member met a part of a data file that does not verify"),
+    ("scrub found corruption", "the scrub met a data file or a manifest that does not verify"),
+    ("write at rest timed", "when all was at rest, a write through a follower was timed"),
+    (
+        "removal refused for the quorum",
+        "an operator asked to remove a healthy member that the quorum needed",
+    ),
+    ("forced into a new cluster", "a member went on as a cluster of its own"),
+    ("forced new cluster compared", "what it served was compared with what it had, to the end"),
+    ("old member returned to a new cluster", "one that was left out for good came back"),
+    (
+        "frozen with a request in its inbox",
+        "a member stood still for longer than a request may wait",
+    ),
+    (
+        "halted after a rollback",
+        "a member whose disk went back to an earlier copy took no more part",
+    ),
+    ("anonymous call refused", "a call without a user was refused although its member lagged"),
+    ("backup restored on some members", "the others started empty, and in the end all served it"),
+    ("empty member refused beside a restored member", "it would have founded an empty cluster"),
+    ("restored member refused beside a cluster", "the empty members had elected a leader before"),
+    ("write misdirected", "a write to a log or a checkpoint landed in another place"),
+    ("value repaired", "a member got a value of a corrupt data file back from another"),
+    ("data file repaired", "a whole data file took the place of a corrupt one"),
+    ("backup taken", "a backup was read to its end"),
+    ("compacted during a backup", "a value was replaced and compacted while a backup was read"),
+    ("large keyspace", "a member got tens of thousands of keys to write and to delete"),
+];
+
+/// What the everyday sweep must reach.
+pub const EVERYDAY: [&str; 47] = [
+    "leader changed",
+    "two leaders at once",
+    "quorum lost",
+    "all down",
+    "leader crashed",
+    "leader found gone",
+    "crash soon after election",
+    "recovered with entries",
+    "recovered uncommitted entries",
+    "log truncated",
+    "stopped by its disk",
+    "went on behind a lost sync",
+    "leader replaced while stale",
+    "unknown write applied",
+    "unknown write lost",
+    "stale serializable read",
+    "swap refused",
+    "refused as compacted",
+    "refused without space",
+    "refused as too many",
+    "connections reset",
+    "alarm raised",
+    "alarm taken back",
+    "disk full",
+    "automatic compaction",
+    "watcher compacted",
+    "watcher canceled beside another",
+    "lease expired",
+    "lease revoked",
+    "lease granted again",
+    "lease carried over to another leader",
+    "lease gone under its holder",
+    "lock taken",
+    "election won",
+    "log released",
+    "install resumed after a break",
+    "write at rest timed",
+    "forced into a new cluster",
+    "forced new cluster compared",
+    "old member returned to a new cluster",
+    "frozen with a request in its inbox",
+    "halted after a rollback",
+    "write misdirected",
+    "value corrupt before it was persisted",
+    "checkpoints lost behind a release",
+    "cold value read",
+    "backup taken",
+];
+
+/// For each coverage point, the number of runs that reached it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Coverage(BTreeMap<&'static str, u64>);
+
+impl Coverage {
+    /// Records that `point` was reached. Within a run each coverage point counts once.
+    pub fn reach(&mut self, point: &'static str) {
+        assert!(ALL.iter().any(|(name, _)| *name == point), "no such coverage point: {point}");
+        self.0.insert(point, 1);
+    }
+
+    pub fn count(&self, point: &str) -> u64 {
+        self.0.get(point).copied().unwrap_or(0)
+    }
+
+    /// Adds the coverage points of another run.
+    pub fn add(&mut self, other: &Coverage) {
+        for (point, count) in &other.0 {
+            *self.0.entry(point).or_default() += count;
+        }
+    }
+
+    /// Those of `wanted` that were not reached.
+    pub fn missing<'a>(&self, wanted: &[&'a str]) -> Vec<&'a str> {
+        wanted.iter().copied().filter(|point| self.count(point) == 0).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn coverage_counts_runs_and_names_what_is_missing() {
+        let mut run = Coverage::default();
+        run.reach("all down");
+        run.reach("all down");
+        let mut total = Coverage::default();
+        total.add(&run);
+        total.add(&run);
+        assert_eq!(total.count("all down"), 2);
+        assert_eq!(total.missing(&["all down", "compacted"]), ["compacted"]);
+    }
+
+    #[test]
+    fn the_everyday_coverage_points_exist() {
+        assert!(EVERYDAY.iter().all(|point| ALL.iter().any(|(name, _)| name == point)));
+    }
+}

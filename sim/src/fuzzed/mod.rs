@@ -1,0 +1,304 @@
+//! Fuzzed requests for every call of the client port, drawn from the descriptors of `proto/`. They
+//! contain boundary values, are given up at any moment and are sent again.
+//!
+//! A request depends only on the seed and its number; the ids and the revision of the cluster are
+//! filled in. So its number is enough to send it again.
+
+/// Removes harmful parts from fuzzed requests.
+pub mod sanitize;
+
+use bytes::Bytes;
+use detcd_proto as pb;
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor,
+    Value,
+};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+/// The services, with the relative frequency of their calls.
+const SERVICES: &[(&str, u32)] = &[
+    ("etcdserverpb.KV", 50),
+    ("etcdserverpb.Lease", 15),
+    ("v3lockpb.Lock", 8),
+    ("v3electionpb.Election", 10),
+    ("etcdserverpb.Watch", 8),
+    ("etcdserverpb.Maintenance", 5),
+    ("etcdserverpb.Cluster", 4),
+    ("etcdserverpb.Auth", 2),
+    ("grpc.health.v1.Health", 2),
+];
+
+/// The names of locks and elections, which are also prefixes of keys.
+const NAMES: [&str; 4] = ["a", "odd", "\0", "lock"];
+/// Leases that a client may choose, and that many requests share.
+pub const LEASES: [i64; 6] = [1, 2, 3, 0x7a, 1000, i64::MAX];
+const TEXTS: [&str; 10] = [
+    "",
+    "a",
+    "\0",
+    "odd",
+    "root",
+    "3.5.0x",
+    "0",
+    "http://",
+    "http://a b:1",
+    "http://127.0.0.1:1/x",
+];
+const NUMBERS: [i64; 8] = [0, -1, 1, 2, i64::MIN, i64::MAX, i32::MAX as i64 + 1, 1000];
+/// The deepest nesting of a message.
+const DEPTH_MAX: usize = 12;
+
+/// The ids and keys of the cluster, so that requests are not refused at once.
+pub struct Known {
+    pub members: Vec<u64>,
+    pub leader: u64,
+    pub revision: AtomicI64,
+    /// Whether shared leases must live longer than the run, so that no response depends on time.
+    pub lasting: bool,
+}
+
+/// One request, with the times at which it is given up and sent again.
+#[derive(Clone)]
+pub struct FuzzedRequest {
+    pub method: MethodDescriptor,
+    /// More than one, or none, where the client sends a stream.
+    pub messages: Vec<DynamicMessage>,
+    /// One entry for each time that it is sent. `None` waits for the response.
+    pub timeouts: Vec<Option<Duration>>,
+    /// Whether the client keeps its half of the stream open.
+    pub open: bool,
+}
+
+impl FuzzedRequest {
+    /// Whether the call may correctly take forever: a lock that another client holds, or a watch
+    /// without events.
+    pub fn may_wait(&self) -> bool {
+        let waits = ["Lock", "Campaign", "Observe", "Watch"].contains(&self.method.name());
+        waits || self.open && self.method.is_client_streaming()
+    }
+}
+
+/// Every call that can be drawn.
+pub struct Fuzzer {
+    seed: u64,
+    services: Vec<(u32, Vec<MethodDescriptor>)>,
+    txn: MessageDescriptor,
+}
+
+impl Fuzzer {
+    pub fn new(seed: u64) -> Fuzzer {
+        let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("made by the build script");
+        let methods = |name: &str| {
+            let service = pool.get_service_by_name(name).expect("a service of proto/");
+            service.methods().collect::<Vec<_>>()
+        };
+        let services = SERVICES.iter().map(|(name, weight)| (*weight, methods(name))).collect();
+        let txn = pool.get_message_by_name("etcdserverpb.TxnRequest").expect("a message of KV");
+        Fuzzer { seed, services, txn }
+    }
+
+    /// The request of this number.
+    pub fn draw(&self, number: u64, known: &Known) -> FuzzedRequest {
+        let seed = self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number;
+        let mut fields = FieldFuzzer { rng: StdRng::seed_from_u64(seed), known, large: 1 };
+        let method = self.method(&mut fields);
+        let count = if method.is_client_streaming() { fields.rng.random_range(0..5) } else { 1 };
+        let mut messages: Vec<DynamicMessage> =
+            (0..count).map(|_| fields.message(&method.input(), 0)).collect();
+        if method.name() == "Txn" && fields.chance(2) {
+            let depth = fields.pick(&[3, 31, 33, 48, 49, 50, 64, 99, 127, 128, 150]);
+            let inner = messages.remove(0);
+            messages.push(nest(&self.txn, inner, depth));
+        }
+        for message in &mut messages {
+            sanitize::sanitize(message, known);
+        }
+        let open = method.is_client_streaming() && fields.chance(70);
+        let mut request = FuzzedRequest { method, messages, timeouts: Vec::new(), open };
+        request.timeouts = fields.timeouts(request.may_wait());
+        request
+    }
+
+    fn method(&self, fields: &mut FieldFuzzer) -> MethodDescriptor {
+        let total: u32 = self.services.iter().map(|(weight, _)| weight).sum();
+        let mut at = fields.rng.random_range(0..total);
+        for (weight, methods) in &self.services {
+            if at < *weight {
+                return methods.choose(&mut fields.rng).expect("a service has methods").clone();
+            }
+            at -= weight;
+        }
+        unreachable!("the weights add up to the total")
+    }
+}
+
+/// Nests a transaction in `depth` others.
+fn nest(txn: &MessageDescriptor, mut inner: DynamicMessage, depth: usize) -> DynamicMessage {
+    let success = txn.get_field_by_name("success").expect("a field of TxnRequest");
+    let Kind::Message(op) = success.kind() else { unreachable!("operations are messages") };
+    for _ in 0..depth {
+        let mut holder = DynamicMessage::new(op.clone());
+        holder.set_field_by_name("request_txn", Value::Message(inner));
+        inner = DynamicMessage::new(txn.clone());
+        inner.set_field(&success, Value::List(vec![Value::Message(holder)]));
+    }
+    inner
+}
+
+/// Draws the values of one request.
+struct FieldFuzzer<'a> {
+    rng: StdRng,
+    known: &'a Known,
+    /// The number of long texts and lists that this request may still have.
+    large: u32,
+}
+
+impl FieldFuzzer<'_> {
+    fn chance(&mut self, percent: u32) -> bool {
+        self.rng.random_range(0..100) < percent
+    }
+
+    /// True with a probability of one in `one_in`, and only once in a request.
+    fn grows(&mut self, one_in: u32) -> bool {
+        let grows = self.large > 0 && self.rng.random_range(0..one_in) == 0;
+        self.large -= u32::from(grows);
+        grows
+    }
+
+    fn pick<T: Copy>(&mut self, values: &[T]) -> T {
+        *values.choose(&mut self.rng).expect("a list with values")
+    }
+
+    /// Half of the requests wait for their response; the others are given up within 5 ms, and most
+    /// of them are sent again. A call that may wait for ever is always given up.
+    fn timeouts(&mut self, may_wait: bool) -> Vec<Option<Duration>> {
+        let mut timeouts = Vec::new();
+        while self.chance(40) && timeouts.len() < 4 {
+            timeouts.push(Some(Duration::from_micros(self.rng.random_range(0..5000))));
+        }
+        if timeouts.is_empty() || self.chance(70) {
+            timeouts.push(may_wait.then(|| Duration::from_millis(self.rng.random_range(5..40))));
+        }
+        timeouts
+    }
+
+    fn message(&mut self, kind: &MessageDescriptor, depth: usize) -> DynamicMessage {
+        let mut message = DynamicMessage::new(kind.clone());
+        for oneof in kind.oneofs() {
+            let fields: Vec<FieldDescriptor> = oneof.fields().collect();
+            if !self.chance(4) {
+                let field = fields.choose(&mut self.rng).expect("a choice has fields");
+                self.field(&mut message, field, depth);
+            }
+        }
+        for field in kind.fields().filter(|field| field.containing_oneof().is_none()) {
+            let is_key = ["key", "name", "ID"].contains(&field.name());
+            if self.chance(if is_key { 95 } else { 40 }) {
+                self.field(&mut message, &field, depth);
+            }
+        }
+        message
+    }
+
+    fn field(&mut self, message: &mut DynamicMessage, field: &FieldDescriptor, depth: usize) {
+        if depth > DEPTH_MAX {
+            return;
+        }
+        if !field.is_list() {
+            let value = self.value(field, depth);
+            return message.set_field(field, value);
+        }
+        let count = self.rng.random_range(0..4_usize.saturating_sub(depth / 3).max(1));
+        let mut values: Vec<Value> = (0..count).map(|_| self.value(field, depth)).collect();
+        if self.grows(100) {
+            let count = self.pick(&[127, 128, 129, 4096, 20_000]);
+            let one = self.value(field, DEPTH_MAX);
+            values.resize(count, one);
+        }
+        message.set_field(field, Value::List(values));
+    }
+
+    fn value(&mut self, field: &FieldDescriptor, depth: usize) -> Value {
+        match field.kind() {
+            Kind::Message(kind) => Value::Message(self.message(&kind, depth + 1)),
+            Kind::Bool => Value::Bool(self.chance(50)),
+            Kind::Bytes => Value::Bytes(self.bytes(field.name())),
+            Kind::String => Value::String(self.text()),
+            Kind::Int64 => Value::I64(self.number(field)),
+            Kind::Uint64 => Value::U64(self.member()),
+            Kind::Enum(kind) => {
+                let numbers: Vec<i32> = kind.values().map(|value| value.number()).collect();
+                let unknown = [5, -1, 9, i32::MIN, i32::MAX];
+                let numbers = if self.chance(6) { &unknown[..] } else { &numbers };
+                Value::EnumNumber(self.pick(numbers))
+            }
+            other => Value::default_value(&other),
+        }
+    }
+
+    /// A number that fits its field, or a boundary value.
+    fn number(&mut self, field: &FieldDescriptor) -> i64 {
+        let name = field.name();
+        let of_lease = field.parent_message().name().starts_with("Lease") && name == "ID";
+        if self.chance(25) {
+            return self.pick(&NUMBERS);
+        }
+        if of_lease || name.contains("lease") {
+            return self.pick(&LEASES);
+        }
+        if name == "TTL" {
+            return self.pick(&[1, 5, 60, 1_000_000, 9_000_000_000, 9_000_000_001]);
+        }
+        if name.contains("rev") {
+            let now = self.known.revision.load(Ordering::Relaxed);
+            return now - self.rng.random_range(-3..200);
+        }
+        self.rng.random_range(0..6)
+    }
+
+    /// The id of a member, or an unused id.
+    fn member(&mut self) -> u64 {
+        let unknown = [0, 1, u64::MAX, i64::MAX as u64 + 1];
+        let member = self.rng.random_range(0..8_usize);
+        self.known.members.get(member).copied().unwrap_or(unknown[member % unknown.len()])
+    }
+
+    fn text(&mut self) -> String {
+        if self.grows(500) {
+            return "long".repeat(self.pick(&[100, 20_000]));
+        }
+        self.pick(&TEXTS).to_string()
+    }
+
+    /// Bytes for a key, the end of a range, a name or a value.
+    fn bytes(&mut self, name: &str) -> Bytes {
+        if self.grows(300) {
+            let count = self.pick(&[1000, 70_000]);
+            return vec![b'x'; count].into();
+        }
+        if self.grows(5000) {
+            let count = self.pick(&[1_572_000, 1_572_864, 2_100_000, 5_000_000]);
+            return vec![b'y'; count].into();
+        }
+        let prefix = self.pick(&NAMES).to_string();
+        match self.rng.random_range(0..12) {
+            0 => Bytes::new(),
+            1 => Bytes::from_static(b"\0"),
+            2 => Bytes::from_static(b"a"),
+            3 => Bytes::from_static(b"\xff\xfe\x80"),
+            4 => Bytes::from_static(b"\xff\xff\xff\xff"),
+            5..8 if name == "key" => {
+                // The key that a lock or an election makes for a lease.
+                format!("{prefix}/{:x}", self.pick(&LEASES)).into()
+            }
+            5 if name == "range_end" => Bytes::from_static(b"\0"),
+            6 => format!("many/{:04}", self.rng.random_range(0..3000)).into(),
+            7 => Bytes::from_static(b"many/"),
+            _ => prefix.into(),
+        }
+    }
+}

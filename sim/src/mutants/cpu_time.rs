@@ -1,0 +1,34 @@
+//! Measures the CPU time of this process. Time in which it was stopped or waited for other
+//! processes does not count, so results are the same on a busy machine and on an idle one.
+
+use std::fs;
+use std::time::Duration;
+
+/// A tick of the times in `/proc/self/stat`; the kernel's interface fixes it.
+const TICK: Duration = Duration::from_millis(10);
+
+/// The CPU time that this process has used so far, over all its threads.
+pub fn used() -> Duration {
+    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    ticks(&stat).map_or(Duration::ZERO, |ticks| TICK * ticks)
+}
+
+/// The name of the process comes second and may hold anything, so fields are counted after it.
+fn ticks(stat: &str) -> Option<u32> {
+    let (_, fields) = stat.rsplit_once(')')?;
+    let mut fields = fields.split_whitespace().skip(11);
+    let mut next = || fields.next()?.parse::<u32>().ok();
+    Some(next()? + next()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_times_of_user_and_kernel_are_added() {
+        let stat = "7 (a) b) S 1 2 3 4 5 6 7 8 9 10 41 59 0 0 20 0";
+        assert_eq!(ticks(stat), Some(100));
+        assert_eq!(ticks("7 (a"), None);
+    }
+}

@@ -1,0 +1,205 @@
+//! The disk of one member of the group: the durable data, and the writes that are not durable yet.
+
+use std::collections::VecDeque;
+
+use detcd_raft::core::Recovered;
+use detcd_raft::message::{ConfState, Entry, HardState, Index, Message, Term};
+use detcd_raft::ready::Write;
+
+use crate::raft_fuzz::dice::Dice;
+
+/// A durable state of the state machine.
+#[derive(Clone, Debug, Default)]
+pub struct Manifest {
+    pub index: Index,
+    pub term: Term,
+    pub conf: ConfState,
+}
+
+/// The durable image. `entries` follow `base`, contiguous.
+#[derive(Clone, Debug, Default)]
+pub struct Image {
+    pub hard: HardState,
+    pub base: Index,
+    pub base_term: Term,
+    pub entries: Vec<Entry>,
+    pub manifest: Manifest,
+}
+
+impl Image {
+    fn restart_log(&mut self, index: Index, term: Term) {
+        self.base = index;
+        self.base_term = term;
+        self.entries.clear();
+    }
+
+    /// Appends or overwrites an entry. A gap is a bug of the writer.
+    fn append(&mut self, entry: Entry) {
+        let last = self.base + self.entries.len() as u64;
+        assert!(entry.index > self.base, "entry {} at or below {}", entry.index, self.base);
+        assert!(entry.index <= last + 1, "entry {} leaves a gap after {last}", entry.index);
+        self.entries.truncate((entry.index - self.base - 1) as usize);
+        self.entries.push(entry);
+    }
+
+    pub fn term(&self, index: Index) -> Option<Term> {
+        if index == self.base {
+            return Some(self.base_term);
+        }
+        let offset = index.checked_sub(self.base + 1)?;
+        self.entries.get(offset as usize).map(|entry| entry.term)
+    }
+
+    /// Whether the entry would survive a crash, in the log or inside the manifest.
+    pub fn holds(&self, index: Index, term: Term) -> bool {
+        index <= self.manifest.index || self.term(index) == Some(term)
+    }
+
+    /// The data that a member finds at its start. If the log does not match the manifest, the core
+    /// decides what to keep, and needs the manifest's own position for that.
+    pub fn recover(&self) -> Recovered {
+        let Manifest { index, term, ref conf } = self.manifest;
+        let agrees = self.base <= index && self.term(index) == Some(term);
+        let (snapshot_index, snapshot_term) =
+            if agrees { (self.base, self.base_term) } else { (index, term) };
+        Recovered {
+            hard_state: self.hard,
+            conf_state: conf.clone(),
+            snapshot_index,
+            snapshot_term,
+            entries: self.entries.clone(),
+            applied: index,
+        }
+    }
+}
+
+/// The disk: an image, and the writes handed over but not synced.
+#[derive(Default)]
+pub struct Disk {
+    pub image: Image,
+    waiting: VecDeque<Write>,
+    /// Durable, but the core doesn't know yet.
+    synced: VecDeque<(u64, Vec<Message>)>,
+}
+
+impl Disk {
+    pub fn put(&mut self, write: Write) {
+        self.waiting.push_back(write);
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.synced.is_empty()
+    }
+
+    /// Whether a write is durable and the core does not know it yet.
+    pub fn has_news(&self) -> bool {
+        !self.synced.is_empty()
+    }
+
+    /// Syncs up to `count` writes, in order.
+    pub fn sync(&mut self, count: usize) {
+        for _ in 0..count {
+            let Some(mut write) = self.waiting.pop_front() else { return };
+            let messages = std::mem::take(&mut write.messages);
+            self.synced.push_back((write.seq, messages));
+            Self::store(&mut self.image, write, usize::MAX, false);
+        }
+    }
+
+    /// The next durable write that the core does not know yet, with the messages that may leave
+    /// now.
+    pub fn next_synced(&mut self) -> Option<(u64, Vec<Message>)> {
+        self.synced.pop_front()
+    }
+
+    /// The power fails. Any number of waiting writes are complete, and one more may be there in
+    /// part.
+    pub fn power_fail(&mut self, rng: &mut Dice) {
+        let survivors = rng.index(self.waiting.len() + 1);
+        for position in 0..survivors {
+            let write = self.waiting[position].clone();
+            let torn = position + 1 == survivors && rng.chance(500);
+            let parts = if torn { rng.index(write.entries.len() + 2) } else { usize::MAX };
+            Self::store(&mut self.image, write, parts, torn && rng.chance(500));
+        }
+        self.waiting.clear();
+        self.synced.clear();
+    }
+
+    /// Stores the first `parts` parts of a write. Its hard state is one part, and so is each entry.
+    /// The driver chooses which of the two comes first. But the commit index may not survive
+    /// without the entries that it names.
+    fn store(image: &mut Image, write: Write, mut parts: usize, entries_first: bool) {
+        if let Some((index, term)) = write.restart {
+            if parts == 0 {
+                return;
+            }
+            image.restart_log(index, term);
+        }
+        let hard = write.hard_state.unwrap_or(image.hard);
+        let hard_first = !entries_first && parts > 0;
+        if hard_first {
+            parts -= 1;
+            image.hard = HardState { commit: image.hard.commit, ..hard };
+        }
+        for entry in write.entries {
+            if parts == 0 {
+                return;
+            }
+            parts -= 1;
+            image.append(entry);
+        }
+        if hard_first || (entries_first && parts > 0) {
+            image.hard = hard;
+        }
+    }
+
+    /// A checkpoint or an installed snapshot becomes durable at once and whole.
+    pub fn put_manifest(&mut self, manifest: Manifest) {
+        assert!(manifest.index >= self.image.manifest.index, "the manifest goes back");
+        self.image.manifest = manifest;
+    }
+
+    /// Releases the durable log up to `index`, which the manifest covers. The log does this after
+    /// the writes that it got before. As long as one of them begins at or before `index`, nothing
+    /// is released.
+    pub fn release(&mut self, index: Index) {
+        let begins = |write: &Write| match write.restart {
+            Some((base, _)) => Some(base),
+            None => write.entries.first().map(|entry| entry.index),
+        };
+        if self.waiting.iter().filter_map(begins).any(|first| first <= index) {
+            return;
+        }
+        let image = &mut self.image;
+        let Some(term) = image.term(index) else { return };
+        if index > image.base && index <= image.manifest.index {
+            image.entries.drain(..(index - image.base) as usize);
+            image.base = index;
+            image.base_term = term;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_raft::message::EntryKind;
+
+    #[test]
+    fn the_log_is_not_released_past_a_write_that_waits() {
+        let entry =
+            |index| Entry { term: 1, index, kind: EntryKind::Normal, data: bytes::Bytes::new() };
+        let mut disk = Disk::default();
+        disk.put(Write { entries: (1..=7).map(entry).collect(), ..Write::default() });
+        disk.sync(1);
+        disk.put(Write { entries: vec![entry(5)], ..Write::default() });
+        disk.put_manifest(Manifest { index: 9, term: 2, ..Manifest::default() });
+        disk.release(7);
+        assert_eq!(disk.image.base, 0);
+        disk.release(4);
+        assert_eq!(disk.image.base, 4);
+        disk.sync(1);
+        assert_eq!((disk.image.base, disk.image.entries.len()), (4, 1));
+    }
+}

@@ -1,0 +1,60 @@
+//! The faults of a history, and how frequent they are.
+
+use crate::raft_fuzz::dice::Dice;
+
+/// Which faults a history has. Each class is on or off for the whole history. So some histories
+/// have many kinds of faults, and others have few kinds but go deeper.
+pub struct FaultProfile {
+    pub founders: u64,
+    pub pre_vote: bool,
+    pub check_quorum: bool,
+    pub drop_per_mille: u64,
+    pub duplicate_per_mille: u64,
+    pub reorder: bool,
+    pub gather_per_mille: u64,
+    pub crashes: bool,
+    pub conf_changes: bool,
+    pub checkpoints: bool,
+    pub transfers: bool,
+    pub cuts: bool,
+    pub reads: bool,
+    /// How many of a thousand steps of a member are steps of its disk and its state machine.
+    pub sync_per_mille: u64,
+    pub apply_per_mille: u64,
+    pub tick_per_mille: u64,
+    /// How many of a thousand messages on a cut link are lost.
+    pub cut_loses_per_mille: u64,
+    /// The length of the history, as a multiple of the usual number of steps.
+    pub length: usize,
+    /// Only a majority comes back after the faults.
+    pub loses_a_minority: bool,
+    /// Leadership is handed over once more after the faults.
+    pub hands_over: bool,
+}
+
+impl FaultProfile {
+    pub fn draw(rng: &mut Dice) -> FaultProfile {
+        FaultProfile {
+            founders: *rng.pick(&[1, 2, 3, 3, 3, 4, 5]),
+            pre_vote: rng.chance(700),
+            check_quorum: rng.chance(700),
+            drop_per_mille: *rng.pick(&[0, 0, 20, 200]),
+            duplicate_per_mille: *rng.pick(&[0, 20, 200]),
+            reorder: rng.chance(500),
+            gather_per_mille: *rng.pick(&[0, 100, 500]),
+            crashes: rng.chance(500),
+            conf_changes: rng.chance(500),
+            checkpoints: rng.chance(500),
+            transfers: rng.chance(300),
+            cuts: rng.chance(500),
+            reads: rng.chance(500),
+            sync_per_mille: *rng.pick(&[60, 200, 300]),
+            apply_per_mille: *rng.pick(&[30, 100]),
+            tick_per_mille: *rng.pick(&[50, 150, 300]),
+            cut_loses_per_mille: *rng.pick(&[500, 500, 50, 0]),
+            length: *rng.pick(&[1, 1, 1, 1, 6]),
+            loses_a_minority: rng.chance(300),
+            hands_over: rng.chance(500),
+        }
+    }
+}

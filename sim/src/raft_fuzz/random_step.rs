@@ -1,0 +1,235 @@
+//! One step of the part of a history that has faults.
+
+use detcd_raft::message::{ConfChange, NodeId};
+
+use crate::raft_fuzz::member::encode;
+use crate::raft_fuzz::network::Drawn;
+use crate::raft_fuzz::{Group, Stats};
+
+impl Group {
+    fn any_member(&mut self) -> NodeId {
+        1 + self.rng.below(self.members.len() as u64)
+    }
+
+    /// A leader if there is one, and sometimes any member.
+    fn leader_or_any(&mut self) -> NodeId {
+        let leaders: Vec<NodeId> = self
+            .members
+            .values()
+            .filter_map(|member| member.core.as_ref())
+            .filter(|core| core.is_leader())
+            .map(|core| core.id())
+            .collect();
+        if leaders.is_empty() || self.rng.chance(200) {
+            self.any_member()
+        } else {
+            *self.rng.pick(&leaders)
+        }
+    }
+
+    /// Lets one thing happen.
+    pub(super) fn random_step(&mut self) -> Result<(), String> {
+        let mut draw = self.rng.below(1000);
+        let mut falls = |share: u64| {
+            let hit = draw < share;
+            draw = draw.saturating_sub(share);
+            hit
+        };
+        let profile = &self.profile;
+        if falls(profile.tick_per_mille) {
+            let id = self.any_member();
+            if self.stale_leader == Some(id) && self.rng.chance(900) {
+                return Ok(());
+            }
+            if let Some(core) = self.core(id) {
+                core.tick();
+            }
+            return self.after(id);
+        }
+        if falls(profile.sync_per_mille) {
+            return self.touch_disk();
+        }
+        if falls(profile.apply_per_mille) {
+            let id = self.any_member();
+            let count = 1 + self.rng.index(4);
+            return self.apply(id, count);
+        }
+        if falls(60) {
+            let id = self.leader_or_any();
+            return self.propose(id);
+        }
+        if falls(40) && profile.reads {
+            let id = self.leader_or_any();
+            return self.read(id);
+        }
+        if falls(40) {
+            return self.rarely();
+        }
+        match self.network.draw(&mut self.rng) {
+            Drawn::Nothing => Ok(()),
+            Drawn::Lost(message) => {
+                self.lost(message);
+                Ok(())
+            }
+            Drawn::Arrives(message) => self.deliver(message),
+        }
+    }
+
+    fn touch_disk(&mut self) -> Result<(), String> {
+        let id = self.any_member();
+        if self.rng.chance(500) {
+            let count = 1 + self.rng.index(3);
+            let member = self.members.get_mut(&id).expect("a member of the group");
+            member.disk.sync(count);
+        }
+        self.tell_synced(id)
+    }
+
+    /// Lets one of the rarer events happen, if this history has it.
+    fn rarely(&mut self) -> Result<(), String> {
+        match self.rng.below(9) {
+            0 if self.profile.crashes => {
+                let id = self.leader_or_any();
+                self.crash(id);
+                Ok(())
+            }
+            1 | 2 => {
+                let id = self.any_member();
+                self.start(id)
+            }
+            3 if self.profile.conf_changes => self.change_membership(),
+            4 if self.profile.checkpoints => {
+                let id = self.any_member();
+                let member = self.members.get_mut(&id).expect("a member of the group");
+                member.checkpoint(&mut self.rng);
+                self.after(id)
+            }
+            5 if self.profile.transfers => self.transfer(),
+            6 if self.profile.cuts => {
+                self.cut_or_heal();
+                Ok(())
+            }
+            7 if !self.reports.is_empty() => {
+                let position = self.rng.index(self.reports.len());
+                self.report(position)
+            }
+            8 => {
+                let id = self.any_member();
+                self.install(id)
+            }
+            _ => self.random_input(),
+        }
+    }
+
+    fn change_membership(&mut self) -> Result<(), String> {
+        let (id, node) = (self.leader_or_any(), self.any_member());
+        let change = match self.rng.below(5) {
+            0 => ConfChange::AddVoter(node),
+            1 => ConfChange::AddLearner(node),
+            2 => ConfChange::Promote(node),
+            _ => ConfChange::Remove(node),
+        };
+        if let Some(core) = self.core(id) {
+            core.propose_conf_change(encode(&change), change).ok();
+        }
+        self.after(id)
+    }
+
+    fn transfer(&mut self) -> Result<(), String> {
+        let (id, target) = (self.leader_or_any(), self.any_member());
+        if self.core(id).is_some_and(|core| core.transfer_leader(target).is_ok()) {
+            self.stats.transfers += 1;
+        }
+        self.after(id)
+    }
+
+    /// Cuts links in one or both directions, or repairs all links.
+    fn cut_or_heal(&mut self) {
+        if self.rng.chance(400) {
+            self.network.heal();
+            self.stale_leader = None;
+            return;
+        }
+        let alone = self.leader_or_any();
+        if self.rng.chance(400) {
+            self.make_stale_leader(alone);
+            return;
+        }
+        let (inward, outward) = *self.rng.pick(&[(true, true), (true, false), (false, true)]);
+        let others: Vec<NodeId> = self.members.keys().copied().filter(|id| *id != alone).collect();
+        for other in others {
+            if self.rng.chance(700) {
+                if inward {
+                    self.network.cut(other, alone);
+                }
+                if outward {
+                    self.network.cut(alone, other);
+                }
+            }
+        }
+    }
+
+    /// Cuts a member off completely and slows its clock down. Messages that are on their way still
+    /// arrive.
+    pub(super) fn make_stale_leader(&mut self, alone: NodeId) {
+        self.network.heal();
+        self.stale_leader = Some(alone);
+        let others: Vec<NodeId> = self.members.keys().copied().filter(|id| *id != alone).collect();
+        for other in others {
+            self.network.cut(other, alone);
+            self.network.cut(alone, other);
+        }
+    }
+
+    /// Gives a core a small input that may come at any time.
+    fn random_input(&mut self) -> Result<(), String> {
+        let (id, peer) = (self.any_member(), self.any_member());
+        let kind = self.rng.below(10);
+        if let Some(core) = self.core(id) {
+            match kind {
+                0 | 1 => core.campaign(),
+                2 | 3 => core.suspect(peer),
+                _ => core.report_unreachable(peer),
+            }
+        }
+        self.after(id)
+    }
+}
+
+impl Stats {
+    pub fn add(&mut self, other: &Stats) {
+        self.steps += other.steps;
+        self.messages += other.messages;
+        self.leaders += other.leaders;
+        self.committed += other.committed;
+        self.crashes += other.crashes;
+        self.truncations += other.truncations;
+        self.conf_changes += other.conf_changes;
+        self.installs += other.installs;
+        self.transfers += other.transfers;
+        self.reads_served += other.reads_served;
+        self.reads_refused += other.reads_refused;
+        self.scenarios += other.scenarios;
+        self.gone_leaders += other.gone_leaders;
+        self.heal_ticks += other.heal_ticks;
+    }
+
+    /// Whether a sweep reached every kind of event that it should reach.
+    pub fn reaches_everything(&self) -> bool {
+        [
+            self.leaders,
+            self.committed,
+            self.crashes,
+            self.truncations,
+            self.conf_changes,
+            self.installs,
+            self.transfers,
+            self.reads_served,
+            self.reads_refused,
+            self.scenarios,
+            self.gone_leaders,
+        ]
+        .iter()
+        .all(|count| *count > 0)
+    }
+}

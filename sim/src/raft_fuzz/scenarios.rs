@@ -1,0 +1,72 @@
+//! The kinds of scenarios of a history, and the present scenario. `scenario_steps` carries them
+//! out.
+
+use detcd_raft::message::{Message, NodeId, Term};
+
+use crate::raft_fuzz::dice::Dice;
+use crate::raft_fuzz::fault_profile::FaultProfile;
+
+/// A kind of scenario.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// A deposed leader gets the responses to its last heartbeats when another member leads
+    /// already. They must not confirm a read that began later.
+    LateAnswers,
+    /// A leader and a minority have entries that the others lack. The leader is deposed, all
+    /// members take the entries of the next leader, and then the first one leads again.
+    /// Acknowledgements from its first time must not count.
+    LateAcks,
+    /// An entry of an earlier term reaches a majority, but the leader's own first entry does not.
+    /// Then it is not committed yet, because a member without it can still be elected (figure 8 of
+    /// the Raft paper).
+    EarlierTerm,
+    /// A leader that receives no messages must step down.
+    InboundCut,
+    /// A member that is alone must not raise its term, because it would depose a leader with it
+    /// later. It must also stop following a leader that it does not hear.
+    Alone,
+    /// A member stops applying until another member's state replaces its own. Its log continues
+    /// meanwhile.
+    Rebuild,
+    /// A leader that was alone adds a member. It must go on leading while the new member has not
+    /// had the time to answer.
+    NewMember,
+}
+
+/// A scenario for late responses, which takes many steps.
+pub struct HeldResponses {
+    pub leader: NodeId,
+    pub term: Term,
+    /// The messages that are held back.
+    pub held: Vec<Message>,
+    pub steps: u32,
+}
+
+/// The scenarios of one history.
+pub struct Scenarios {
+    pub rng: Dice,
+    pub kinds: Vec<Kind>,
+    pub pending: Option<HeldResponses>,
+}
+
+impl Scenarios {
+    /// Draws the kinds of scenarios. Each kind is on or off for the whole history.
+    pub fn draw(seed: u64, profile: &mut FaultProfile) -> Scenarios {
+        let mut rng = Dice::labelled(seed, "traps");
+        let kinds = [
+            Kind::LateAnswers,
+            Kind::LateAcks,
+            Kind::EarlierTerm,
+            Kind::InboundCut,
+            Kind::Alone,
+            Kind::Rebuild,
+            Kind::NewMember,
+        ];
+        let kinds: Vec<Kind> = kinds.into_iter().filter(|_| rng.chance(250)).collect();
+        if kinds.contains(&Kind::LateAcks) || kinds.contains(&Kind::EarlierTerm) {
+            // A minority of two needs five.
+            profile.founders = 5;
+        }
+        Scenarios { rng, kinds, pending: None }
+    }
+}

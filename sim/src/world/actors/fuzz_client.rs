@@ -1,0 +1,167 @@
+//! Clients that send fuzzed requests (see `fuzzed`), give them up at any moment and send them
+//! again.
+//!
+//! Nobody can predict the effect on the data, so no model checks a run with such clients. The
+//! members must stay up, agree, answer the other clients and come to rest.
+
+use crate::fuzzed::{FuzzedRequest, Fuzzer, Known};
+use crate::random::SimRng;
+use crate::timer;
+use crate::world::harness::addresses::client_address;
+use crate::world::harness::cluster::Cluster;
+use detcd_proto::etcdserverpb::SnapshotRequest;
+use detcd_proto::etcdserverpb::cluster_server::Cluster as _;
+use detcd_proto::etcdserverpb::kv_server::Kv as _;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::lease_server::Lease as _;
+use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use detcd_proto::etcdserverpb::maintenance_server::Maintenance as _;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::v3electionpb::LeaderRequest;
+use detcd_proto::v3electionpb::election_client::ElectionClient;
+use detcd_proto::v3electionpb::election_server::Election as _;
+use detcd_proto::v3lockpb::lock_server::Lock as _;
+use detcd_server::api::cluster::ClusterService;
+use detcd_server::api::election::ElectionService;
+use detcd_server::api::interceptor::Interceptor;
+use detcd_server::api::kv::KvService;
+use detcd_server::api::lease::LeaseService;
+use detcd_server::api::lock::LockService;
+use detcd_server::api::maintenance::MaintenanceService;
+use futures::stream::{self, StreamExt};
+use prost::Message;
+use prost_reflect::DynamicMessage;
+use std::sync::atomic::AtomicI64;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::transport::Endpoint;
+use tonic::{Request, Response, Status, Streaming};
+
+/// Runs one client until `until`.
+pub async fn run(cluster: Cluster, number: u64, until: Instant) {
+    let plan = cluster.plan();
+    let mut rng = SimRng::new(plan.seed, &format!("wild/{number}"));
+    let fuzzer = Fuzzer::new(rng.next());
+    let limit = Duration::from_millis(plan.workload.timeout_ms);
+    for request in 0.. {
+        tokio::time::sleep(Duration::from_millis(rng.log_between(1, 100))).await;
+        if Instant::now() > until {
+            return;
+        }
+        let fuzzed = fuzzer.draw(request, &known(&cluster));
+        for give_up in &fuzzed.timeouts {
+            let member = *rng.pick(&cluster.current());
+            let call = send(&cluster, member, &fuzzed);
+            let result = timer::timeout(give_up.unwrap_or(limit), call).await;
+            let text = match &result {
+                Ok(Ok(())) => "done",
+                Ok(Err(status)) => status.message(),
+                Err(_) => "given up",
+            };
+            let name = fuzzed.method.name();
+            cluster.event_log().line(format_args!("wild {number} -> m{member} {name}: {text}"));
+            if matches!(result, Ok(Ok(()))) {
+                cluster.event_log().reach("fuzzed request taken");
+            }
+        }
+    }
+}
+
+/// The members and the revision that the requests name, so that they are not refused at once.
+fn known(cluster: &Cluster) -> Known {
+    let event_log = cluster.event_log().lock();
+    let id = |member: usize| event_log.id_of(member);
+    let leader = event_log.leaders.iter().flatten().last().copied().and_then(id);
+    Known {
+        members: event_log.current().into_iter().filter_map(id).collect(),
+        leader: leader.unwrap_or_default(),
+        revision: AtomicI64::new(event_log.acknowledged_revision),
+        lasting: false,
+    }
+}
+
+/// Makes a call inside the member, directly to its services. So the call ends with its caller. (The
+/// simulated transport would run it to its end.)
+macro_rules! call {
+    ($service:ident.$method:ident, $cluster:ident, $member:ident, $fuzzed:ident) => {{
+        let Some(request) = typed(&$fuzzed.messages[0]) else { return Ok(()) };
+        let work = |handle| async move {
+            let service = $service::new(Interceptor::new(handle));
+            service.$method(Request::new(request)).await.map(drop)
+        };
+        let response = match $cluster.within($member, work) {
+            Some(response) => response.await,
+            None => None,
+        };
+        response.unwrap_or_else(|| Err(Status::unavailable("the process ended")))
+    }};
+}
+
+/// Sends a request once, and reads the whole response.
+async fn send(cluster: &Cluster, member: usize, fuzzed: &FuzzedRequest) -> Result<(), Status> {
+    let uri = format!("http://{}", client_address(member));
+    let channel = Endpoint::from_shared(uri).expect("an address is a valid URI").connect_lazy();
+    match fuzzed.method.name() {
+        "Range" => call!(KvService.range, cluster, member, fuzzed),
+        "Put" => call!(KvService.put, cluster, member, fuzzed),
+        "DeleteRange" => call!(KvService.delete_range, cluster, member, fuzzed),
+        "Txn" => call!(KvService.txn, cluster, member, fuzzed),
+        "Compact" => call!(KvService.compact, cluster, member, fuzzed),
+        "LeaseGrant" => call!(LeaseService.lease_grant, cluster, member, fuzzed),
+        "LeaseRevoke" => call!(LeaseService.lease_revoke, cluster, member, fuzzed),
+        "LeaseTimeToLive" => call!(LeaseService.lease_time_to_live, cluster, member, fuzzed),
+        "LeaseLeases" => call!(LeaseService.lease_leases, cluster, member, fuzzed),
+        "Lock" => call!(LockService.lock, cluster, member, fuzzed),
+        "Unlock" => call!(LockService.unlock, cluster, member, fuzzed),
+        "Campaign" => call!(ElectionService.campaign, cluster, member, fuzzed),
+        "Proclaim" => call!(ElectionService.proclaim, cluster, member, fuzzed),
+        "Leader" => call!(ElectionService.leader, cluster, member, fuzzed),
+        "Resign" => call!(ElectionService.resign, cluster, member, fuzzed),
+        "MemberRemove" => call!(ClusterService.member_remove, cluster, member, fuzzed),
+        "MemberUpdate" => call!(ClusterService.member_update, cluster, member, fuzzed),
+        "MemberPromote" => call!(ClusterService.member_promote, cluster, member, fuzzed),
+        "MemberList" => call!(ClusterService.member_list, cluster, member, fuzzed),
+        "Alarm" => call!(MaintenanceService.alarm, cluster, member, fuzzed),
+        "Status" => call!(MaintenanceService.status, cluster, member, fuzzed),
+        "Defragment" => call!(MaintenanceService.defragment, cluster, member, fuzzed),
+        "Hash" => call!(MaintenanceService.hash, cluster, member, fuzzed),
+        "HashKV" => call!(MaintenanceService.hash_kv, cluster, member, fuzzed),
+        "MoveLeader" => call!(MaintenanceService.move_leader, cluster, member, fuzzed),
+        "Downgrade" => call!(MaintenanceService.downgrade, cluster, member, fuzzed),
+        "Watch" => drain(WatchClient::new(channel).watch(outgoing(fuzzed)).await?).await,
+        "LeaseKeepAlive" => {
+            drain(LeaseClient::new(channel).lease_keep_alive(outgoing(fuzzed)).await?).await
+        }
+        "Observe" => {
+            let Some(request) = typed::<LeaderRequest>(&fuzzed.messages[0]) else { return Ok(()) };
+            drain(ElectionClient::new(channel).observe(request).await?).await
+        }
+        "Snapshot" => {
+            drain(MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await?).await
+        }
+        // Not sent: additions of members that would never start, calls about users, and calls whose
+        // name another service has too.
+        _ => Ok(()),
+    }
+}
+
+/// Converts the message to its own type. Returns nothing if it is nested too deep to be decoded.
+fn typed<T: Message + Default>(message: &DynamicMessage) -> Option<T> {
+    message.transcode_to().ok()
+}
+
+/// The messages that a client sends over a stream. It may leave the stream open.
+fn outgoing<T>(fuzzed: &FuzzedRequest) -> impl futures::Stream<Item = T> + Send + 'static
+where
+    T: Message + Default + 'static,
+{
+    let messages: Vec<T> = fuzzed.messages.iter().filter_map(typed).collect();
+    let end = stream::pending().take(usize::from(fuzzed.open));
+    stream::iter(messages).chain(end)
+}
+
+async fn drain<T>(response: Response<Streaming<T>>) -> Result<(), Status> {
+    let mut incoming = response.into_inner();
+    while incoming.message().await?.is_some() {}
+    Ok(())
+}

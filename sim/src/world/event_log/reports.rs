@@ -1,0 +1,483 @@
+//! Turns the events that members report about themselves into lines of the trace, coverage points,
+//! and facts for the checkers.
+
+use super::transfer;
+use super::{Election, EventLog, MemberView, SharedEventLog, slots};
+use crate::checker::leadership::Elected;
+use crate::checker::raft::{Configuration, Fact, MemberSet};
+use crate::checker::{alarms, upgrade};
+use crate::directories::wal_dir;
+use crate::disk::SimDisk;
+use crate::history::leases::{LeaseEnd, LeaseGrant};
+use crate::history::{Operation, Outcome};
+use crate::model::Request;
+use crate::time::Nanos;
+use detcd_env::recorder::{Event, Integrity, Recorder, RoleName, Transfer};
+use detcd_storage::replay::replay;
+use detcd_timeline::record::What;
+use std::sync::Arc;
+
+/// The client number for operations that members do by themselves.
+const SERVERS: u64 = u64::MAX;
+
+struct MemberRecorder {
+    event_log: SharedEventLog,
+    member: usize,
+    disk: SimDisk,
+}
+
+impl Recorder for MemberRecorder {
+    fn record(&self, event: &Event) {
+        if let Event::Checkpointed { index, .. } = event {
+            self.keep_released(*index);
+        }
+        self.event_log.record(self.member, event);
+    }
+}
+
+impl MemberRecorder {
+    /// Keeps the entries up to a checkpoint that the member has just taken, because they are about
+    /// to be released. `durable_images::hints` needs them.
+    fn keep_released(&self, checkpoint: u64) {
+        let kept = self.event_log.lock().released.last_key_value().map_or(0, |(index, _)| *index);
+        if checkpoint <= kept {
+            return;
+        }
+        let image = self.disk.durable_image();
+        let Ok(log) = replay(&image, &wal_dir(&image), kept) else { return };
+        let entries = log.entries.into_iter().filter(|entry| entry.index <= checkpoint);
+        self.event_log.lock().released.extend(entries.map(|entry| (entry.index, entry)));
+    }
+}
+
+impl SharedEventLog {
+    /// The recorder that receives the events of one member.
+    pub fn recorder(&self, member: usize, disk: SimDisk) -> Arc<dyn Recorder> {
+        Arc::new(MemberRecorder { event_log: self.clone(), member, disk })
+    }
+
+    fn record(&self, member: usize, event: &Event) {
+        let at = self.now();
+        if !matches!(event, Event::Proposed { .. } | Event::RoundTrip { .. }) {
+            self.keep(Some(member), || What::Reported(event.clone()));
+        }
+        match event {
+            Event::Recovered { .. } => self.recovered(member, event),
+            Event::RoleChanged { role, term, leader } => {
+                self.role_changed(member, *role, *term, *leader);
+            }
+            Event::HardState { term, vote, commit } => {
+                let vote_for = self.lock().ids.get(vote).copied();
+                self.line(format_args!(
+                    "m{member} durable term {term}, vote {}, commit {commit}",
+                    Name(vote_for)
+                ));
+                let (term, vote, commit) = (*term, *vote, *commit);
+                self.fact_at(at, member, Fact::HardState { term, vote, commit });
+            }
+            Event::Persisted { last_index, entries, took } => {
+                self.line(format_args!(
+                    "m{member} durable log to {last_index}, {entries} entries in {} us",
+                    took.as_micros()
+                ));
+                let mut event_log = self.lock();
+                let replaced = *last_index < event_log.members[member].persisted + *entries as u64;
+                event_log.members[member].persisted = *last_index;
+                drop(event_log);
+                if replaced {
+                    self.reach("log truncated");
+                    self.truncations.update(|truncation| *truncation = (truncation.0 + 1, member));
+                }
+                self.fact_at(at, member, Fact::Persisted { last_index: *last_index });
+            }
+            Event::Committed { index, term, checksum } => {
+                let (index, term, checksum) = (*index, *term, *checksum);
+                self.fact_at(at, member, Fact::Committed { index, term, checksum });
+            }
+            Event::NeedsFeatureVersion { index, feature_version } => {
+                let needs = (*index, *feature_version);
+                let checked = upgrade::check(at, needs, self.lock().feature_versions());
+                checked.unwrap_or_else(|violation| self.violated(violation));
+            }
+            Event::Applied { index, term, revision, state_hash } => {
+                let mut event_log = self.lock();
+                event_log.members[member].applied = *index;
+                event_log.trace.line(
+                    at,
+                    format_args!(
+                        "m{member} applied {index} of term {term}: revision {revision}, state \
+                         {state_hash:016x}"
+                    ),
+                );
+                drop(event_log);
+                let (index, term) = (*index, *term);
+                let (revision, state_hash) = (*revision, *state_hash);
+                self.fact_at(at, member, Fact::Applied { index, term, revision, state_hash });
+            }
+            Event::MembersChanged { index, members, removed } => {
+                self.members_changed(member, *index, members, removed);
+            }
+            Event::ChangeProposed { index, term, commit, applied } => {
+                self.line(format_args!("m{member} proposes a change of the members at {index}"));
+                let (index, term, commit, applied) = (*index, *term, *commit, *applied);
+                self.fact(member, Fact::ChangeProposed { index, term, commit, applied });
+            }
+            Event::LeaseGranted { .. } | Event::LeaseEnded { .. } => {
+                self.record_lease(at, member, event);
+            }
+            Event::Integrity { integrity, index } => self.integrity(member, *integrity, *index),
+            Event::Checkpointed { .. }
+            | Event::Rewritten { .. }
+            | Event::Transfer(_)
+            | Event::Installed { .. } => self.data_files_changed(member, event),
+            Event::FellBack
+            | Event::Corrupt { .. }
+            | Event::ScrubFound
+            | Event::ValuesRepaired { .. }
+            | Event::FileRepaired { .. } => self.corruption(member, event),
+            Event::SyncStalled { outstanding } => {
+                self.line(format_args!("m{member} sync outstanding for {outstanding:?}"));
+                self.reach("slow sync reported");
+            }
+            // These events are only for the timeline of a real cluster.
+            Event::Proposed { .. }
+            | Event::RoundTrip { .. }
+            | Event::PeerLost { .. }
+            | Event::PeerBack { .. } => {}
+            Event::Alarm { .. } | Event::OwnAlarm { .. } => self.alarm(member, event),
+            Event::PeerGone { peer } => self.lock().found_gone(at, member, *peer),
+            Event::AutoCompaction { revision } => self.auto_compaction(member, *revision),
+            Event::DiskFull { full } => self.disk_full(member, *full),
+            Event::Stopped { reason } => self.line(format_args!("m{member} stops: {reason}")),
+        }
+    }
+
+    fn role_changed(&self, member: usize, role: RoleName, term: u64, leader: u64) {
+        let at = self.now();
+        let mut event_log = self.lock();
+        let leader = event_log.ids.get(&leader).copied();
+        event_log.trace.line(
+            at,
+            format_args!("m{member} is {role:?} in term {term}, leader {}", Name(leader)),
+        );
+        let leads = role == RoleName::Leader;
+        let elected = leads && !event_log.members[member].leads;
+        let view = &mut event_log.members[member];
+        (view.leads, view.term, view.leader) = (leads, term, leader);
+        if !elected {
+            return;
+        }
+        view.elected_at = at;
+        event_log.elected.push(Elected { at, member, term });
+        let stale = |(i, m): (usize, &MemberView)| i != member && m.leads && m.term < term;
+        if event_log.members.iter().enumerate().any(stale) {
+            event_log.coverage.reach("two leaders at once");
+        }
+        if event_log.leaders[1] != Some(member) {
+            if event_log.leaders[1].is_some() {
+                event_log.coverage.reach("leader changed");
+            }
+            event_log.leaders = [event_log.leaders[1], Some(member)];
+        }
+        let id = event_log.id_of(member).unwrap_or_default();
+        drop(event_log);
+        self.elections.update(|e| *e = Election { number: e.number + 1, member });
+        self.fact(member, Fact::Leads { term, id });
+    }
+
+    fn recovered(&self, member: usize, event: &Event) {
+        let Event::Recovered { term, vote, last_index, commit, applied, .. } = *event else {
+            unreachable!("{event:?} is no recovery")
+        };
+        let Event::Recovered { revision, state_hash, is_lost, .. } = *event else {
+            unreachable!("it was matched above")
+        };
+        self.line(format_args!(
+            "m{member} recovered term {term}, log to {last_index}, commit {commit}, \
+             applied {applied}: revision {revision}, state {state_hash:016x}"
+        ));
+        let founders = self.lock().founders as u64;
+        if last_index > founders {
+            self.reach("recovered with entries");
+        }
+        if last_index > commit {
+            self.reach("recovered uncommitted entries");
+        }
+        {
+            let mut event_log = self.lock();
+            let view = &mut event_log.members[member];
+            (view.persisted, view.applied) = (last_index, applied);
+            view.checkpoint = (applied, revision);
+        }
+        self.fact(member, Fact::Recovered { term, vote, last_index, commit });
+        if is_lost {
+            self.reach("came up without a state");
+            return;
+        }
+        if applied > 0 {
+            self.reach("recovered from a checkpoint");
+        }
+        self.fact(member, Fact::Loaded { index: applied, revision, state_hash });
+    }
+
+    /// From now on reads may be refused because of this compaction, whatever its result is.
+    fn auto_compaction(&self, member: usize, revision: i64) {
+        self.reach("automatic compaction");
+        let at = self.now();
+        self.operation(Operation {
+            client: SERVERS,
+            member,
+            request: Request::Compact { revision, physical: false },
+            called: at,
+            returned: at,
+            outcome: Outcome::Unknown("asked for by the member itself".into()),
+        });
+    }
+
+    fn integrity(&self, member: usize, integrity: Integrity, index: u64) {
+        let at = self.now();
+        self.line(format_args!("m{member} holds its state to be {integrity:?} after {index}"));
+        let mut event_log = self.lock();
+        // With kubeadm's settings, a sound state is compared at every start too.
+        let was_quarantined = event_log.members[member].was_quarantined;
+        match integrity {
+            Integrity::Trusted => {
+                event_log.corruption[member].distrusted = None;
+                if was_quarantined {
+                    event_log.coverage.reach("corruption healed");
+                }
+            }
+            Integrity::Unverified | Integrity::Quarantined => {
+                event_log.corruption[member].distrusted.get_or_insert(at);
+            }
+        }
+        if integrity == Integrity::Quarantined {
+            event_log.members[member].was_quarantined = true;
+            event_log.coverage.reach("corruption found");
+            if event_log.members[member].leads {
+                event_log.coverage.reach("corruption of a leader");
+            }
+        }
+    }
+
+    fn alarm(&self, member: usize, event: &Event) {
+        let at = self.now();
+        if let Event::OwnAlarm { raised } = event {
+            self.line(format_args!("m{member} own alarm: {raised}"));
+            self.reach(if *raised { "alarm raised" } else { "alarm taken back" });
+        }
+        let event_log = self.lock();
+        let checked = match event {
+            Event::OwnAlarm { raised: true } => {
+                alarms::check_nospace(at, member, event_log.has_quotas)
+            }
+            Event::Alarm { alarm: "CORRUPT", raised: true, .. } if !event_log.fuzzes_requests => {
+                let corrupt =
+                    event_log.corruption.iter().filter(|d| d.since.is_some() || d.until > 0);
+                alarms::check_corrupt(at, corrupt.count(), event_log.voters().len())
+            }
+            _ => Ok(()),
+        };
+        drop(event_log);
+        checked.unwrap_or_else(|violation| self.violated(violation));
+    }
+
+    fn disk_full(&self, member: usize, full: bool) {
+        self.line(format_args!("m{member} disk full: {full}"));
+        self.reach(if full { "disk full" } else { "space on a full disk again" });
+    }
+
+    fn members_changed(
+        &self,
+        member: usize,
+        index: u64,
+        members: &[(u64, bool, String)],
+        removed: &[u64],
+    ) {
+        let mut event_log = self.lock();
+        let mut new = Configuration::default();
+        let is_newest = index >= event_log.urls_at;
+        event_log.urls_at = index.max(event_log.urls_at);
+        for (id, votes, urls) in members {
+            let Some(seat) = slot_of(urls) else { continue };
+            event_log.ids.insert(*id, seat);
+            if is_newest {
+                event_log.urls.insert(seat, urls.split(',').map(str::to_string).collect());
+            }
+            let set = if *votes { &mut new.voters } else { &mut new.learners };
+            *set |= 1 << seat;
+        }
+        let gone = removed.iter().filter_map(|id| event_log.ids.get(id));
+        new.removed = gone.map(|seat| 1 << seat).sum::<MemberSet>();
+        let Configuration { voters, learners, removed } = new;
+        let at = self.now();
+        event_log.trace.line(
+            at,
+            format_args!("m{member} has voters {voters:b}, learners {learners:b} after {index}"),
+        );
+        event_log.note_members(member, new);
+        drop(event_log);
+        self.fact(member, Fact::Members { index, voters, learners, removed });
+    }
+
+    /// Handles the events about checkpoints.
+    fn data_files_changed(&self, member: usize, event: &Event) {
+        match event {
+            Event::Checkpointed { index, revision, state_hash, files, took } => {
+                self.line(format_args!(
+                    "m{member} checkpoint at {index}, revision {revision}, {files} runs, in {} us",
+                    took.as_micros()
+                ));
+                self.lock().members[member].checkpoint = (*index, *revision);
+                self.reach("checkpoint taken");
+                let (index, revision, state_hash) = (*index, *revision, *state_hash);
+                self.fact(member, Fact::Checkpointed { index, revision, state_hash });
+            }
+            Event::Rewritten { files, bytes, kept } => {
+                self.line(format_args!(
+                    "m{member} rewrote {files} runs: {kept} of {bytes} bytes kept"
+                ));
+                self.lock().members[member].rewrites += 1;
+                self.reach(if *files > 1 { "data files merged" } else { "data file rewritten" });
+            }
+            Event::Installed { index, term, revision, state_hash } => {
+                self.line(format_args!(
+                    "m{member} installed {index} of term {term}: revision {revision}, state \
+                     {state_hash:016x}"
+                ));
+                self.reach("snapshot installed");
+                {
+                    let view = &mut self.lock().members[member];
+                    (view.applied, view.checkpoint) = (*index, (*index, *revision));
+                    view.has_offer = false;
+                }
+                let (index, term) = (*index, *term);
+                let (revision, state_hash) = (*revision, *state_hash);
+                self.fact(member, Fact::Installed { index, term });
+                self.fact(member, Fact::Loaded { index, revision, state_hash });
+            }
+            Event::Transfer(step) => {
+                self.line(format_args!("m{member} state of another member: {step:?}"));
+                let at = self.now();
+                let checked = transfer::check(at, *step, member, &self.lock().members[member]);
+                checked.unwrap_or_else(|violation| self.violated(violation));
+                let event_log = &mut *self.lock();
+                transfer::note(*step, &mut event_log.members[member], &mut event_log.coverage);
+                if *step == Transfer::Begun {
+                    self.transfers.update(|transfers| *transfers += 1);
+                }
+            }
+            other => unreachable!("{other:?} is not about checkpoints"),
+        }
+    }
+
+    /// Handles the events about corrupt checkpoints.
+    fn corruption(&self, member: usize, event: &Event) {
+        let text = format!("{event:?}").replace("Corrupt", "Damaged").replace("File", "Run");
+        self.line(format_args!("m{member} {}", text.replace("file:", "run:")));
+        self.reach(match event {
+            Event::FellBack => "fell back",
+            Event::Corrupt { .. } => "data file corrupt",
+            Event::ScrubFound => "scrub found corruption",
+            Event::ValuesRepaired { .. } => "value repaired",
+            Event::FileRepaired { .. } => "data file repaired",
+            other => unreachable!("{other:?} is not about corruption"),
+        });
+    }
+
+    fn record_lease(&self, at: Nanos, member: usize, event: &Event) {
+        match *event {
+            Event::LeaseGranted { index, id, ttl, revision } => {
+                self.line(format_args!("m{member} grants lease {id:x} for {ttl} s"));
+                self.lock().granted(LeaseGrant { id, index, revision, ttl, at });
+            }
+            Event::LeaseEnded { index, term, id, keys, revision, expired } => {
+                let how = if expired { "expires" } else { "revokes" };
+                self.line(format_args!("m{member} {how} lease {id:x} with {keys} keys"));
+                let clocks = self.clocks();
+                let mut event_log = self.lock();
+                let leader =
+                    event_log.elected.iter().rev().find(|e| e.term == term).map(|e| e.member);
+                event_log.ended(LeaseEnd {
+                    id,
+                    index,
+                    revision,
+                    keys,
+                    expired,
+                    at,
+                    clocks,
+                    leader,
+                });
+            }
+            _ => unreachable!("the caller has matched the event"),
+        }
+    }
+}
+
+impl EventLog {
+    fn found_gone(&mut self, at: Nanos, member: usize, peer: u64) {
+        let peer = self.ids.get(&peer).copied();
+        if peer.is_some() && peer == self.members[member].leader {
+            self.members[member].found_gone = Some(at);
+            self.coverage.reach("leader found gone");
+        }
+    }
+
+    fn granted(&mut self, grant: LeaseGrant) {
+        if !self.leased.insert((grant.index, grant.id)) {
+            return;
+        }
+        if self.history.leases.grants.iter().any(|before| before.id == grant.id) {
+            self.coverage.reach("lease granted again");
+        }
+        self.history.leases.grants.push(grant);
+    }
+
+    fn ended(&mut self, end: LeaseEnd) {
+        if !self.leased.insert((end.index, end.id)) {
+            return;
+        }
+        self.coverage.reach(if end.expired { "lease expired" } else { "lease revoked" });
+        let granted = self.history.leases.grants.iter().rev().find(|grant| grant.id == end.id);
+        let elected = end.leader.map_or(0, |leader| self.members[leader].elected_at);
+        if end.expired && granted.is_some_and(|grant| grant.at < elected) {
+            self.coverage.reach("lease carried over to another leader");
+        }
+        self.history.leases.ends.push(end);
+    }
+
+    fn note_members(&mut self, member: usize, new: Configuration) {
+        let old = self.raft.configuration().unwrap_or_default();
+        if member >= self.founders && (new.voters | new.learners) & (1 << member) != 0 {
+            self.joined |= 1 << member;
+            self.coverage.reach("member joined");
+        }
+        if old.learners & new.voters != 0 {
+            self.coverage.reach("learner promoted");
+        }
+        let gone = new.removed & !old.removed & old.voters;
+        if gone != 0 && old.voters != 0 {
+            self.coverage.reach("member removed");
+            if slots(gone).iter().any(|seat| self.members[*seat].leads) {
+                self.coverage.reach("leader removed");
+            }
+        }
+    }
+}
+
+/// The number of the member with this address.
+fn slot_of(url: &str) -> Option<usize> {
+    let host = url.strip_prefix("http://10.0.0.")?.split(':').next()?;
+    host.parse::<usize>().ok()?.checked_sub(1)
+}
+
+struct Name(Option<usize>);
+
+impl std::fmt::Display for Name {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.0 {
+            Some(member) => write!(f, "m{member}"),
+            None => f.write_str("none"),
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! Checks the steps of a state transfer, and records coverage points for them.
+
+use super::MemberView;
+use crate::checker::{Guarantee, Violation};
+use crate::coverage::Coverage;
+use crate::time::Nanos;
+use detcd_env::recorder::Transfer;
+
+/// Handles one step of a transfer to a member.
+pub fn note(step: Transfer, view: &mut MemberView, coverage: &mut Coverage) {
+    view.has_offer |= step == Transfer::Offered;
+    match step {
+        Transfer::Offered if view.receives => coverage.reach("second snapshot during an install"),
+        Transfer::Offered | Transfer::Accepted => {}
+        Transfer::Begun => view.receives = true,
+        Transfer::Resumed => coverage.reach("install resumed after a break"),
+        Transfer::Ended => view.receives = false,
+    }
+}
+
+/// After an install, a member may only accept a new offer.
+pub fn check(at: Nanos, step: Transfer, member: usize, view: &MemberView) -> Result<(), Violation> {
+    if step != Transfer::Accepted || view.has_offer {
+        return Ok(());
+    }
+    let text = format!("member {member} fetches a state that was offered before its last install");
+    Err(Violation::new(Guarantee::NoNeedlessTransfer, Some(at), text))
+}

@@ -1,0 +1,314 @@
+//! Corrupts files on a member's disk: flips bits, and moves writes to the wrong place.
+//!
+//! A log is corrupt only where a later record follows, which proves that the corruption is not a
+//! torn end. A member that loses the end of its log without a trace has forgotten what it promised,
+//! and no majority protocol survives that by itself.
+
+use crate::checker::raft::Fact;
+use crate::directories::{DATA_DIR, wal_dir};
+use crate::disk::SimDisk;
+use crate::random::SimRng;
+use crate::timer;
+use crate::world::harness::cluster::Cluster;
+use detcd_env::disk::{Disk, SECTOR_BYTES};
+use detcd_state::mvcc::record::Location;
+use detcd_storage::data_file;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The last batch may be this long. Corruption of it can't be told from a torn write, so the end of
+/// a log is spared.
+const TAIL_BYTES: u64 = 24 << 10;
+/// The highest number of sectors in a misdirected write.
+const SECTORS_MAX: u64 = 8;
+/// The time between two checks for released segments. It is less than the time between two writes.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The size of the end of a data file, without which the data file can't be opened.
+const END_BYTES: u64 = 16;
+
+/// A file, and how it may be corrupted.
+#[derive(Clone)]
+struct Region {
+    path: PathBuf,
+    /// Only bytes before this offset may be corrupted.
+    limit: u64,
+    /// The file was never written from this offset on.
+    unused: u64,
+    len: u64,
+}
+
+/// The segments of the log that can be corrupted.
+fn segments(image: &SimDisk) -> Vec<Region> {
+    let dir = wal_dir(image);
+    let names = image.list(&dir).unwrap_or_default();
+    let paths: Vec<PathBuf> =
+        names.iter().filter(|n| n.ends_with(".wal")).map(|n| dir.join(n)).collect();
+    let mut places = Vec::new();
+    for (i, path) in paths.iter().enumerate() {
+        let Some(bytes) = image.durable_bytes(path) else { continue };
+        let used = bytes.iter().rposition(|b| *b != 0).map_or(0, |at| at as u64 + 1);
+        let last = i + 1 == paths.len();
+        let limit = if last { used.saturating_sub(TAIL_BYTES) } else { used };
+        // The last two segments are treated together, because the end of the log may be in the one
+        // before the last.
+        let before_last = i + 2 == paths.len();
+        let limit = if before_last { limit.saturating_sub(TAIL_BYTES) } else { limit };
+        if limit > 0 {
+            let len = bytes.len() as u64;
+            places.push(Region { path: path.clone(), limit, unused: used, len });
+        }
+    }
+    places
+}
+
+fn checkpoint_dir() -> PathBuf {
+    Path::new(DATA_DIR).join("member").join("runs")
+}
+
+/// The data files or the manifests, by the ending of their names.
+fn of_checkpoints(disk: &SimDisk, kind: &str) -> Vec<PathBuf> {
+    let dir = checkpoint_dir();
+    let names = disk.list(&dir).unwrap_or_default();
+    names.iter().filter(|name| name.ends_with(kind)).map(|name| dir.join(name)).collect()
+}
+
+impl Cluster {
+    /// Flips a bit in the log of a member that is down. Returns the place, or nothing if the log is
+    /// too short.
+    pub fn rot(&self, member: usize, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
+        let disk = self.disk(member);
+        let places = segments(&disk.durable_image());
+        if places.is_empty() {
+            return None;
+        }
+        let Region { path, limit, .. } = rng.pick(&places).clone();
+        let offset = rng.below(limit);
+        if !disk.rot(&path, offset, rng.below(8) as u8) {
+            return None;
+        }
+        self.state(member).log_corrupt = true;
+        Some((path, offset))
+    }
+
+    /// Flips a bit in every hint file of a member. None of its data is lost by that.
+    pub fn rot_hint_files(&self, member: usize, rng: &mut SimRng) {
+        let (disk, dir) = (self.disk(member), checkpoint_dir().join("outlines"));
+        for path in disk.durable_names(&dir) {
+            let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len() as u64);
+            disk.rot(&path, rng.below(bytes.max(1)), rng.below(8) as u8);
+        }
+    }
+
+    /// Flips a bit in a data file or a manifest of a member. Returns the place, or nothing if there
+    /// is none.
+    pub fn rot_checkpoint(&self, member: usize, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
+        let disk = self.disk(member);
+        let kind = if rng.chance(800) { ".run" } else { ".manifest" };
+        let paths = of_checkpoints(disk, kind);
+        let path = if paths.is_empty() { return None } else { rng.pick(&paths).clone() };
+        self.rot_anywhere(member, path, rng)
+    }
+
+    /// Flips a bit anywhere in this file of a member. Returns the place.
+    fn rot_anywhere(
+        &self,
+        member: usize,
+        path: PathBuf,
+        rng: &mut SimRng,
+    ) -> Option<(PathBuf, u64)> {
+        let bytes = self.disk(member).durable_bytes(&path)?.len() as u64;
+        let offset = rng.below(bytes.max(1));
+        self.rot_at(member, path, offset, rng)
+    }
+
+    fn rot_at(
+        &self,
+        member: usize,
+        path: PathBuf,
+        offset: u64,
+        rng: &mut SimRng,
+    ) -> Option<(PathBuf, u64)> {
+        if !self.disk(member).rot(&path, offset, rng.below(8) as u8) {
+            return None;
+        }
+        self.mark_checkpoints_corrupt(member);
+        Some((path, offset))
+    }
+
+    /// Flips a bit in a value in a data file of a member. Returns the place, if the data file
+    /// exists.
+    pub fn rot_value(
+        &self,
+        member: usize,
+        value: Location,
+        rng: &mut SimRng,
+    ) -> Option<(PathBuf, u64)> {
+        let path = checkpoint_dir().join(data_file::file_name(value.file));
+        let offset = value.offset + rng.below(u64::from(value.len).max(1));
+        self.rot_at(member, path, offset, rng)
+    }
+
+    /// Waits until a member receives a data file from another member, and flips a bit in it.
+    /// Returns the place, or nothing if no data file arrives in time.
+    pub async fn rot_received(
+        &self,
+        member: usize,
+        within: Duration,
+        rng: &mut SimRng,
+    ) -> Option<(PathBuf, u64)> {
+        let until = Instant::now() + within;
+        // The files that existed when the transfer was first seen.
+        let mut before: Option<Vec<PathBuf>> = None;
+        while Instant::now() < until {
+            if !self.event_log().lock().members[member].receives {
+                before = None;
+                let left = until - Instant::now();
+                timer::timeout(left, pin!(self.event_log().next_transfer())).await.ok()?;
+                continue;
+            }
+            let mut files = self.durable_data_files(member);
+            let known = before.get_or_insert_with(|| files.clone());
+            files.retain(|path| !known.contains(path));
+            if let Some(path) = files.pop() {
+                return self.rot_anywhere(member, path, rng);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        None
+    }
+
+    /// Waits until a leader is asked for its state, and flips a bit at the end of one of its data
+    /// files, so that the data file can't be opened. Returns the place, or nothing if no member
+    /// asks in time.
+    pub async fn rot_asked_for(
+        &self,
+        member: usize,
+        within: Duration,
+        rng: &mut SimRng,
+    ) -> Option<(PathBuf, u64)> {
+        let until = Instant::now() + within;
+        while Instant::now() < until {
+            let left = until - Instant::now();
+            timer::timeout(left, pin!(self.event_log().next_transfer())).await.ok()?;
+            let files = self.durable_data_files(member);
+            if self.event_log().lock().members[member].leads && !files.is_empty() {
+                let path = rng.pick(&files).clone();
+                let bytes = self.disk(member).durable_bytes(&path)?.len() as u64;
+                let offset = bytes.checked_sub(1 + rng.below(END_BYTES))?;
+                return self.rot_at(member, path, offset, rng);
+            }
+        }
+        None
+    }
+
+    /// The data files of a member whose names are durable. Such data files are complete.
+    fn durable_data_files(&self, member: usize) -> Vec<PathBuf> {
+        let mut files = self.disk(member).durable_names(&checkpoint_dir());
+        files.retain(|path| path.extension().is_some_and(|kind| kind == "run"));
+        files
+    }
+
+    /// Flips a bit in every manifest or in every data file of a member. Returns the places.
+    pub fn rot_checkpoints(&self, member: usize, rng: &mut SimRng) -> Vec<(PathBuf, u64)> {
+        let kind = if rng.chance(500) { ".run" } else { ".manifest" };
+        let disk = self.disk(member);
+        let mut places = Vec::new();
+        for path in of_checkpoints(disk, kind) {
+            let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len() as u64);
+            let offset = rng.below(bytes.max(1));
+            if disk.rot(&path, offset, rng.below(8) as u8) {
+                places.push((path, offset));
+            }
+        }
+        if !places.is_empty() {
+            self.mark_checkpoints_corrupt(member);
+        }
+        places
+    }
+
+    fn mark_checkpoints_corrupt(&self, member: usize) {
+        self.state(member).checkpoints_corrupt = true;
+        self.event_log().fact(member, Fact::CheckpointsCorrupted);
+    }
+
+    /// Waits until all of a member's log but its last segment was released, durably. Returns false
+    /// if that does not happen in time.
+    pub async fn log_released(&self, member: usize, within: Duration) -> bool {
+        let disk = self.disk(member);
+        let (until, mut before) = (Instant::now() + within, 0);
+        while Instant::now() < until {
+            let files = disk.durable_names(&wal_dir(disk));
+            let segments = files.iter().filter(|path| path.extension().is_some_and(|e| e == "wal"));
+            let segments = segments.count();
+            if segments == 1 && before > 1 {
+                return true;
+            }
+            before = segments;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        false
+    }
+
+    /// Moves sectors of the log or of a checkpoint of a member that is down to another place of the
+    /// same file, or to another file. Returns both places.
+    pub fn misdirect(
+        &self,
+        member: usize,
+        rng: &mut SimRng,
+    ) -> Option<((PathBuf, u64), (PathBuf, u64))> {
+        let disk = self.disk(member);
+        let logs = segments(&disk.durable_image());
+        let mut places = logs.clone();
+        for path in [".run", ".manifest"].iter().flat_map(|kind| of_checkpoints(disk, kind)) {
+            let len = disk.durable_bytes(&path)?.len() as u64;
+            places.push(Region { path, limit: len, unused: len, len });
+        }
+        if places.is_empty() {
+            return None;
+        }
+        // Chooses the kind of file first, because there may be many more segments than data files,
+        // or the reverse.
+        let of_log = rng.chance(500) && !logs.is_empty();
+        let from = rng.pick(if of_log { &logs } else { &places }).clone();
+        let to = if rng.chance(500) { from.clone() } else { rng.pick(&places).clone() };
+        let sectors = rng.between(1, SECTORS_MAX.min(from.limit / SECTOR_BYTES).max(1));
+        let start = |rng: &mut SimRng, place: &Region| {
+            let span = (place.limit / SECTOR_BYTES).saturating_sub(sectors);
+            rng.below(span + 1) * SECTOR_BYTES
+        };
+        let source = start(rng, &from);
+        // In space that was never written, the moved data may look like the next record.
+        let unused = to.unused.next_multiple_of(SECTOR_BYTES);
+        let into_unused = rng.chance(250) && unused < to.len;
+        let target = if into_unused { unused } else { start(rng, &to) };
+        let bytes = (sectors * SECTOR_BYTES).min(from.limit - source);
+        let span = if into_unused { to.len } else { to.limit };
+        let bytes = bytes.min(span.saturating_sub(target));
+        if bytes == 0 || (&from.path, source) == (&to.path, target) {
+            return None;
+        }
+        if !disk.misdirect((&from.path, source), (&to.path, target), bytes) {
+            return None;
+        }
+        let is_log = |place: &Region| logs.iter().any(|log| log.path == place.path);
+        for place in [&from, &to] {
+            match is_log(place) {
+                true => self.state(member).log_corrupt = true,
+                false => self.mark_checkpoints_corrupt(member),
+            }
+        }
+        Some(((from.path, source), (to.path, target)))
+    }
+
+    pub fn is_corrupt(&self, member: usize) -> bool {
+        let state = self.state(member);
+        state.log_corrupt || state.checkpoints_corrupt
+    }
+
+    /// Whether its log was corrupted. Then nobody can know what the member has promised.
+    pub fn is_log_corrupt(&self, member: usize) -> bool {
+        self.state(member).log_corrupt
+    }
+}

@@ -1,0 +1,80 @@
+//! After healing, the leader's machine is lost: nothing arrives from it, and no connection is
+//! refused either. The others must not wait for an election timeout, because they all miss it. A
+//! write that was on its way to that leader must reach the next one.
+
+use crate::checker::leadership::LeaderIsolation;
+use crate::fault::Direction;
+use crate::history::Outcome;
+use crate::model::{Put, Request};
+use crate::options::{Mode, Options};
+use crate::random::SimRng;
+use crate::world::actors::client::Caller;
+use crate::world::harness::cluster::Cluster;
+use crate::world::harness::waiting::wait_for_leader;
+use detcd_server::service::handle::Handle;
+use detcd_state::apply::operations::PROPOSALS_OF_ONE_TERM;
+use std::time::Duration;
+
+/// The time that is allowed for syncs and for other work of the members.
+const SLACK_MS: u64 = 60;
+
+/// Cuts off the leader in some runs. Returns how long it took until another member led.
+pub async fn check(cluster: &Cluster, core: &[usize]) -> Option<LeaderIsolation> {
+    let plan = cluster.plan();
+    let limit = limit_ms(&plan.options, core.len() as u64);
+    let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
+    let whole = core.len() > 2 && core.len() == plan.options.members && !plan.changes_members();
+    // Election timeouts are drawn between this time and twice as much. So a longer limit would
+    // hardly show that the others waited for one.
+    let shows = limit < plan.options.election_ms * 5 / 4;
+    if !heals_all || !whole || !shows || !SimRng::new(plan.seed, "silence").chance(500) {
+        return None;
+    }
+    wait_for_leader(cluster, core).await;
+    let event_log = cluster.event_log();
+    let leader = event_log.lock().members[core[0]].leader.filter(|leader| core.contains(leader))?;
+    let follower = core.iter().copied().find(|member| *member != leader)?;
+    let links = cluster.links_around(leader, Direction::Both);
+    cluster.cut(&links);
+    let at = event_log.now();
+    let client = plan.workload.clients + cluster.members() as u64 + 2;
+    let write = cluster.client_node(client).spawn(write(cluster.clone(), client, follower));
+    let is_replaced = || {
+        let event_log = event_log.lock();
+        let follows = |member: &usize| event_log.members[*member].leader;
+        core.iter().any(|member| *member != leader && follows(member).is_some_and(|l| l != leader))
+    };
+    while !is_replaced() && event_log.now() < at + plan.options.election_ms * 4_000_000 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let took = event_log.now() - at;
+    event_log.line(format_args!("m{leader} was cut off, and replaced after {took} ns"));
+    let has_response = write.await.expect("a writer does not panic");
+    cluster.join(&links);
+    wait_for_leader(cluster, core).await;
+    let timed_out = (!has_response).then_some(follower);
+    Some(LeaderIsolation { leader, at, took, limit: limit * 1_000_000, timed_out })
+}
+
+/// Whether a write is answered. Older leaders would also take a proposal that was sent in an
+/// earlier term, so with them it is never sent again.
+async fn write(cluster: Cluster, client: u64, member: usize) -> bool {
+    let feature_version = |server: &Handle| server.shared().state().members.feature_version();
+    if cluster.server(member).is_none_or(|server| feature_version(&server) < PROPOSALS_OF_ONE_TERM)
+    {
+        return true;
+    }
+    let timeout = Duration::from_millis(cluster.plan().options.election_ms * 5);
+    let mut caller = Caller::new(client, cluster.members(), timeout, cluster.event_log().clone());
+    let request = Request::Put(Put::of("silence", format!("silence-{member}")));
+    !matches!(caller.ask(member, request).await, Outcome::Unknown(_))
+}
+
+/// A follower waits for three fifths of an election timeout. The others wait for their turn, one
+/// and a half heartbeat intervals apart, and one turn may be lost because of a shorter log.
+fn limit_ms(options: &Options, members: u64) -> u64 {
+    let timeout = (options.election_ms * 3 / 5).max(3 * options.heartbeat_ms);
+    // The clocks may be a tenth slow.
+    let waits = (timeout + options.heartbeat_ms * (members - 1) * 3 / 2) * 10 / 9;
+    waits + 5 * options.latency_us.1 / 1000 + SLACK_MS
+}
