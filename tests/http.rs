@@ -1,5 +1,5 @@
-//! Tests of one server in this process with a real socket: the answers over plain HTTP, and gRPC on
-//! the same port.
+//! Tests of one server in this process with a real socket: the responses over plain HTTP, and gRPC
+//! on the same port.
 
 use detcd_config::url::Url;
 use detcd_env::Env;
@@ -183,7 +183,7 @@ async fn garbage_ends_its_own_connection_only() {
     server.stop();
 }
 
-/// Makes a call in JSON. Returns the HTTP status and the object in the answer.
+/// Makes a call in JSON. Returns the HTTP status and the object in the response.
 async fn post(address: &str, path: &str, body: &str) -> (u16, Value) {
     let (code, head, body) = ask_with(address, "POST", path, body).await;
     assert!(head.contains("content-type: application/json"), "{head}");
@@ -214,7 +214,7 @@ async fn calls_in_json_are_those_of_grpc() {
     let text = "etcdserver: key is not provided";
     assert_eq!((code, refused), (400, json!({ "code": 3, "error": text, "message": text })));
     assert_eq!(post("/v3/lease/revoke", r#"{"ID":7}"#).await.0, 404);
-    // etcd answers this call through an internal client, which loses the status code.
+    // etcd responds to this call through an internal client, which loses the status code.
     let (code, refused) = post("/v3/lock/lock", r#"{"name":"Zm9v","lease":7}"#).await;
     assert_eq!((code, &refused["code"]), (500, &json!(2)), "{refused}");
     assert_eq!(post("/v3/nonsense", "{}").await.0, 404);
@@ -248,7 +248,7 @@ async fn calls_in_json_are_those_of_grpc() {
 }
 
 #[tokio::test]
-async fn a_stranger_is_not_answered_over_http() {
+async fn a_foreign_host_is_not_served_over_http() {
     let origins = Url::parse_list("http://pages.example:8080").expect("a URL");
     let policy = HostPolicy::new(&origins, &["known.example".to_string()]);
     let Port { server, address, stop } = start_for(options(true, policy)).await;
@@ -286,7 +286,7 @@ async fn next_line(stream: &mut BufReader<TcpStream>) -> Value {
 }
 
 #[tokio::test]
-async fn a_call_that_streams_answers_a_line_a_message() {
+async fn a_call_that_streams_sends_a_line_a_message() {
     let Port { server, address, stop } = start().await;
     let mut stream = TcpStream::connect(&address).await.expect("it listens");
     let create = r#"{"create_request":{"key":"Zm9v","watch_id":"7"}}"#;
@@ -316,7 +316,7 @@ async fn a_call_that_streams_answers_a_line_a_message() {
     let refused = exchange(&address, odd).await;
     assert!(refused.starts_with("HTTP/1.1 400 "), "{refused}");
     assert_eq!(refused.matches("invalid client api version").count(), 1, "{refused}");
-    // Input that can't be parsed is refused before the answer begins.
+    // Input that can't be parsed is refused before the response begins.
     let (code, _, body) = ask_with(&address, "POST", "/v3/watch", "{]").await;
     assert_eq!((code, body.contains("\"code\":3")), (400, true), "{body}");
     drop(stop);
@@ -446,7 +446,7 @@ async fn a_page_in_http2_is_served_only_under_an_allowed_name() {
 }
 
 #[tokio::test]
-async fn a_connection_lives_as_long_as_it_answers_pings() {
+async fn a_connection_lives_as_long_as_it_responds_to_pings() {
     let (keepalive_interval, keepalive_timeout) = (LIMIT / 40, LIMIT / 10);
     let options =
         Options { keepalive_interval, keepalive_timeout, ..options(true, HostPolicy::default()) };

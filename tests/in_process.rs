@@ -167,7 +167,7 @@ async fn a_slow_read_of_the_disk_holds_up_nobody_else() {
     let read = read.expect("a slow disk is no broken one");
     assert!(read.kvs.len() == 11 && read.kvs.iter().all(|kv| kv.value == value));
     assert!(gap < READ / 4, "nothing else ran for {gap:?}");
-    // An entry that depends on a value on disk waits for it, and its answer contains the value.
+    // An entry that depends on a value on disk waits for it, and its response contains the value.
     let (swapped, gap) = longest_gap(leader.txn(&caller, swap("key30", &value))).await;
     let swapped = format!("{:?}", swapped.expect("a slow disk is no broken one"));
     assert!(swapped.contains("succeeded: true") && swapped.contains("prev_kv: Some"), "{swapped}");

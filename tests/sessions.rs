@@ -165,7 +165,7 @@ async fn a_renewed_lease_has_all_its_time_under_the_next_leader() {
 }
 
 #[tokio::test]
-async fn an_answer_names_the_revision_at_which_its_request_was_applied() {
+async fn a_response_names_the_revision_at_which_its_request_was_applied() {
     let world = World::new().await;
     let (handle, caller) = (world.handle(), Caller::anonymous());
     let lease = world.grant(60).await;
@@ -207,7 +207,7 @@ async fn a_jump_of_the_wall_clock_ends_nothing() {
 }
 
 #[tokio::test]
-async fn requests_for_leases_are_answered_as_etcd_answers_them() {
+async fn requests_for_leases_get_a_response_as_etcd_responds_to_them() {
     let world = World::new().await;
     let (handle, caller) = (world.handle(), Caller::anonymous());
     let grant = |ttl, id| handle.lease_grant(&caller, LeaseGrantRequest { ttl, id });
@@ -291,13 +291,13 @@ async fn locks_are_handed_on_in_order_and_given_up_by_who_goes_away() {
     let third = world.run(third).await.expect("answered").expect("its turn");
     assert!(third.queue_key.revision > first.queue_key.revision);
 
-    // A lease that asks again keeps its place in the queue.
+    // A lease that asks again keeps its key in the queue.
     let again = world.run(turn(2)).await.expect("answered").expect("it holds the lock");
     assert_eq!(again.queue_key, third.queue_key);
 }
 
 #[tokio::test]
-async fn a_call_that_is_sent_again_keeps_the_place_of_the_one_that_was_given_up() {
+async fn a_call_that_is_sent_again_keeps_the_key_of_the_one_that_was_given_up() {
     let world = World::new().await;
     let (handle, caller) = (world.handle(), Caller::anonymous());
     let prefix = queue_prefix(&Bytes::from("lock"));

@@ -52,7 +52,7 @@ const GROUPS: [(&str, &str); 25] = [
 /// How long a change of leader may take.
 const FAILOVER_MAX: Duration = Duration::from_secs(30);
 
-/// What was measured of one program.
+/// What was measured of one binary.
 #[derive(Default)]
 struct Measured {
     reports: BTreeMap<&'static str, Vec<Report>>,

@@ -66,7 +66,7 @@ const NAMES: [&str; 3] = ["leases of nodes", "writes of pods", "events at the wa
 /// A node or a pod. It gets its number, and the time at which its first write is due.
 type Task<F> = fn(Arc<Run>, u64, Instant) -> F;
 
-/// The figures of one program.
+/// The figures of one binary.
 struct Measured {
     reports: Vec<Report>,
     lost: u64,

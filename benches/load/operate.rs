@@ -32,10 +32,10 @@ const LOOP_TOTAL_BYTES: u64 = 10 << 30;
 const LOOP_CLIENTS: u64 = 50;
 const LOOP_COMPACTION: Duration = Duration::from_secs(10);
 
-/// The figures of one program, by their names.
+/// The figures of one binary, by their names.
 type Figures = BTreeMap<&'static str, f64>;
 
-/// Measures both programs and prints the table.
+/// Measures both binaries and prints the table.
 pub async fn run(options: &CompareOptions) -> Result<(), String> {
     let mut columns = Vec::new();
     for binary in [options.etcd.as_ref(), Some(&options.detcd)] {

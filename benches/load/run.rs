@@ -57,7 +57,7 @@ async fn failover(options: &Options) -> Result<(Sample, Duration), String> {
     Ok((sample, time))
 }
 
-/// Processor seconds so far.
+/// CPU seconds so far.
 struct Figures {
     server: f64,
     threads: BTreeMap<PathBuf, f64>,

@@ -90,7 +90,7 @@ impl Report {
         self.operations as f64 / self.elapsed.as_secs_f64()
     }
 
-    /// Processor seconds of all servers for 10,000 operations.
+    /// CPU seconds of all servers for 10,000 operations.
     pub fn server_cpu_per_10k(&self) -> f64 {
         self.server_cpu_seconds * 10_000.0 / self.operations as f64
     }

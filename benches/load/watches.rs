@@ -64,7 +64,7 @@ pub async fn put_laggard(options: &Options) -> Result<(Sample, Duration), Status
 }
 
 /// Puts beside others, one at each of these endpoints. The others have a thread of their own: the
-/// decoding of their answers must not count as time of the puts.
+/// decoding of their responses must not count as time of the puts.
 pub async fn puts_beside<F: Future<Output = Result<(), Status>>>(
     options: &Options,
     endpoints: Vec<String>,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-/// Bytes that an answer may have before the client must say it read some.
+/// Bytes that a response may have before the client must say it read some.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
@@ -79,7 +79,7 @@ pub async fn open(url: &str) -> Result<Channel, String> {
     endpoint.connect().await.map_err(|error| format!("{url}: {error}"))
 }
 
-/// A client of the KV service that takes answers of any size.
+/// A client of the KV service that takes responses of any size.
 pub fn kv(channel: &Channel) -> KvClient<Channel> {
     KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX)
 }

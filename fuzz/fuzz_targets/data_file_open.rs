@@ -1,5 +1,5 @@
-//! A run whose bytes are any, or that was written and then changed in one place: reading it gives
-//! an error, or the records that were written.
+//! A data file whose bytes are any, or that was written and then changed in one place: reading it
+//! gives an error, or the records that were written.
 #![no_main]
 
 use bytes::Bytes;
@@ -42,7 +42,7 @@ fn records(bytes: &[u8]) -> Vec<Record> {
     bytes.chunks_exact(3).take(RECORDS_MAX).map(|step| record(step)).collect()
 }
 
-/// What a run says, as far as it can be read.
+/// What a data file says, as far as it can be read.
 fn read(disk: &MemDisk) -> (Vec<Record>, bool) {
     let opened = block_on(DataFile::open(disk, Path::new(DIR), ID));
     let Ok(file) = opened else { return (Vec::new(), false) };

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::codegen::http::Response;
 
-/// Answers each request with its own headers and body.
+/// Responds to each request with its own headers and body.
 struct Echo;
 
 impl Calls for Echo {

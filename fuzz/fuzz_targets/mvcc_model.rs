@@ -9,12 +9,12 @@ use detcd_state::mvcc::txn::Transaction;
 use libfuzzer_sys::fuzz_target;
 use std::collections::BTreeMap;
 
-/// More steps say nothing more and cost memory: the twin keeps every revision whole.
+/// More steps say nothing more and cost memory: the reference model keeps every revision whole.
 const STEPS_MAX: usize = 200;
 
 type Snapshot = BTreeMap<Bytes, (Bytes, i64, i64)>;
 
-/// The twin: all keys with value, create revision and version, at every revision.
+/// The reference model: all keys with value, create revision and version, at every revision.
 struct Model {
     at: BTreeMap<i64, Snapshot>,
     revision: i64,

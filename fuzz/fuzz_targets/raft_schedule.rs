@@ -1,4 +1,4 @@
-//! A seed for the ring of consensus cores, and how long it runs: no invariant breaks.
+//! A seed for the Raft fuzzer's cores, and how long it runs: no invariant breaks.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Any bytes as a request of the log and of a client: decoding and checking give an answer.
+//! Any bytes as a request of the log and of a client: decoding and checking give a response.
 #![no_main]
 
 use bytes::Bytes;

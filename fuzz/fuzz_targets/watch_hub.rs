@@ -159,7 +159,7 @@ fuzz_target!(|bytes: &[u8]| {
     for _ in 0..STEPS_MAX * 4 {
         let more = world.hub.catch_up(&world.store, StepBudget::default());
         let read: usize = (0..world.readers.len()).map(|n| world.read(n, usize::MAX)).sum();
-        // Reading makes room for watchers that were parked.
+        // Reading makes space for watchers that were parked.
         if !more && read == 0 {
             break;
         }

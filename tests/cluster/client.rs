@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-/// Longer than any answer may take, so that only a call that hangs exceeds it.
+/// Longer than any response may take, so that only a call that hangs exceeds it.
 pub const CALL_MAX: Duration = Duration::from_secs(20);
 
 /// A channel that connects when it is first used, and again after a loss.
@@ -23,7 +23,7 @@ pub fn kv(url: &str) -> KvClient<Channel> {
     KvClient::new(channel(url)).max_decoding_message_size(usize::MAX)
 }
 
-/// Limits the time of a call. A call without an answer fails with an error of its own.
+/// Limits the time of a call. A call without a response fails with an error of its own.
 pub async fn bounded<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {
@@ -84,7 +84,7 @@ pub async fn wait_writable(url: &str, limit: Duration) -> bool {
     false
 }
 
-/// The status code and the body of a request in HTTP/1; `None` if no answer comes.
+/// The status code and the body of a request in HTTP/1; `None` if no response comes.
 pub async fn page(url: &str, method: &str, path: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(url.strip_prefix("http://")?).await.ok()?;
     let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: 0\r\n\r\n");

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const LIMIT: Duration = Duration::from_secs(40);
 const IDLE: usize = 600;
 
-/// The answer to an HTTP request. None if the server closes the connection first.
+/// The response to an HTTP request. None if the server closes the connection first.
 fn ask(host: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(host).ok()?;
     stream.set_read_timeout(Some(LIMIT)).ok()?;

@@ -86,8 +86,8 @@ async fn hash_kv(url: &str, revision: i64) -> Result<u32, Status> {
     Ok(bounded(client.hash_kv(pb::HashKvRequest { revision })).await?.hash)
 }
 
-/// Writes through the healthy members until the damaged one reports that its state is trusted
-/// again. All writes must succeed. Returns the answers of the damaged member until then.
+/// Writes through the healthy members until the corrupt one reports that its state is trusted
+/// again. All writes must succeed. Returns the responses of the corrupt member until then.
 async fn heal(cluster: &Cluster, sick: usize) -> Vec<Result<Bytes, Status>> {
     let urls = cluster.endpoints();
     let others: Vec<&String> = (0..3).filter(|m| *m != sick).map(|m| &urls[m]).collect();
@@ -127,13 +127,13 @@ async fn a_member_that_differs_from_the_others_is_found_and_rebuilt() {
     alter(&cluster.members[2].dir, "kept", "bent", false).await;
     cluster.spawn(2).expect("the member starts");
     let responses = heal(&cluster, 2).await;
-    // Once the damage is detected, the member returns no data until it is repaired.
+    // Once the corruption is detected, the member returns no data until it is repaired.
     let served = responses.iter().position(is_false).unwrap_or(0);
     if let Some(found) = responses.iter().skip(served).position(Result::is_err) {
         let found = served + found;
         assert!(!responses[found..].iter().any(is_false), "{responses:?}");
     }
-    // No client is told of damage: it would give up instead of asking another member.
+    // No client is told of corruption: it would give up instead of asking another member.
     let is_told = |response: &Result<Bytes, Status>| {
         response.as_ref().is_err_and(|status| status.code() == Code::DataLoss)
     };

@@ -1,6 +1,6 @@
-//! Tests of damaged files. If a run is damaged while its member is running, the member still
-//! returns correct values and replaces the run. If all checkpoints are damaged while a member is
-//! down, it gets its state from another member.
+//! Tests of corrupt files. If a data file is corrupt while its member is running, the member still
+//! returns correct values and replaces the data file. If all checkpoints are corrupt while a member
+//! is down, it gets its state from another member.
 
 use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, leader, put, put_request, wait_writable};
@@ -24,7 +24,7 @@ const KEYS: usize = 200;
 /// Bytes among the records of the first block, whatever these records are.
 const CORRUPT_BYTES: std::ops::Range<u64> = 100..110;
 
-/// The runs of a member, by path.
+/// The data files of a member, by path.
 fn data_files(data_dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(data_dir.join("member/runs")).expect("a member has runs");
     let paths = files.map(|file| file.expect("a readable directory").path());
@@ -51,7 +51,8 @@ fn corrupt_file(data_file: &Path) {
     }
 }
 
-/// Starts three members that keep no values in memory, writes, and damages a run of one member.
+/// Starts three members that keep no values in memory, writes, and corrupts a data file of one
+/// member.
 async fn corrupt_cluster(flag: &str) -> (Cluster, usize, usize) {
     let flags = ["--snapshot-count=50", "--resident-bytes=0", flag];
     let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
@@ -66,7 +67,8 @@ async fn corrupt_cluster(flag: &str) -> (Cluster, usize, usize) {
     let data_dir = &cluster.members[victim].dir;
     let begin = Instant::now();
     let mut before = Vec::new();
-    // When no new runs appear any more, the largest one has values that no other run has.
+    // When no new data files appear any more, the largest one has values that no other data file
+    // has.
     let size = |file: &PathBuf| fs::metadata(file).map_or(0, |found| found.len());
     let largest = loop {
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -87,7 +89,7 @@ fn signal(pid: u32, name: &str) {
     assert!(sent.success(), "{name} was not sent to {pid}");
 }
 
-/// Flips a bit in many bytes of a run, except at its beginning and end.
+/// Flips a bit in many bytes of a data file, except at its beginning and end.
 fn corrupt_blocks(data_file: &Path) {
     const STRIDE: u64 = 64;
     let file = OpenOptions::new().read(true).write(true).open(data_file).expect("the run is there");
@@ -129,20 +131,20 @@ async fn wait_for_repair(cluster: &Cluster, victim: usize) {
 }
 
 #[tokio::test]
-async fn a_damaged_value_is_not_served_and_comes_back_from_another_member() {
+async fn a_corrupt_value_is_not_served_and_comes_back_from_another_member() {
     let (mut cluster, led, victim) = corrupt_cluster("--scrub-bytes-per-second=0").await;
     let urls = cluster.endpoints();
     let expected = all(&urls[led]).await;
     assert_eq!(all(&urls[victim]).await, expected, "what is read is what was written");
     wait_for_repair(&cluster, victim).await;
-    // The new run is complete, so the member can start from it.
+    // The new data file is complete, so the member can start from it.
     cluster.kill(victim).expect("the member dies");
     cluster.spawn(victim).expect("the member starts again");
     cluster.wait_ready(victim, TIMEOUT).expect("the member serves again");
     assert_eq!(all(&urls[victim]).await, expected);
 }
 
-/// The largest run of a member.
+/// The largest data file of a member.
 fn largest(data_dir: &Path) -> PathBuf {
     let size = |file: &PathBuf| fs::metadata(file).map_or(0, |found| found.len());
     data_files(data_dir).into_iter().max_by_key(size).expect("a member has runs")
@@ -174,7 +176,7 @@ async fn a_stream_and_a_hash_wait_for_the_repair_as_well() {
 }
 
 #[tokio::test]
-async fn the_scrub_finds_damage_that_nobody_reads() {
+async fn the_scrub_finds_corruption_that_nobody_reads() {
     let (cluster, _, victim) = corrupt_cluster("--scrub-bytes-per-second=100000000").await;
     wait_for_repair(&cluster, victim).await;
 }
@@ -282,7 +284,7 @@ fn says(cluster: &Cluster, member: usize, text: &str) -> bool {
     cluster.log(member).expect("the member writes a log").contains(text)
 }
 
-/// Starts a member with damaged checkpoints, kills it while it fetches its state, and starts it
+/// Starts a member with corrupt checkpoints, kills it while it fetches its state, and starts it
 /// again. Then it must return the same data as the other members.
 async fn is_rebuilt(cluster: &mut Cluster, victim: usize) {
     const REBUILDING: &str = "rebuilding the state from another member";
@@ -300,7 +302,7 @@ async fn is_rebuilt(cluster: &mut Cluster, victim: usize) {
 }
 
 #[tokio::test]
-async fn a_member_whose_checkpoints_are_all_damaged_takes_the_state_of_another() {
+async fn a_member_whose_checkpoints_are_all_corrupt_takes_the_state_of_another() {
     let mut cluster = with_released_logs(3).await;
     let urls = cluster.endpoints();
     let led = leader(&urls, TIMEOUT).await.expect("a leader");
@@ -318,7 +320,7 @@ async fn a_member_whose_checkpoints_are_all_damaged_takes_the_state_of_another()
 }
 
 #[tokio::test]
-async fn a_lone_member_whose_checkpoints_are_all_damaged_says_so_and_ends() {
+async fn a_lone_member_whose_checkpoints_are_all_corrupt_says_so_and_ends() {
     let mut cluster = with_released_logs(1).await;
     cluster.kill(0).expect("the member dies");
     corrupt_all(&cluster.members[0].dir.clone(), "manifest");
@@ -331,7 +333,7 @@ async fn a_lone_member_whose_checkpoints_are_all_damaged_says_so_and_ends() {
     }
 }
 
-/// Kills the first two of three members and damages all their checkpoints.
+/// Kills the first two of three members and corrupts all their checkpoints.
 fn lose_two_states(cluster: &mut Cluster) {
     for index in [0, 1] {
         cluster.kill(index).expect("the member dies");

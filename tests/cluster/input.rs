@@ -112,7 +112,7 @@ fn a_directory_of_etcd_with_its_log_elsewhere_is_told_how_to_come_over() {
 }
 
 #[test]
-fn a_log_of_etcd_is_no_damaged_log() {
+fn a_log_of_etcd_is_no_corrupt_log() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
     let wal = cluster.members[0].dir.with_extension("wal");
     fs::create_dir_all(&wal).expect("a directory for the log");
@@ -169,7 +169,7 @@ async fn killed_member() -> Cluster {
 }
 
 #[tokio::test]
-async fn damage_before_the_end_of_the_log_stops_the_member() {
+async fn corruption_before_the_end_of_the_log_stops_the_member() {
     let mut cluster = killed_member().await;
     let (path, at) = find(&cluster.members[0].dir, b"value-05");
     let mut bytes = fs::read(&path).expect("a readable file");

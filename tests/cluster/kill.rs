@@ -46,8 +46,8 @@ async fn writer(
                 let header = response.into_inner().header.expect("an answer has a header");
                 all.lock().expect("no writer panics").insert(key, header.revision);
             }
-            // The call was refused at once, as by a dead member. Wait, instead of using all
-            // processor time.
+            // The call was refused at once, as by a dead member. Wait, instead of using all CPU
+            // time.
             Ok(Err(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
             Err(_) => {}
         }
@@ -55,7 +55,8 @@ async fn writer(
 }
 
 /// Sends puts to the surviving members until one succeeds. Returns the time since `killed`. The
-/// writers can't measure this, because all of them may be waiting for an answer of the dead leader.
+/// writers can't measure this, because all of them may be waiting for a response of the dead
+/// leader.
 async fn next_success(killed: Instant, survivors: &[KvClient<Channel>]) -> Option<Duration> {
     let (sender, mut first) = mpsc::channel::<Duration>(1);
     while killed.elapsed() < GAP_MAX {

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 /// Limit for a change of membership, a start or an end on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
-/// How long a client waits for an answer.
+/// How long a client waits for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS: u64 = 4;
 
@@ -118,7 +118,7 @@ async fn remove(url: &str, id: u64) {
         let request = pb::MemberRemoveRequest { id };
         match bounded(members_of(url).member_remove(request)).await {
             Ok(_) => return,
-            // The answer to an earlier request was lost.
+            // The response to an earlier request was lost.
             Err(status) if status.code() == Code::NotFound => return,
             Err(status) => {
                 assert!(begin.elapsed() < SOON, "{id:x} can't be removed: {status:?}");
@@ -226,7 +226,7 @@ async fn a_member_without_its_data_is_refused_and_replaced() {
 
     let id = id_of(&url, "m2").await;
     remove(&url, id).await;
-    // The id of a founding member can be computed from its address, so it stays refused forever.
+    // The id of an initial member can be computed from its address, so it stays refused forever.
     cluster.spawn(2).expect("it starts under its old id again");
     let log = ended(&mut cluster, 2);
     assert!(log.contains("permanently removed from the cluster"), "{log}");

@@ -81,7 +81,7 @@ const NOT_HERE: [&str; 52] = [
     "process_max_fds",
 ];
 
-/// The answer to an HTTP request.
+/// The response to an HTTP request.
 pub fn get(url: &str, path: &str) -> String {
     let host = url.strip_prefix("http://").expect("a plain address");
     let mut stream = TcpStream::connect(host).expect("a listener");

@@ -1,4 +1,4 @@
-//! Tests the answers of a member that is the only one left of three.
+//! Tests the responses of a member that is the only one left of three.
 
 use crate::binary;
 use crate::client::{bounded, get_request, kv, put, put_request, status, wait_writable};
@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// Added to the server's time limits, for a busy machine.
 const SLACK: Duration = Duration::from_secs(4);
-/// The limit for an immediate answer on a busy machine.
+/// The limit for an immediate response on a busy machine.
 const SOON: Duration = Duration::from_secs(1);
 
 /// Waits until the member knows no leader.
@@ -26,7 +26,7 @@ async fn without_leader(url: &str) {
     panic!("{url} still believes in a leader");
 }
 
-/// Checks code and text of an answer, and that it took a time between these limits.
+/// Checks code and text of a response, and that it took a time between these limits.
 fn expect<T: std::fmt::Debug>(
     what: &str,
     response: Result<T, Status>,

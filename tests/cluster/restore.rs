@@ -68,7 +68,7 @@ fn logged(cluster: &Cluster, index: usize, words: &[&str]) -> String {
 
 /// Starts a member, which must exit with these words.
 fn refused(cluster: &mut Cluster, index: usize, flags: &[&str], words: &str) {
-    // A member that answers too late counts as absent, and the machine may be busy.
+    // A member that responds too late counts as absent, and the machine may be busy.
     let flags = [flags, &["--election-timeout=20000"]].concat();
     cluster.spawn_with(index, &flags).expect("the process starts");
     let ended = cluster.wait_exit(index, SOON).expect("it can be asked");

@@ -20,7 +20,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const KUBEADM: &str = "--feature-gates=InitialCorruptCheck=true";
 const NO_WAIT: &str = "--wait-cluster-ready-timeout=1ms";
 
-/// The state in `/status`; empty if the member does not answer.
+/// The state in `/status`; empty if the member does not respond.
 async fn state(url: &str) -> String {
     let status = page(url, "GET", "/status").await;
     let status = status.and_then(|(_, text)| serde_json::from_str::<serde_json::Value>(&text).ok());
@@ -109,7 +109,7 @@ async fn a_member_that_starts_alone_turns_clients_away_and_says_why() {
         cluster.spawn_with(0, flags).expect("it starts");
         let url = &urls[0];
         wait_state(url, name).await;
-        // No answer of the server comes, so a client with several endpoints uses another.
+        // No response of the server comes, so a client with several endpoints uses another.
         let refused = status(url).await.expect_err("it takes no gRPC connection");
         assert!(!refused.message().contains("etcdserver"), "{refused:?}");
         assert_eq!(page(url, "POST", "/v3/kv/range").await, None);
@@ -129,7 +129,7 @@ async fn a_member_that_starts_alone_turns_clients_away_and_says_why() {
 }
 
 #[tokio::test]
-async fn a_member_that_takes_long_to_start_answers_its_probes() {
+async fn a_member_that_takes_long_to_start_responds_to_its_probes() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
     let dir = scratch_dir("starting").expect("a directory");
     let library = faults::library(&dir).expect("the library is built");
@@ -163,7 +163,7 @@ async fn write_until_refused(url: &str, client: usize) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_member_that_stops_answers_every_write_that_it_has_taken() {
+async fn a_member_that_stops_responds_to_every_write_that_it_has_taken() {
     let (mut cluster, urls) = three(&[]).await;
     let first_leader = leader(&urls, LIMIT).await.expect("a leader");
     let mut acknowledged = BTreeSet::new();
@@ -193,7 +193,7 @@ async fn a_member_that_stops_answers_every_write_that_it_has_taken() {
 }
 
 #[tokio::test]
-async fn a_first_member_that_founds_its_cluster_again_halts_when_the_real_one_reaches_it() {
+async fn a_first_member_that_bootstraps_its_cluster_again_halts_when_the_real_one_reaches_it() {
     let mut cluster = Cluster::start(&binary(), 1, &[KUBEADM]).expect("a member starts");
     let first = cluster.members[0].client_url.clone();
     for others in [&[0][..], &[0, 1]] {

@@ -1,4 +1,4 @@
-//! Tests that `detcdutl wal dump` shows what a member has written, and reports damage.
+//! Tests that `detcdutl wal dump` shows what a member has written, and reports corruption.
 
 use crate::binary;
 use crate::client::{bounded, channel, put, wait_writable};
@@ -36,7 +36,7 @@ fn segment(dir: &Path) -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_log_is_shown_with_its_requests_and_up_to_the_first_damage() {
+async fn a_log_is_shown_with_its_requests_and_up_to_the_first_corruption() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = cluster.endpoints().remove(0);
     assert!(wait_writable(&url, SOON).await, "a fresh member takes writes");

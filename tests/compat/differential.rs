@@ -1,4 +1,4 @@
-//! Sends the same random requests to detcd and to a real etcd, and compares the answers.
+//! Sends the same random requests to detcd and to a real etcd, and compares the responses.
 
 use crate::generate::{Call, Generator};
 use crate::settings::{self, tool, value};
@@ -10,7 +10,7 @@ use std::time::Instant;
 
 /// After this many differences the two states are so different that more differences mean nothing.
 const DIFFERENCES_MAX: usize = 5;
-/// Longer requests and answers are cut when they are printed.
+/// Longer requests and responses are cut when they are printed.
 const TEXT_MAX: usize = 1500;
 
 /// Compares the responses to requests, and then watches of the history that they have made.
@@ -72,7 +72,7 @@ async fn unknown_enum(generator: &mut Generator, call: Call, other: &mut Side) -
     1
 }
 
-/// The kind of call and the kind of answer, for the summary table.
+/// The kind of call and the kind of response, for the summary table.
 fn label(call: &Call, response: &Reply) -> String {
     let kind = match call {
         Call::Range(_) => "Range",

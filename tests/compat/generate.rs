@@ -45,7 +45,7 @@ const KEYS: [&[u8]; 12] = [
 /// The highest number of elements in a transaction or in a list of compares.
 const OPS_MAX: usize = 128;
 
-/// Generates calls. It gets the store's revision from the answers.
+/// Generates calls. It gets the store's revision from the responses.
 pub struct Generator {
     rng: StdRng,
     pub revision: i64,
@@ -53,7 +53,7 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// Generates the same calls for the same seed, if the servers give the same answers.
+    /// Generates the same calls for the same seed, if the servers give the same responses.
     pub fn new(seed: u64, leases: bool) -> Generator {
         Generator { rng: StdRng::seed_from_u64(seed), revision: 1, leases }
     }

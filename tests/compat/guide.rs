@@ -1,5 +1,5 @@
 //! Tests what an operator types: everyday commands, and the procedures for three incidents (no
-//! leader, space exceeded, damaged data), step by step on three real members.
+//! leader, space exceeded, corrupt data), step by step on three real members.
 //!
 //! The etcdctl must be one that can still restore backups (up to 3.5).
 

@@ -207,7 +207,7 @@ pub fn run(binary: &Path) -> Result<(), String> {
     prometheus.wait("etcdDatabaseQuotaExceeded", false)
 }
 
-/// Restarts the only running member with kubeadm's gate. No alert may call its data damaged.
+/// Restarts the only running member with kubeadm's gate. No alert may call its data corrupt.
 fn waits_for_the_comparison(prometheus: &Prometheus, cluster: &mut Cluster) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
     cluster.kill(2).map_err(text)?;

@@ -40,7 +40,7 @@ pub struct Client<'a> {
     pub dir: &'a Path,
 }
 
-/// Whether a command can print its answer in this form. etcdctl does the work all the same, and
+/// Whether a command can print its response in this form. etcdctl does the work all the same, and
 /// detcdctl does not.
 fn has_form(command: &str, format: &str) -> bool {
     let is = |names: &[&str]| names.iter().any(|name| command.starts_with(name));
@@ -272,7 +272,7 @@ fn collect(child: &mut Child) -> (Arc<Mutex<Vec<u8>>>, Reader) {
     (output, reader)
 }
 
-/// Removes the leader and the term, which depend on chance, and how etcdctl 3.7 draws a table.
+/// Removes the leader and the term, which are random, and how etcdctl 3.7 draws a table.
 fn scrub(printed: &str) -> String {
     let plain = |letter| match letter {
         '\u{2500}' => '-',

@@ -1,4 +1,4 @@
-//! One of the two servers that are compared. Its answers lack the parts that may differ.
+//! One of the two servers that are compared. Its responses lack the parts that may differ.
 
 use crate::generate::Call;
 use detcd_proto::etcdserverpb as pb;
@@ -21,7 +21,7 @@ pub struct Side {
     _cluster: Cluster,
 }
 
-/// An answer as text, with the revision in its header.
+/// A response as text, with the revision in its header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     pub revision: i64,
@@ -42,7 +42,7 @@ impl Side {
         Ok(Side { name: name.to_string(), channel, kv, lease, _cluster: cluster })
     }
 
-    /// Sends one call and waits for its answer.
+    /// Sends one call and waits for its response.
     pub async fn send(&mut self, call: &Call) -> Reply {
         match call.clone() {
             Call::Range(request) => to_response(self.kv.range(request).await),
@@ -77,7 +77,7 @@ impl Side {
     }
 }
 
-/// Answers that have a header.
+/// Responses that have a header.
 pub trait Headed: Debug {
     fn header(&mut self) -> &mut Option<pb::ResponseHeader>;
 

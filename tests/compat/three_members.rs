@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 const DETCD: &str = env!("CARGO_BIN_EXE_detcd");
 const SOON: Duration = Duration::from_secs(60);
-/// A member that answers too late counts as absent, and the machine may be busy.
+/// A member that responds too late counts as absent, and the machine may be busy.
 const LONG_TIMEOUT: &str = "--election-timeout=10000";
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -41,7 +41,7 @@ pub fn run(etcd: &Path, etcdctl: &Path, dir: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// An empty detcd in the place of an etcd member neither joins nor founds a cluster.
+/// An empty detcd in the place of an etcd member neither joins nor bootstraps a cluster.
 fn does_not_mix(cluster: &mut Cluster) -> Outcome<()> {
     cluster.kill(2)?;
     let empty = format!("--data-dir={}.empty", cluster.members[2].dir.display());

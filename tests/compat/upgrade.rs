@@ -51,7 +51,7 @@ pub fn run(old: &Path) -> Outcome {
     Ok(())
 }
 
-/// Ends a member as an operator does, and starts another program with its data.
+/// Ends a member as an operator does, and starts another binary with its data.
 fn replace(cluster: &mut Cluster, member: usize, binary: &Path) -> Outcome<()> {
     cluster.terminate(member).map_err(text)?;
     let ended = cluster.wait_exit(member, READY_MAX).map_err(text)?;

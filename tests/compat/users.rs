@@ -1,7 +1,7 @@
 //! Compares users, roles and permissions: the same calls by the same callers, on detcd and on etcd.
 //!
 //! Each call is made by nobody, with a wrong token, and by users with few and with all permissions.
-//! The codes, the texts and the answers must be equal.
+//! The codes, the texts and the responses must be equal.
 
 use crate::raw::Raw;
 use crate::side::Side;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use tonic::client::Grpc;
 use tonic::{Code, Request, Status};
 
-/// A call: the path of its method, its request, and whether the answers can be compared. Some
+/// A call: the path of its method, its request, and whether the responses can be compared. Some
 /// contain sizes and hashes that differ.
 struct Call {
     path: &'static str,
@@ -215,13 +215,13 @@ fn guarded() -> Vec<Call> {
     calls
 }
 
-/// The answer to a call as text, without its header.
+/// The response to a call as text, without its header.
 async fn send(side: &Side, token: Option<&str>, call: &Call) -> String {
     let mut client = Grpc::new(side.channel.clone()).max_decoding_message_size(usize::MAX);
     if let Err(error) = client.ready().await {
         return error.to_string();
     }
-    // A watch stream stays open, or its answer would not come.
+    // A watch stream stays open, or its response would not come.
     let is_watch = call.path.starts_with("/etcdserverpb.Watch");
     let rest = if is_watch { stream::pending().boxed() } else { stream::empty().boxed() };
     let mut request = Request::new(stream::iter([call.request.clone()]).chain(rest));
@@ -243,7 +243,7 @@ async fn send(side: &Side, token: Option<&str>, call: &Call) -> String {
     }
 }
 
-/// The header is the first field of every answer.
+/// The header is the first field of every response.
 fn without_header(mut response: Bytes) -> Bytes {
     if response.first() == Some(&0x0a) {
         let header = usize::from(response[1]);
@@ -260,7 +260,7 @@ async fn token(side: &Side, name: &str) -> Result<String, String> {
     Ok(response.into_inner().token)
 }
 
-/// The answers of one server, a line each.
+/// The responses of one server, a line each.
 struct Record<'a> {
     side: &'a Side,
     lines: Vec<String>,
@@ -287,7 +287,7 @@ impl Record<'_> {
     }
 }
 
-/// Makes all calls on a fresh server, and returns its answers.
+/// Makes all calls on a fresh server, and returns its responses.
 async fn record(side: &Side) -> Result<Vec<String>, String> {
     let mut record = Record { side, lines: Vec::new() };
     let enable = || [call("/etcdserverpb.Auth/AuthEnable", pb::AuthEnableRequest {})];
@@ -332,7 +332,7 @@ async fn record(side: &Side) -> Result<Vec<String>, String> {
     Ok(record.lines)
 }
 
-/// Compares the answers of a server with those in a file, which are from a real etcd. Returns the
+/// Compares the responses of a server with those in a file, which are from a real etcd. Returns the
 /// number of differences. `REWRITE=1` writes the file.
 pub async fn compare(side: &Side, file: &Path) -> Result<usize, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", file.display());

@@ -193,7 +193,7 @@ fn ending(generator: &mut Generator) -> Vec<pb::WatchRequest> {
     requests
 }
 
-/// Opens a stream for each script. The requests are sent first, because etcd answers the call
+/// Opens a stream for each script. The requests are sent first, because etcd responds to the call
 /// itself only together with its first message.
 async fn open(side: &Side, scripts: &[Vec<pb::WatchRequest>]) -> Vec<Stream> {
     let mut streams = Vec::new();

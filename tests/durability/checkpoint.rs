@@ -1,5 +1,5 @@
 //! Tests of checkpoints: crashes at every disk operation while they are stored, released,
-//! rewritten, installed and cleaned up, and corrupted manifests and runs.
+//! rewritten, installed and cleaned up, and corrupted manifests and data files.
 
 use crate::{shared, sim_disk};
 use bytes::Bytes;
@@ -75,7 +75,7 @@ enum Step {
     /// Makes a checkpoint of everything in the log, releases all but the last few entries, and
     /// cleans up.
     Checkpoint,
-    /// Rewrites all runs as one, after a compaction at half of the state.
+    /// Rewrites all data files as one, after a compaction at half of the state.
     Rewrite,
     /// Installs a snapshot from another member, this many entries ahead.
     Install(u64),
@@ -100,7 +100,7 @@ const WORKLOAD: [Step; 16] = [
     Step::Append(3),
 ];
 
-/// Old runs are not compressed, and stay beside new ones.
+/// Old data files are not compressed, and stay beside new ones.
 fn format_of(file: u64) -> Format {
     if file.is_multiple_of(2) { Format::Plain } else { Format::Compressed }
 }
@@ -274,7 +274,8 @@ impl Member {
         }
         let rewritten = |record: &Record| is_dead(record.main, compact);
         let all = (1..=manifest.applied_index).map(record);
-        // Runs from before the compaction contain dead revisions; a rewritten run does not.
+        // Data files from before the compaction contain dead revisions; a rewritten data file does
+        // not.
         let alive: Vec<Record> = all.filter(|record| !rewritten(record)).collect();
         found.retain(|record| !rewritten(record));
         assert_eq!(found, alive, "{story}");
@@ -405,7 +406,7 @@ fn a_manifest_that_the_log_does_not_continue_is_not_used() {
 }
 
 #[test]
-fn a_rotten_run_is_refused_when_it_is_read() {
+fn a_rotten_data_file_is_refused_when_it_is_read() {
     let (disk, _) = finished();
     let member = block_on(Member::recover(&disk)).expect("it is healthy");
     let checkpoint = member.checkpoint.as_ref().expect("there is one");

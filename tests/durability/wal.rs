@@ -144,7 +144,7 @@ fn says(state: &WalState, after: u64) -> Model {
     Model { hard_state: state.hard_state, entries: state.entries.clone(), after }
 }
 
-/// Opens the log for a checkpoint that reaches `twin.after`, and compares it with the model.
+/// Opens the log for a checkpoint that reaches `model.after`, and compares it with the model.
 async fn recovers_to(disk: &SimDisk, model: &Model) -> Result<(Wal, bool), StorageError> {
     let (wal, state) = Wal::open(shared(disk), &wal_dir(), model.after, OPTIONS).await?;
     let equal = says(&state, model.after) == *model;
@@ -343,7 +343,8 @@ fn segments_double_from_the_first_length_to_the_full_one() {
     });
 }
 
-/// Tears the last batch in every way in which sectors can be missing, and damages the batch before.
+/// Tears the last batch in every way in which sectors can be missing, and corrupts the batch
+/// before.
 #[test]
 fn a_torn_last_batch_is_cut_and_a_torn_middle_is_refused() {
     let first = Step::Append(vec![batch(Some((1, 1, 0)), vec![entry(1, 1, 1400)])]);

@@ -56,7 +56,7 @@ pub const CALLS: [&str; 24] = [
 
 /// Longer inputs find nothing more.
 const CALLS_MAX: usize = 100;
-/// How long a caller waits for its answer. Without a limit, a call for a held lock would wait
+/// How long a caller waits for its response. Without a limit, a call for a held lock would wait
 /// forever.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Limit for everything that a server does by itself.
@@ -133,7 +133,7 @@ impl Machine {
         self.within(STEP, std::future::pending::<()>()).await;
     }
 
-    /// Makes one call with any bytes as its message. None if no answer comes in time.
+    /// Makes one call with any bytes as its message. None if no response comes in time.
     pub async fn call(
         &self,
         server: &Server,
@@ -258,7 +258,7 @@ pub async fn end_to_end(bytes: &[u8]) {
     let machine = Machine::default();
     let server = machine.start("/data").await;
     for (path, message) in calls(bytes) {
-        // Any answer is fine, and so is none.
+        // Any response is fine, and so is none.
         drop(machine.call(&server, path, message).await);
     }
     machine.check_every_recovery(server, "/data").await;

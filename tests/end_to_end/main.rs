@@ -1,5 +1,5 @@
 //! Tests that every accepted request can be applied: now, at every later start from the log or a
-//! checkpoint, and from a backup. The clients here send odd requests. Some of the logs contain
+//! checkpoint, and from a backup. The clients here send fuzzed requests. Some of the logs contain
 //! entries that only an earlier release accepted.
 
 mod harness;

@@ -46,7 +46,7 @@ impl Generator {
     pub fn message(&mut self, kind: &MessageDescriptor) -> DynamicMessage {
         let mut message = DynamicMessage::new(kind.clone());
         for field in kind.fields() {
-            // A stream answers nothing else, and a transaction without operations needs no right.
+            // A stream sends nothing else, and a transaction without operations needs no right.
             let skipped = ["cancel_request", "progress_request", "request_txn"];
             if skipped.contains(&field.name()) {
                 continue;

@@ -1,4 +1,4 @@
-//! A certificate authority for tests, and clients that use its certificates.
+//! A CA for tests, and clients that use its certificates.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
@@ -99,7 +99,7 @@ impl Ca {
     }
 }
 
-/// A client that trusts one authority, and may have a certificate.
+/// A client that trusts one CA, and may have a certificate.
 #[derive(Clone)]
 pub struct Client(pub ClientConfig);
 
@@ -129,14 +129,14 @@ impl Client {
         })
     }
 
-    /// Makes a handshake. With TLS 1.3, a refusal of the client shows with the first answer only.
+    /// Makes a handshake. With TLS 1.3, a refusal of the client shows with the first response only.
     pub async fn connect(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect(address).await?;
         let name = ServerName::from(IpAddr::from([127, 0, 0, 1]));
         TlsConnector::from(Arc::new(self.0.clone())).connect(name, stream).await
     }
 
-    /// Sends these bytes. Returns what the server answers until it closes the connection.
+    /// Sends these bytes. Returns what the server responds until it closes the connection.
     pub async fn exchange(&self, address: &str, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let exchange = async {
             let mut stream = self.connect(address).await?;

@@ -26,7 +26,7 @@ use tokio_rustls::rustls::version::{TLS12, TLS13};
 enum Verdict {
     Accepted,
     Refused,
-    /// etcd accepts it. detcd does not, and its reason has this cure.
+    /// etcd accepts it. detcd does not, and its reason has this remedy.
     Stricter(&'static str),
 }
 
@@ -304,7 +304,7 @@ async fn verdicts(binary: &Path, cases: &[Case]) -> Vec<bool> {
 }
 
 #[tokio::test]
-async fn chains_are_judged_as_etcd_judges_them() {
+async fn chains_are_checked_as_etcd_checks_them() {
     /// Go learnt these rules after the version that Debian builds its etcd with.
     const DEPEND_ON_GO: [&str; 4] = [
         "wildcard over an excluded name",
@@ -332,7 +332,7 @@ async fn chains_are_judged_as_etcd_judges_them() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// How a member judges another one that it calls as `x.a.org`.
+/// How a member checks another one that it calls as `x.a.org`.
 fn as_server(chain: &Chain) -> Result<(), String> {
     let files = Files::new();
     fs::write(files.path("ca.crt"), &chain.trusted).expect("written");
@@ -361,7 +361,7 @@ fn a_server_needs_its_name_and_a_root_that_may_sign_for_servers() {
 }
 
 #[test]
-fn where_etcd_would_accept_the_reason_names_the_certificate_and_the_cure() {
+fn where_etcd_would_accept_the_reason_names_the_certificate_and_the_remedy() {
     for (name, verdict, chain) in cases() {
         let Stricter(remedy) = verdict else { continue };
         let reason = as_server(&chain).expect_err(name);

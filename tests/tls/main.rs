@@ -29,7 +29,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tonic::transport::{Channel, Endpoint};
 
-/// One authority, with its files in a directory of their own.
+/// One CA, with its files in a directory of their own.
 struct Files {
     dir: PathBuf,
     ca: Ca,
@@ -56,7 +56,7 @@ impl Files {
         format!("--{flag}={}", self.path(name).display())
     }
 
-    /// The flags for a new certificate with a port's prefix, and for the authority.
+    /// The flags for a new certificate with a port's prefix, and for the CA.
     fn flags(&self, prefix: &str, serial: u64) -> Vec<String> {
         self.ca.sign(serial, "server").write(&self.dir, &format!("{prefix}server"));
         vec![
@@ -135,7 +135,7 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
     fs::write(files.path("server.key"), &renewed.key).expect("written");
     assert_eq!(shown().await, renewed.der());
 
-    // Two authorities, and then only the other one.
+    // Two CAs, and then only the other one.
     fs::write(files.path("ca.crt"), files.ca.pem() + &other.pem()).expect("written");
     assert!(stranger.is_served(&at).await && bob.is_served(&at).await);
     fs::write(files.path("ca.crt"), other.pem()).expect("written");
@@ -147,7 +147,7 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
 }
 
 #[tokio::test]
-async fn while_files_are_replaced_each_client_is_judged_as_before() {
+async fn while_files_are_replaced_each_client_is_checked_as_before() {
     let files = Files::new();
     let (sound, revoked) = (files.ca.sign(2, "alice"), files.ca.sign(3, "bob"));
     let other = Ca::new("other");
@@ -310,7 +310,7 @@ async fn members_know_each_other_by_certificates() {
 #[tokio::test]
 async fn members_may_have_keys_on_the_curve_p_521() {
     let files = Files::new();
-    // An authority, a certificate for 127.0.0.1 and its key, made by `openssl`.
+    // A CA, a certificate for 127.0.0.1 and its key, made by `openssl`.
     let pem = include_str!("testdata/p521.pem");
     let (ca, rest) = pem.split_once("== server\n").expect("two parts");
     fs::write(files.path("ca.crt"), ca).expect("written");

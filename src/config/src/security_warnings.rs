@@ -1,11 +1,11 @@
-//! Settings that leave a member open to strangers. The server warns of it at each start, and
-//! `detcdutl check` lists it.
+//! Settings that leave a member open to unauthenticated clients. The server warns of it at each
+//! start, and `detcdutl check` lists it.
 
 use super::settings::Config;
 use super::tls::PortTls;
 use super::url::Url;
 
-/// A sentence for each opening, with its cure. Each listener is judged by itself: the flags for
+/// A sentence for each risk, with its remedy. Each listener is checked by itself: the flags for
 /// certificates do nothing for one without TLS.
 ///
 /// `checks_users` is whether the members check users and roles; `None` if that is not known.
@@ -80,8 +80,8 @@ fn of_clients(config: &Config, checks_users: Option<bool>) -> Vec<String> {
     found
 }
 
-/// Whether strangers can connect: other machines, or the other users of this one if `is_guarded`.
-/// A unix socket has the permissions of its file.
+/// Whether untrusted clients can connect: other machines, or the other users of this one if
+/// `is_guarded`. A unix socket has the permissions of its file.
 fn is_exposed(url: &Url, is_guarded: bool) -> bool {
     is_reachable(url) || (is_guarded && url.ip().is_some())
 }
@@ -91,7 +91,7 @@ fn is_reachable(url: &Url) -> bool {
     url.ip().is_some_and(|ip| !ip.is_loopback())
 }
 
-/// Without a file of authorities, those of the system count, as in etcd.
+/// Without a CA file, those of the system count, as in etcd.
 fn all_cas(port: &PortTls) -> Option<String> {
     let prefix = port.prefix;
     (port.client_cert_auth && port.trusted_ca_file.is_empty()).then(|| {

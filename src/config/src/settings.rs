@@ -17,7 +17,8 @@ const ELECTION_MS_MAX: u64 = 50_000;
 const REQUEST_BYTES_ADVISED: usize = 10 * 1024 * 1024;
 /// The longest request that members can send each other. No one needs a higher limit.
 pub const REQUEST_BYTES_MAX: usize = 256 << 20;
-/// The interval between pings to a client, and the timeout for an answer, if one of the flags is 0.
+/// The interval between pings to a client, and the timeout for a response, if one of the flags is
+/// 0.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(2 * 3600), Duration::from_secs(20));
 /// The shortest interval between pings to a client (grpc-go,
 /// `internal.KeepaliveMinServerPingTime`).
@@ -47,7 +48,7 @@ pub const GATES: [(&str, &str); 11] = [
     ("AllBeta", "BETA"),
 ];
 
-/// Whether the member founds a new cluster or joins an existing one.
+/// Whether the member bootstraps a new cluster or joins an existing one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterState {
     New,
@@ -90,7 +91,7 @@ pub struct Config {
     pub initial_advertise_peer_urls: Vec<Url>,
     pub advertise_client_urls: Vec<Url>,
     /// The members of the new cluster, sorted by name, each with its peer URLs. This member must be
-    /// among them when it founds the cluster, but not when it restarts.
+    /// among them when it bootstraps the cluster, but not when it restarts.
     pub initial_cluster: Vec<(String, Vec<String>)>,
     pub initial_cluster_state: ClusterState,
     pub initial_cluster_token: String,
@@ -105,7 +106,7 @@ pub struct Config {
     pub snapshot_catchup_entries: u64,
     /// Bytes of values on disk that may stay in memory too.
     pub resident_bytes: u64,
-    /// How fast the scrub reads checkpoints to find damage; 0 turns it off.
+    /// How fast the scrub reads checkpoints to find corruption; 0 turns it off.
     pub scrub_bytes_per_second: u64,
     /// The quota: the most bytes of live data. A negative value means no quota.
     pub quota_backend_bytes: i64,
@@ -547,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_names_the_data_and_the_founder() {
+    fn a_name_names_the_data_and_the_initial_member() {
         let config =
             config(&["--name", "m1", "--initial-advertise-peer-urls", "http://10.0.0.1:1"]);
         assert_eq!(config.data_dir, "m1.etcd");
@@ -556,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_may_have_several_urls() {
+    fn initial_members_may_have_several_urls() {
         let cluster = "b=http://b:1,a=http://a:2,a=http://a:1";
         let config = config(&["--name=a", "--initial-cluster", cluster]);
         let urls = |list: &[&str]| list.iter().map(|url| url.to_string()).collect::<Vec<_>>();

@@ -59,7 +59,7 @@ pub struct PortTls {
     /// The certificate for connections that this server opens. If empty, `cert_file` is used.
     pub client_cert_file: String,
     pub client_key_file: String,
-    /// The authorities whose certificates are accepted.
+    /// The CAs whose certificates are accepted.
     pub trusted_ca_file: String,
     pub crl_file: String,
     pub client_cert_auth: bool,
@@ -188,8 +188,8 @@ impl PortTls {
         !self.cert_file.is_empty() || !self.key_file.is_empty()
     }
 
-    /// Whether only connections with a certificate are accepted. As in etcd, a file of authorities
-    /// is enough to ask for one.
+    /// Whether only connections with a certificate are accepted. As in etcd, a CA file is enough to
+    /// ask for one.
     pub fn asks_for_certificates(&self) -> bool {
         self.client_cert_auth || !self.trusted_ca_file.is_empty()
     }

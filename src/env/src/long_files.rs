@@ -2,8 +2,8 @@
 //!
 //! A file system with the option `discard` tells the device about all blocks of a removed file at
 //! once. That was measured to delay every sync by 34 ms for a segment of the log, and by 1.3 s for
-//! the runs of one large compaction. So a file loses its name first. Then one thread frees the
-//! blocks of all such files, in small steps.
+//! the data files of one large compaction. So a file loses its name first. Then one thread frees
+//! the blocks of all such files, in small steps.
 
 use std::fs::{self, File};
 use std::io;

@@ -68,7 +68,7 @@ impl MemDisk {
         Some(bytes)
     }
 
-    /// Replaces the contents of a file, for example to damage it.
+    /// Replaces the contents of a file, for example to corrupt it.
     pub fn set_contents(&self, path: &Path, bytes: Vec<u8>) {
         let mut state = hold(&self.state);
         *hold(state.files.entry(path.to_path_buf()).or_default()) = bytes;

@@ -15,7 +15,7 @@ const REST_MIN: Duration = Duration::from_millis(1);
 const REST_MAX: Duration = Duration::from_millis(50);
 
 /// Pauses for at least as long as the work before took, so that background work uses at most half
-/// of the disk and of the processor.
+/// of the disk and of the CPU.
 pub struct Pace {
     clock: Arc<dyn Clock>,
     burst: Duration,

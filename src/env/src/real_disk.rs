@@ -126,7 +126,7 @@ impl Disk for RealDisk {
         let mut name = dir.as_os_str().as_bytes().to_vec();
         name.push(0);
         let mut stat = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: the name ends with a zero byte, and `stat` has room for what is written.
+        // SAFETY: the name ends with a zero byte, and `stat` has space for what is written.
         let code = unsafe { libc::statvfs(name.as_ptr().cast(), stat.as_mut_ptr()) };
         if code != 0 {
             return Err(io::Error::last_os_error());

@@ -19,9 +19,10 @@ pub enum RoleName {
 pub enum Integrity {
     /// Clients are served from it.
     Trusted,
-    /// No damage is known, but it must be compared with other members before clients are served.
+    /// No corruption is known, but it must be compared with other members before clients are
+    /// served.
     Unverified,
-    /// It is damaged.
+    /// It is corrupt.
     Quarantined,
 }
 
@@ -65,7 +66,8 @@ pub enum Event {
     /// An entry is known to be committed, and is about to be applied.
     Committed { index: u64, term: u64, checksum: u32 },
     /// The entry that is about to be applied, or a checkpoint that begins after it, is known only
-    /// to members of this level or later ones. It is not reported for the first level.
+    /// to members of this feature version or later ones. It is not reported for the first feature
+    /// version.
     NeedsFeatureVersion { index: u64, feature_version: u32 },
     /// The state machine has applied an entry.
     Applied { index: u64, term: u64, revision: i64, state_hash: u64 },
@@ -79,31 +81,32 @@ pub enum Event {
     LeaseGranted { index: u64, id: i64, ttl: i64, revision: i64 },
     /// A lease ended in an entry of this term, and `keys` keys were deleted with it, at `revision`.
     LeaseEnded { index: u64, term: u64, id: i64, keys: usize, revision: i64, expired: bool },
-    /// A checkpoint with the state after entry `index` is durable. It consists of `runs` runs.
+    /// A checkpoint with the state after entry `index` is durable. It consists of `files` data
+    /// files.
     Checkpointed { index: u64, revision: i64, state_hash: u64, files: usize, took: Duration },
-    /// `runs` runs of `bytes` bytes were merged into one, which kept `kept` bytes.
+    /// `files` data files of `bytes` bytes were merged into one, which kept `kept` bytes.
     Rewritten { files: usize, bytes: u64, kept: u64 },
     /// A step in the transfer of another member's state.
     Transfer(Transfer),
     /// Another member's state has replaced this one's.
     Installed { index: u64, term: u64, revision: i64, state_hash: u64 },
-    /// The standing of the state has changed. `index` is the last applied entry.
+    /// The integrity of the state has changed. `index` is the last applied entry.
     Integrity { integrity: Integrity, index: u64 },
     /// The newest checkpoint could not be loaded, and the member starts from an older one.
     FellBack,
-    /// A run is damaged.
+    /// A data file is corrupt.
     Corrupt { file: u64 },
-    /// The scrub has found damage.
+    /// The scrub has found corruption.
     ScrubFound,
-    /// Other members have sent `values` values of a damaged run.
+    /// Other members have sent `values` values of a corrupt data file.
     ValuesRepaired { file: u64, values: usize },
-    /// An undamaged run has replaced a damaged one.
+    /// An intact data file has replaced a corrupt one.
     FileRepaired { file: u64 },
     /// A write to the log has not completed for longer than an election timeout.
     SyncStalled { outstanding: Duration },
     /// `count` requests were proposed, on this member or through the leader.
     Proposed { count: usize },
-    /// A peer has answered a heartbeat.
+    /// A peer has responded to a heartbeat.
     RoundTrip { peer: u64, took: Duration },
     /// The stream of messages to a peer broke, or it has been silent for too long.
     PeerLost { peer: u64 },

@@ -1,8 +1,8 @@
 //! Reads that leave the page cache as it is.
 //!
-//! A backup reads every run once. Through the page cache, these gigabytes would displace the data
-//! that clients ask for. The kernel would also read ahead in long requests, and a sync of the log
-//! would wait behind each of them.
+//! A backup reads every data file once. Through the page cache, these gigabytes would displace the
+//! data that clients ask for. The kernel would also read ahead in long requests, and a sync of the
+//! log would wait behind each of them.
 
 use bytes::Bytes;
 use std::fs::{File, OpenOptions};
@@ -17,7 +17,8 @@ const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// Further than the kernel usually reads ahead.
 const FAR_BYTES: u64 = 16 << 20;
 
-/// Whether the page cache seems to have the file from `offset` on. A wrong answer only costs time.
+/// Whether the page cache seems to have the file from `offset` on. A wrong response only costs
+/// time.
 ///
 /// The next page alone does not tell: each ordinary read makes the kernel fetch the next pages.
 pub fn seems_cached(file: &File, offset: u64) -> bool {
@@ -29,7 +30,7 @@ pub fn seems_cached(file: &File, offset: u64) -> bool {
 fn has_page(file: &File, offset: u64) -> bool {
     let Ok(start) = libc::off_t::try_from(offset - offset % PAGE_BYTES_MAX) else { return false };
     let (anywhere, fd, mut state) = (std::ptr::null_mut(), file.as_raw_fd(), 0);
-    // SAFETY: the mapping has one page, which nothing touches, and `state` has room for its state.
+    // SAFETY: the mapping has one page, which nothing touches, and `state` has space for its state.
     unsafe {
         let page = libc::mmap(anywhere, 1, libc::PROT_NONE, libc::MAP_SHARED, fd, start);
         if page != libc::MAP_FAILED {

@@ -2,8 +2,8 @@
 //!
 //! The runtime makes a system call for each task that another thread wakes. Here a thread first
 //! runs its tasks that are ready, and collects the tasks that they wake. Then it passes these to
-//! their threads. So the ring is woken once for the requests of many calls, and a thread for
-//! connections once for many answers.
+//! their threads. So the consensus thread is woken once for the requests of many calls, and a
+//! thread for connections once for many responses.
 //!
 //! Only threads that run `relay` take part. With a single thread, nothing here has any effect.
 //!
@@ -147,7 +147,7 @@ mod thread_orders {
     }
 
     #[test]
-    fn a_hundred_answers_wake_a_thread_once() {
+    fn a_hundred_responses_wake_a_thread_once() {
         let order = || {
             let count = Arc::new(Count::default());
             let waker = Waker::from(count.clone());

@@ -11,7 +11,7 @@ pub trait Connect: Send + Sync {
     /// the URL is not valid.
     fn channel(&self, url: &str, timeout: Duration) -> Option<Channel>;
 
-    /// The body of the response to `GET /version` in HTTP/1, which etcd's peer port answers too;
+    /// The body of the response to `GET /version` in HTTP/1, which etcd's peer port responds too;
     /// `None` if there is none. The caller limits the time.
     fn version_page(&self, _url: &str) -> BoxFuture<'static, Option<Vec<u8>>> {
         Box::pin(std::future::ready(None))

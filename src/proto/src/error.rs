@@ -79,10 +79,10 @@ pub enum Error {
     TimeoutConnectionLost,
     TimeoutWaitAppliedIndex,
     TooManyRequests,
-    /// A value can't be read now: it must first be fetched from the disk, or it is damaged. Callers
-    /// get this error only if damage is not repaired in time.
+    /// A value can't be read now: it must first be fetched from the disk, or it is corrupt. Callers
+    /// get this error only if corruption is not repaired in time.
     Unreadable,
-    /// The answer to a read is longer than clients accept.
+    /// The response to a read is longer than clients accept.
     AnswerTooLarge,
     /// A backup was interrupted, because the state was replaced while it was read.
     BackupInterrupted,

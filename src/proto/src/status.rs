@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn every_failure_has_exactly_one_answer() {
+    fn every_failure_has_exactly_one_response() {
         let mut rows: Vec<String> = TABLE.iter().map(|(e, _, _)| format!("{e:?}")).collect();
         rows.extend(
             ["UnknownEnum", "Unimplemented", "NoPasswordUser", "PasswordTooLong"]
@@ -188,7 +188,7 @@ mod tests {
 
     /// Measured on etcd 3.5.30, call by call.
     #[test]
-    fn answers_equal_those_measured() {
+    fn responses_equal_those_measured() {
         let measured = [
             (Error::EmptyKey, 3, "etcdserver: key is not provided"),
             (Error::KeyNotFound, 3, "etcdserver: key not found"),

@@ -47,7 +47,7 @@ impl State {
         self.ask_for_votes();
     }
 
-    /// Asks all other voters that have not answered yet. A request or its answer may have been
+    /// Asks all other voters that have not responded yet. A request or its response may have been
     /// lost, so a candidate repeats this until its campaign ends.
     pub(super) fn ask_for_votes(&mut self) {
         let (Role::PreCandidate { votes } | Role::Candidate { votes, .. }) = &self.role else {
@@ -86,7 +86,7 @@ impl State {
         }
     }
 
-    /// Handles the answer to a pre-vote. A granted one carries the term of the planned campaign.
+    /// Handles the response to a pre-vote. A granted one carries the term of the planned campaign.
     pub(super) fn handle_pre_vote_response(&mut self, from: NodeId, term: Term, granted: bool) {
         let fits = if granted { term == self.term + 1 } else { term == self.term };
         if let Role::PreCandidate { votes } = &mut self.role
@@ -151,7 +151,7 @@ impl State {
     }
 
     pub(super) fn handle_vote(&mut self, from: NodeId, (last_index, last_term): (Index, Term)) {
-        // A learner answers too: it may have been promoted without knowing yet. The candidate
+        // A learner responds too: it may have been promoted without knowing yet. The candidate
         // counts only whom it knows as a voter.
         let up_to_date = self.log.is_up_to_date(last_index, last_term);
         if up_to_date && self.could_vote_for(from) {

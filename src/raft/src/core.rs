@@ -110,9 +110,9 @@ impl RaftCore {
         self.state.conf.clone()
     }
 
-    /// Asks for an index at which a read is linearizable; the answer comes in `Ready::read_states`.
-    /// A member must never use a `ctx` twice, not even after a restart: a late answer to the first
-    /// use would be taken for an answer to the second.
+    /// Asks for an index at which a read is linearizable; the response comes in
+    /// `Ready::read_states`. A member must never use a `ctx` twice, not even after a restart: a
+    /// late response to the first use would be taken for a response to the second.
     pub fn read_index(&mut self, ctx: u64) -> Result<(), ProposeRefused> {
         let state = &mut self.state;
         if matches!(state.role, Role::Leader(_)) {
@@ -252,7 +252,7 @@ impl RaftCore {
         self.state.installing
     }
 
-    /// Like `prepare_install`, for a damaged state machine whose log is intact, before a snapshot
+    /// Like `prepare_install`, for a corrupt state machine whose log is intact, before a snapshot
     /// is there. Returns the lowest index that the snapshot must reach. The log may already have
     /// that index: the entries after it stay, and are handed out once the snapshot is installed.
     pub fn hold_apply(&mut self) -> Index {

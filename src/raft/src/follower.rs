@@ -161,7 +161,7 @@ impl State {
         true
     }
 
-    /// The leader answered a read. Only the first answer to a read that still waits counts.
+    /// The leader responded to a read. Only the first response to a read that still waits counts.
     pub(super) fn handle_read_index_response(&mut self, ctx: u64, index: Index) {
         let Role::Follower { reads, .. } = &mut self.role else { return };
         let Some(position) = reads.iter().position(|read| read.ctx == ctx) else { return };
@@ -188,8 +188,8 @@ impl State {
     /// of their ids, `turn` ticks apart.
     fn miss_leader(&mut self, turn: u32) {
         self.campaign_in_turn(self.leader(), turn);
-        // Another member may have found out first; its pre-vote request was ignored and is answered
-        // now.
+        // Another member may have found out first; its pre-vote request was ignored and gets a
+        // response now.
         if let Some((from, term, last)) = self.passed_over.take()
             && term == self.term + 1
         {

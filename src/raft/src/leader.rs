@@ -228,7 +228,7 @@ impl State {
         self.confirm_reads();
     }
 
-    /// Serves the reads whose round a quorum of voters has answered.
+    /// Serves the reads whose round a quorum of voters has responded.
     fn confirm_reads(&mut self) {
         let id = self.id();
         let State { role: Role::Leader(leader), conf, .. } = self else { return };
@@ -403,7 +403,7 @@ impl State {
     }
 
     /// The voter that is best able to take over, among those that were not asked yet and were heard
-    /// from within an election timeout. Voters that answered within two heartbeat intervals come
+    /// from within an election timeout. Voters that responded within two heartbeat intervals come
     /// first, then those with the longest log, then those heard from last.
     fn best_successor(&self) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else { return None };
@@ -434,7 +434,7 @@ impl State {
         for &peer in conf.voters.iter().chain(&conf.learners).filter(|peer| **peer != id) {
             leader.progress.entry(peer).or_insert_with(|| {
                 let mut progress = fresh_progress(log.last_index() + 1, config);
-                // A new member gets the time to answer before it counts as silent.
+                // A new member gets the time to respond before it counts as silent.
                 progress.recent_active = true;
                 progress
             });
@@ -464,7 +464,7 @@ impl State {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&peer) else { return };
         if progress.state == ProgressState::Replicate {
-            // The messages sent without waiting for answers are probably lost.
+            // The messages sent without waiting for responses are probably lost.
             progress.become_probe();
             leader.dirty = true;
         }
@@ -554,7 +554,7 @@ impl Feed {
         Some(Payload::Append { prev_index, prev_term, commit, entries })
     }
 
-    /// Tells a follower that has all entries what is committed. The follower does not answer: if
+    /// Tells a follower that has all entries what is committed. The follower does not respond: if
     /// the message is lost, the next heartbeat carries the commit index again.
     fn commit_notice(progress: &mut Progress, log: &Log, index: Index) -> Option<Payload> {
         progress.sent(0, 0, index);

@@ -90,7 +90,8 @@ pub enum ConfChange {
 pub struct Message {
     pub from: NodeId,
     pub to: NodeId,
-    /// The sender's term. A pre-vote and its granted answer carry the term of the planned campaign.
+    /// The sender's term. A pre-vote and its granted response carry the term of the planned
+    /// campaign.
     pub term: Term,
     pub payload: Payload,
 }
@@ -128,9 +129,10 @@ pub enum Payload {
         granted: bool,
     },
     /// The sender knows that this entry is committed. That holds in any term, and there is no
-    /// answer. A leader sends it to followers that already have all entries. A member that refuses
-    /// its vote sends it to the candidate, for an entry of the candidate's log: a candidate that
-    /// has not applied the last change of membership could otherwise ask a removed member forever.
+    /// response. A leader sends it to followers that already have all entries. A member that
+    /// refuses its vote sends it to the candidate, for an entry of the candidate's log: a candidate
+    /// that has not applied the last change of membership could otherwise ask a removed member
+    /// forever.
     Committed {
         index: Index,
         term: Term,
@@ -157,20 +159,20 @@ pub enum Payload {
         read_seq: u64,
         matched: (Index, Term),
     },
-    /// The answer to a heartbeat from a member that has halted (`Violation::halts`). It counts for
-    /// no quorum.
+    /// The response to a heartbeat from a member that has halted (`Violation::halts`). It counts
+    /// for no quorum.
     Halted {
         last_index: Index,
     },
-    /// Returns the round, so that the answer to an old round never confirms a later read.
+    /// Returns the round, so that the response to an old round never confirms a later read.
     HeartbeatResponse {
         read_seq: u64,
     },
-    /// A follower forwards proposals to the leader. There is no answer.
+    /// A follower forwards proposals to the leader. There is no response.
     Propose {
         entries: Vec<Bytes>,
     },
-    /// A follower forwards a change of membership to the leader. There is no answer.
+    /// A follower forwards a change of membership to the leader. There is no response.
     ProposeConfChange {
         data: Bytes,
         change: ConfChange,
@@ -179,7 +181,7 @@ pub enum Payload {
     ReadIndex {
         ctx: u64,
     },
-    /// `index` 0 means refused: the receiver of the question does not lead, or no entry of its term
+    /// `index` 0 means refused: the receiver of the request does not lead, or no entry of its term
     /// was committed in time.
     ReadIndexResponse {
         ctx: u64,

@@ -10,18 +10,18 @@ pub enum ProgressState {
     /// The leader does not know yet where the logs agree. It sends one message at a time, until the
     /// follower accepts one.
     Probe {
-        /// A message was sent; the next waits for its answer, or for the answer to a heartbeat.
+        /// A message was sent; the next waits for its response, or for the response to a heartbeat.
         sent: bool,
     },
-    /// The logs agree: the leader sends messages without waiting for answers.
+    /// The logs agree: the leader sends messages without waiting for responses.
     Replicate,
     /// The follower first needs the leader's state up to `pending`. The leader sends nothing until
-    /// the driver reports the end of the transfer, or the follower's answer shows that the log
+    /// the driver reports the end of the transfer, or the follower's response shows that the log
     /// reaches it.
     Snapshot { pending: Index },
 }
 
-/// Messages that were sent and are not yet answered.
+/// Messages that were sent and are not yet acknowledged.
 ///
 /// Invariant: `bytes` is the sum over `messages`, whose last indexes never fall.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +38,7 @@ impl Inflights {
         self.bytes += bytes;
     }
 
-    /// Removes every message that ends at or before `index`: the follower has answered for it.
+    /// Removes every message that ends at or before `index`: the follower has acknowledged it.
     fn free_to(&mut self, index: Index) {
         while let Some((_, bytes)) = self.messages.pop_front_if(|(last, _)| *last <= index) {
             self.bytes -= bytes;
@@ -68,11 +68,11 @@ pub struct Progress {
     /// The leader's tick when it last heard from the follower. None if it never did, or if the
     /// follower's process is gone.
     pub heard_at: Option<u64>,
-    /// The newest read round that the follower has answered.
+    /// The newest read round that the follower has responded.
     pub read_seq: u64,
     /// The highest commit index that the leader has sent with an append or a `Committed` message.
     pub sent_commit: Index,
-    /// Send an append even if it is empty: the answer shows whether a message was lost.
+    /// Send an append even if it is empty: the response shows whether a message was lost.
     pub nudged: bool,
     inflights: Inflights,
     inflight_messages_max: usize,
@@ -123,7 +123,7 @@ impl Progress {
         self.enter(ProgressState::Snapshot { pending });
     }
 
-    /// The transfer of a snapshot ended. The next append waits until the follower answers
+    /// The transfer of a snapshot ended. The next append waits until the follower responds to
     /// something.
     pub fn snapshot_ended(&mut self, ok: bool) {
         if let ProgressState::Snapshot { pending } = &mut self.state {
@@ -179,7 +179,7 @@ impl Progress {
     }
 
     /// The follower refused an append that followed `rejected`; the logs may agree at `hint`.
-    /// Returns false if the answer is outdated.
+    /// Returns false if the response is outdated.
     pub fn refused(&mut self, rejected: Index, hint: Index) -> bool {
         match self.state {
             ProgressState::Replicate => {
@@ -201,7 +201,7 @@ impl Progress {
         }
     }
 
-    /// The follower answered a heartbeat, so an append can now show whether something was lost.
+    /// The follower responded to a heartbeat, so an append can now show whether something was lost.
     pub fn acked_heartbeat(&mut self, last_index: Index) {
         self.recent_active = true;
         match &mut self.state {
@@ -214,7 +214,7 @@ impl Progress {
         }
     }
 
-    /// An election timeout has passed. The offer of a snapshot or its answer may be lost, so the
+    /// An election timeout has passed. The offer of a snapshot or its response may be lost, so the
     /// leader repeats the offer.
     pub fn renew_offer(&mut self) {
         if let ProgressState::Snapshot { .. } = self.state {
@@ -281,7 +281,7 @@ mod tests {
     proptest! {
         /// The model keeps every message that was sent, and counts again what is in flight.
         #[test]
-        fn what_is_in_flight_is_what_was_sent_and_not_answered(
+        fn what_is_in_flight_is_what_was_sent_and_not_acknowledged(
             ops in prop::collection::vec(any_op(), 1..60),
         ) {
             let mut progress = Progress::new(1, 3, 150);

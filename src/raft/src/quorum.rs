@@ -23,14 +23,14 @@ pub fn agreed(values: &mut [u64]) -> u64 {
 /// The result of a vote so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tally {
-    /// Neither side has a majority, and the missing answers could still decide.
+    /// Neither side has a majority, and the missing responses could still decide.
     Pending,
     Won,
     /// A majority can't be reached any more.
     Lost,
 }
 
-/// Counts the answers of voters. Answers of other members don't count.
+/// Counts the responses of voters. Responses of other members don't count.
 pub fn tally(voters: &BTreeSet<NodeId>, votes: &BTreeMap<NodeId, bool>) -> Tally {
     if voters.is_empty() {
         return Tally::Lost;
@@ -68,11 +68,11 @@ mod tests {
         }
 
         #[test]
-        fn tally_decides_exactly_when_no_answer_can_change_it(
+        fn tally_decides_exactly_when_no_response_can_change_it(
             voters in prop::collection::btree_set(1u64..9, 0..8),
             votes in prop::collection::btree_map(1u64..12, any::<bool>(), 0..10),
         ) {
-            // A simple model: fill in the missing answers both ways and compare the results.
+            // A simple model: fill in the missing responses both ways and compare the results.
             let granted_if = |missing: bool| {
                 let yes = voters
                     .iter()

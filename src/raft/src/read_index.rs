@@ -1,9 +1,9 @@
 //! Linearizable reads without a log entry (thesis, section 6.4).
 //!
-//! The leader notes its commit index and starts a round of heartbeats. Once a quorum has answered
-//! that round or a later one, no newer leader can have committed anything before the round began.
-//! Every read of that round may then be served at the noted index. All reads that wait when a round
-//! starts share it.
+//! The leader notes its commit index and starts a round of heartbeats. Once a quorum has responded
+//! to that round or a later one, no newer leader can have committed anything before the round
+//! began. Every read of that round may then be served at the noted index. All reads that wait when
+//! a round starts share it.
 
 use std::collections::VecDeque;
 
@@ -27,8 +27,8 @@ struct Round {
 
 /// The reads of one leader in one term.
 ///
-/// Invariant: round numbers rise by one and are never used twice in a term. Answers of another
-/// term are dropped before they come here, so an answer can't confirm a later read.
+/// Invariant: round numbers rise by one and are never used twice in a term. Responses of another
+/// term are dropped before they come here, so a response can't confirm a later read.
 #[derive(Default)]
 pub struct ReadQueue {
     waiting: Vec<Waiting>,
@@ -65,7 +65,7 @@ impl ReadQueue {
         self.seq
     }
 
-    /// A quorum has answered round `seq`. Returns the reads that may be served, each with its
+    /// A quorum has responded to round `seq`. Returns the reads that may be served, each with its
     /// index.
     pub fn confirm(&mut self, seq: u64) -> Vec<(Waiting, Index)> {
         assert!(seq <= self.seq, "round {seq} confirmed, but the newest is {}", self.seq);

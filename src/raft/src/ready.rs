@@ -51,7 +51,7 @@ pub struct SoftState {
     pub term: Term,
 }
 
-/// The answer to `RaftCore::read_index`.
+/// The response to `RaftCore::read_index`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadState {
     pub ctx: u64,

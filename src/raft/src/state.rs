@@ -42,9 +42,10 @@ pub struct Config {
 
 /// The content of stable storage when the member started.
 ///
-/// A founding member starts with the founders in `conf_state`. A member that joins later starts
-/// empty. If the founders start at `snapshot_index` 1 and `applied` 1, a joining member always
-/// begins with a snapshot, and so gets the configuration, which the log does not contain.
+/// An initial member starts with the initial members in `conf_state`. A member that joins later
+/// starts empty. If the initial members start at `snapshot_index` 1 and `applied` 1, a joining
+/// member always begins with a snapshot, and so gets the configuration, which the log does not
+/// contain.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
     pub hard_state: HardState,
@@ -109,7 +110,7 @@ pub(super) struct Leader {
     /// Something may have to be sent. This is checked when the driver takes the next `Ready`, so
     /// that all inputs of one turn share their messages.
     pub(super) dirty: bool,
-    /// A buffer for counting quorums, kept to save an allocation for each answer.
+    /// A buffer for counting quorums, kept to save an allocation for each response.
     pub(super) scratch: Vec<u64>,
 }
 
@@ -280,7 +281,7 @@ impl State {
 
     /// How long a follower waits for its leader until it asks the others whether they miss it too.
     /// With pre-votes this is less than an election timeout, because a leader that a quorum still
-    /// hears can't lose its office by that.
+    /// hears can't lose its leadership by that.
     pub(super) fn pre_vote_timeout(&self) -> u32 {
         let Config { election_ticks, heartbeat_ticks, pre_vote, .. } = self.config;
         let early = (election_ticks / 5 * 3).max(3 * heartbeat_ticks).min(election_ticks);
@@ -340,7 +341,7 @@ impl State {
         }
     }
 
-    /// Answers a read, on this member or at the follower that asked. Index 0 refuses it.
+    /// Responds to a read, on this member or at the follower that asked. Index 0 refuses it.
     pub(super) fn respond_to_read(&mut self, from: NodeId, ctx: u64, index: Index) {
         if from == self.id() {
             let index = (index != 0).then_some(index);

@@ -93,7 +93,7 @@ impl State {
         }
     }
 
-    /// Handles the requests that change nobody's term, and the answers to them.
+    /// Handles the requests that change nobody's term, and the responses to them.
     pub(super) fn serve_request(&mut self, message: Message) {
         let Message { from, term, payload: request, .. } = message;
         let leads = matches!(self.role, Role::Leader(_));
@@ -119,7 +119,7 @@ impl State {
                 self.violated(Violation::FollowerHalted { follower: from, last_index });
             }
             Payload::TransferLeader { target } if leads => {
-                // The leader refuses a target that doesn't vote. The sender expects no answer.
+                // The leader refuses a target that doesn't vote. The sender expects no response.
                 self.transfer_here(target).ok();
             }
             // A follower ignores requests that only a leader can serve.
@@ -220,7 +220,7 @@ impl State {
     fn respond_to_stale(&mut self, message: &Message) {
         match message.payload {
             Payload::Append { .. } | Payload::Heartbeat { .. } | Payload::Snapshot { .. } => {
-                // The answer only has to carry the term; a rejection of index 0 changes no
+                // The response only has to carry the term; a rejection of index 0 changes no
                 // progress.
                 let reject = Some(RejectHint { index: 0, term: 0 });
                 self.send(message.from, Payload::AppendResponse { index: 0, reject });

@@ -67,12 +67,12 @@ pub struct Renewed {
     pub ttl: i64,
     pub grant: Grant,
     /// The log has a shorter remaining time for this lease, or is about to get one. The caller must
-    /// reset it through the log before it answers the client. Otherwise a new leader would end the
-    /// lease too early.
+    /// reset it through the log before it responds to the client. Otherwise a new leader would end
+    /// the lease too early.
     pub must_reset: bool,
 }
 
-/// The answer to a TimeToLive request.
+/// The response to a TimeToLive request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeToLive {
     pub granted: i64,

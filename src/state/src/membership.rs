@@ -22,7 +22,8 @@ pub struct Members {
     cluster_version: String,
     /// The target version of a running downgrade; empty if there is none.
     downgrade_target: String,
-    /// Every member knows the operations up to this level (`apply/operations.rs`); 0 means 1.
+    /// Every member knows the operations up to this feature version (`apply/operations.rs`); 0
+    /// means 1.
     feature_version: u32,
 }
 
@@ -58,7 +59,7 @@ pub fn member_id(peer_urls: &[String], token: &str, added_at_seconds: Option<u64
     first_eight(hash)
 }
 
-/// The id of a cluster, computed from the ids of its founders.
+/// The id of a cluster, computed from the ids of its initial members.
 pub fn cluster_id(member_ids: impl IntoIterator<Item = u64>) -> u64 {
     let sorted: BTreeSet<u64> = member_ids.into_iter().collect();
     let mut hash = Sha1::new();
@@ -143,13 +144,13 @@ impl Members {
         self.cluster_version = version.to_string();
     }
 
-    /// The level up to which every member knows the operations.
+    /// The feature version up to which every member knows the operations.
     pub fn feature_version(&self) -> u32 {
         self.feature_version.max(1)
     }
 
-    /// Notes that every member knows the operations of a level. It never goes down, because the log
-    /// may have such operations by now.
+    /// Notes that every member knows the operations of a feature version. It never goes down,
+    /// because the log may have such operations by now.
     pub fn raise_feature_version(&mut self, feature_version: u32) {
         self.feature_version = self.feature_version.max(feature_version);
     }

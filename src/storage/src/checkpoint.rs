@@ -2,8 +2,8 @@
 //! newest one that its log continues.
 //!
 //! Invariants:
-//! - A manifest names only durable runs. So the runs are written first, then the manifest. Only
-//!   then may the log be released, and files that no kept manifest names be removed.
+//! - A manifest names only durable data files. So the data files are written first, then the
+//!   manifest. Only then may the log be released, and files that no kept manifest names be removed.
 //! - The log always continues the newest manifest without a gap. If the newest is corrupted, the
 //!   one before it is used only if the log continues that one too; otherwise the member stops.
 
@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
-/// A checkpoint with its runs open.
+/// A checkpoint with its data files open.
 pub struct Checkpoint {
     pub manifest: Manifest,
     /// In the order of the manifest.
@@ -27,8 +27,8 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Reads a manifest and opens its runs. Fails if a run is not the one that the manifest
-    /// describes.
+    /// Reads a manifest and opens its data files. Fails if a data file is not the one that the
+    /// manifest describes.
     pub async fn open(
         disk: &dyn Disk,
         dir: &Path,
@@ -69,8 +69,8 @@ pub async fn recover(dir: &DataDir, options: WalOptions) -> Result<Recovery, Sto
 }
 
 /// Like `recover`, but only with checkpoints whose sequence number is below `before`. The caller
-/// needs this if it finds a damaged block later, because blocks of runs are only verified when they
-/// are read.
+/// needs this if it finds a corrupt block later, because blocks of data files are only verified
+/// when they are read.
 pub async fn recover_before(
     dir: &DataDir,
     options: WalOptions,
@@ -92,7 +92,7 @@ pub async fn recover_before(
                 checkpoint = Some(found);
                 break;
             }
-            // A damaged checkpoint stays damaged, so try the one before. After a device error or
+            // A corrupt checkpoint stays corrupt, so try the one before. After a device error or
             // with a later format, a restart may succeed, so stop here.
             Err(error @ (StorageError::Corrupt { .. } | StorageError::Missing { .. })) => {
                 notes.push(error.to_string());
@@ -104,7 +104,7 @@ pub async fn recover_before(
     let after = checkpoint.as_ref().map_or(0, |found| found.manifest.applied_index);
     let opened = Wal::open(disk.clone(), &dir.wal_dir(), after, options).await;
     let (mut wal, mut log) = match (opened, broken) {
-        // The log does not continue the older checkpoint, so the damaged one was needed.
+        // The log does not continue the older checkpoint, so the corrupt one was needed.
         (Err(StorageError::Missing { .. }), Some(broken)) => return Err(broken),
         (opened, _) => opened?,
     };
@@ -114,7 +114,7 @@ pub async fn recover_before(
         notes.extend(done);
     }
     notes.extend(log.repaired.clone());
-    // A damaged newest manifest stays until a newer one replaces it. Only unfinished files are
+    // A corrupt newest manifest stays until a newer one replaces it. Only unfinished files are
     // removed here.
     remove_unfinished(&**disk, &checkpoint_dir)?;
     Ok(Recovery { checkpoint, wal, log, notes })
@@ -170,7 +170,7 @@ async fn finish_install(
     Ok(Some(format!("completed the install of the snapshot at index {index}, term {term}")))
 }
 
-/// The next free numbers for a manifest and a run of this member.
+/// The next free numbers for a manifest and a data file of this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NextNumbers {
     pub manifest: u64,
@@ -178,8 +178,8 @@ pub struct NextNumbers {
 }
 
 /// Finds the next numbers for member `member_id` after `newest`. Files that a crash left behind
-/// also keep their numbers, so that no number is ever used twice. The id of a run begins with the
-/// id of its member, because other members store it under the same id.
+/// also keep their numbers, so that no number is ever used twice. The id of a data file begins with
+/// the id of its member, because other members store it under the same id.
 pub fn next_numbers(
     disk: &dyn Disk,
     dir: &Path,
@@ -217,9 +217,9 @@ pub struct CleanedUp {
     pub releasable: u64,
 }
 
-/// Removes all manifests except the newest [`KEPT`], and the runs that none of these names. Must be
-/// called after a new manifest is stored. `in_use` are runs that an install or an unfinished
-/// checkpoint needs.
+/// Removes all manifests except the newest [`KEPT`], and the data files that none of these names.
+/// Must be called after a new manifest is stored. `in_use` are data files that an install or an
+/// unfinished checkpoint needs.
 pub async fn clean_up(
     disk: &dyn Disk,
     dir: &Path,
@@ -234,7 +234,7 @@ pub async fn clean_up(
                 wanted.extend(manifest.files.iter().map(|file| file.id));
                 reached.push(manifest.applied_index);
             }
-            // A damaged manifest does not count among those to fall back on.
+            // A corrupt manifest does not count among those to fall back on.
             Ok(_) | Err(StorageError::Corrupt { .. }) => gone.push(manifest::file_name(sequence)),
             Err(error) => return Err(error),
         }
@@ -242,7 +242,7 @@ pub async fn clean_up(
     let names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
     let unwanted =
         |name: &&String| data_file::parse_name(name).is_some_and(|id| !wanted.contains(&id));
-    // Remove the manifests first, durably, so that no manifest is left without its runs.
+    // Remove the manifests first, durably, so that no manifest is left without its data files.
     remove_all(disk, dir, &gone).await?;
     let files: Vec<String> = names.iter().filter(unwanted).cloned().collect();
     remove_all(disk, dir, &files).await?;
@@ -262,15 +262,15 @@ async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(),
     disk.sync_dir(dir).await.map_err(|error| StorageError::io(dir, "syncing", error))
 }
 
-/// A run smaller than this may be merged with its neighbours.
+/// A data file smaller than this may be merged with its neighbours.
 const SMALL_BYTES: u64 = 4 << 20;
 /// This many small neighbours are worth a rewrite.
 const SMALL_NEIGHBOURS: usize = 4;
-/// A rewrite looks at each of its runs for each record.
+/// A rewrite looks at each of its data files for each record.
 const MERGED_FILES_MAX: usize = 32;
 
-/// The neighbouring runs that should be rewritten as one next, if any: a run that is more than half
-/// dead, otherwise a group of small ones.
+/// The neighbouring data files that should be rewritten as one next, if any: a data file that is
+/// more than half dead, otherwise a group of small ones.
 pub fn next_rewrite(files: &[DataFileMeta]) -> Option<Range<usize>> {
     let dead = files.iter().position(|file| file.live_bytes < file.bytes / 2);
     if let Some(position) = dead {
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_runs_and_rows_of_small_ones_are_rewritten() {
+    fn dead_data_files_and_rows_of_small_ones_are_rewritten() {
         let (small, large) = (run(1 << 20, 1 << 20), run(64 << 20, 64 << 20));
         assert_eq!(next_rewrite(&[]), None);
         assert_eq!(next_rewrite(&[large, small, small, small]), None);

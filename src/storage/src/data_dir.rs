@@ -19,7 +19,7 @@ const MEMBER: &str = "member";
 /// <root>/lock                    held by the process that uses the directory
 /// <root>/member/wal/             segments of the log, unless the log has another directory
 /// <root>/member/wal.location     the name of that directory
-/// <root>/member/runs/            runs and manifests
+/// <root>/member/runs/            data files and manifests
 /// <root>/member/halted           why the member may not start, if its log can't be trusted
 /// <root>/flight/                 files of the flight recorder; nothing here depends on them
 /// ```

@@ -1,7 +1,7 @@
-//! A run: an immutable file of records in the order of their revisions.
+//! A data file: an immutable file of records in the order of their revisions.
 //!
 //! ```text
-//! header    magic 8 | version u32 | crc u32 | run id u64 | zeros to 64 bytes
+//! header    magic 8 | version u32 | crc u32 | file id u64 | zeros to 64 bytes
 //! block     crc u32 | length u32 | records ...
 //! index     for each block: offset u64 | crc u32 | length u32 | [length of the records u32] |
 //!           records u32 | main i64 | sub i64
@@ -13,12 +13,12 @@
 //! 16 KiB and are compressed (LZ4), unless that saves too little. The index then has both lengths
 //! of each block. If they are equal, the block is not compressed.
 //!
-//! The place of a value is where it would be in the file if nothing was compressed. So it takes no
-//! more memory than before, and says where the value is within the records of its block.
+//! The position of a value is where it would be in the file if nothing was compressed. So it takes
+//! no more memory than before, and says where the value is within the records of its block.
 //!
-//! The checksum of a block also covers the run's id and the block's offset, so a block in the wrong
-//! place does not verify. The index has the checksum of each block, and the trailer that of the
-//! index. So the trailer's checksum identifies the whole file; the manifest contains it.
+//! The checksum of a block also covers the data file's id and the block's offset, so a block in the
+//! wrong position does not verify. The index has the checksum of each block, and the trailer that
+//! of the index. So the trailer's checksum identifies the whole file; the manifest contains it.
 
 use crate::error::StorageError;
 use crate::record::{Record, RecordRevision, RecordView, ValuePosition};
@@ -33,13 +33,14 @@ use std::sync::Arc;
 
 pub const MAGIC: [u8; 8] = *b"detcdRUN";
 pub const HEADER_BYTES: u64 = 64;
-/// Bytes per read when a whole run is read. (Small in tests, so that some runs need several reads.)
+/// Bytes per read when a whole data file is read. (Small in tests, so that some data files need
+/// several reads.)
 const SCAN_BYTES: u64 = if cfg!(test) { 20 << 10 } else { 256 << 10 };
 pub const BLOCK_HEADER_BYTES: usize = 8;
 pub const TRAILER_BYTES: usize = 72;
 pub const TRAILER_MAGIC: u32 = 0x4e55_5244;
 
-/// How the blocks of a run are written.
+/// How the blocks of a data file are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     Plain,
@@ -76,7 +77,7 @@ impl Format {
     }
 }
 
-/// The description of a run in a manifest.
+/// The description of a data file in a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DataFileMeta {
     pub id: u64,
@@ -85,8 +86,8 @@ pub struct DataFileMeta {
     pub records: u64,
     /// The length of the file.
     pub bytes: u64,
-    /// The bytes that a rewrite of the run would keep, as far as known. The owner of the manifest
-    /// updates it after compactions.
+    /// The bytes that a rewrite of the data file would keep, as far as known. The owner of the
+    /// manifest updates it after compactions.
     pub live_bytes: u64,
     /// The checksum of the trailer, which identifies the contents.
     pub fingerprint: u32,
@@ -128,7 +129,7 @@ pub fn file_name(id: u64) -> String {
     format!("{id:016x}.run")
 }
 
-/// The id in the name of a run's file.
+/// The id in the name of a data file.
 pub fn parse_name(name: &str) -> Option<u64> {
     let id = name.strip_suffix(".run").filter(|id| id.len() == 16)?;
     u64::from_str_radix(id, 16).ok()
@@ -144,7 +145,7 @@ pub fn encode_header(id: u64, format: Format) -> [u8; HEADER_BYTES as usize] {
     header
 }
 
-/// The checksum of a block, which is only valid at this offset of this run.
+/// The checksum of a block, which is only valid at this offset of this data file.
 pub fn block_crc(file: u64, offset: u64, block: &[u8]) -> u32 {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&file.to_le_bytes()), &offset.to_le_bytes());
     crc32c::crc32c_append(crc, block)
@@ -182,7 +183,7 @@ fn decode_index(bytes: &[u8], format: Format) -> Option<Vec<BlockEntry>> {
     Some(index)
 }
 
-/// The trailer: the last bytes of a run.
+/// The trailer: the last bytes of a data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trailer {
     pub index_offset: u64,
@@ -229,7 +230,7 @@ impl Trailer {
     }
 }
 
-/// An open run. Its index is in memory.
+/// An open data file. Its index is in memory.
 pub struct DataFile {
     path: PathBuf,
     file: Arc<dyn File>,
@@ -239,8 +240,8 @@ pub struct DataFile {
 }
 
 impl DataFile {
-    /// Opens a run and verifies its header, trailer and index. Blocks are verified when they are
-    /// read.
+    /// Opens a data file and verifies its header, trailer and index. Blocks are verified when they
+    /// are read.
     pub async fn open(disk: &dyn Disk, dir: &Path, id: u64) -> Result<DataFile, StorageError> {
         let path = dir.join(file_name(id));
         let file =
@@ -248,7 +249,8 @@ impl DataFile {
         DataFile::read(path, file, id).await
     }
 
-    /// Reads and verifies the header, trailer and index of a file that should be the run `id`.
+    /// Reads and verifies the header, trailer and index of a file that should be the data file
+    /// `id`.
     pub async fn read(
         path: PathBuf,
         file: Arc<dyn File>,
@@ -316,7 +318,7 @@ impl DataFile {
         self.index.last().map_or(HEADER_BYTES, BlockEntry::plain_end)
     }
 
-    /// Reads a value of this run, and verifies its block.
+    /// Reads a value of this data file, and verifies its block.
     pub async fn value(&self, position: ValuePosition) -> Result<Bytes, StorageError> {
         self.value_near(position, &mut Near::default()).await
     }
@@ -376,7 +378,7 @@ impl DataFile {
         Some(after.checked_sub(1).unwrap_or_else(|| panic!("{position:?} is in no block")))
     }
 
-    /// The value at a place, from the records of its block.
+    /// The value at a position, from the records of its block.
     pub fn value_in(&self, position: ValuePosition, number: usize, records: &Bytes) -> Bytes {
         let entry = self.index[number];
         let start = (position.offset - entry.plain_offset) as usize - BLOCK_HEADER_BYTES;
@@ -424,8 +426,8 @@ impl DataFile {
         Ok(())
     }
 
-    /// Reads header, index and trailer again, because memory has had them since the run was opened.
-    /// Returns how many bytes were read.
+    /// Reads header, index and trailer again, because memory has had them since the data file was
+    /// opened. Returns how many bytes were read.
     pub async fn verify_ends(&self) -> Result<u64, StorageError> {
         let found = DataFile::read(self.path.clone(), self.file.clone(), self.meta.id).await?;
         if found.meta != self.meta {
@@ -562,7 +564,7 @@ pub struct Near {
     ahead: Bytes,
 }
 
-/// A record with the place of its value in the run.
+/// A record with the position of its value in the data file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub record: Record,
@@ -589,7 +591,7 @@ impl Part {
     }
 }
 
-/// Reads the records of a run one by one. Ends at the first error.
+/// Reads the records of a data file one by one. Ends at the first error.
 pub struct Scan<'a> {
     file: &'a DataFile,
     next_block: usize,
@@ -598,7 +600,7 @@ pub struct Scan<'a> {
     /// Blocks from the next one on that were already read, not verified yet.
     ahead: Bytes,
     block: Bytes,
-    /// The place at which the records of the block begin.
+    /// The position at which the records of the block begin.
     offset: u64,
     at: usize,
     before: i64,
@@ -644,7 +646,7 @@ impl Scan<'_> {
         Ok(Some(Stored { record, position }))
     }
 
-    /// Reads blocks until there is a next record. Returns false at the end of the run.
+    /// Reads blocks until there is a next record. Returns false at the end of the data file.
     async fn fill(&mut self) -> Result<bool, StorageError> {
         while self.at == self.block.len() {
             match self.next_block().await {

@@ -1,4 +1,4 @@
-//! Receives a run from another member, and verifies whole runs.
+//! Receives a data file from another member, and verifies whole data files.
 
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::data_file_writer::{CHUNK_BYTES, SYNC_BYTES, create_afresh, publish};
@@ -10,10 +10,10 @@ use detcd_env::yield_now;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A run that another member sends in pieces.
+/// A data file that another member sends in chunks.
 ///
 /// The file has a temporary name until all of it is verified, so an interrupted transfer leaves
-/// nothing that could be taken for a run.
+/// nothing that could be taken for a data file.
 pub struct DataFileReceiver {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -25,7 +25,7 @@ pub struct DataFileReceiver {
 }
 
 impl DataFileReceiver {
-    /// Begins to receive the run `expected`, which keeps the sender's id.
+    /// Begins to receive the data file `expected`, which keeps the sender's id.
     pub fn new(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -47,7 +47,7 @@ impl DataFileReceiver {
         self.expected.bytes - self.received
     }
 
-    /// Adds the piece that begins at `received()`.
+    /// Adds the chunk that begins at `received()`.
     pub async fn push(&mut self, piece: Bytes) -> Result<(), StorageError> {
         let failed = |error| StorageError::io(&self.path, "writing", error);
         let length = piece.len() as u64;
@@ -60,7 +60,8 @@ impl DataFileReceiver {
         Ok(())
     }
 
-    /// Verifies every block, and renames the file to the run's name. An invalid file is removed.
+    /// Verifies every block, and renames the file to the data file's name. An invalid file is
+    /// removed.
     pub async fn finish(self) -> Result<DataFile, StorageError> {
         match self.verify().await {
             Ok(()) => {}
@@ -85,7 +86,7 @@ impl DataFileReceiver {
     }
 }
 
-/// Reads and verifies a whole run.
+/// Reads and verifies a whole data file.
 pub async fn verify_file(file: &DataFile) -> Result<(), StorageError> {
     let mut read = 0;
     let mut scan = file.scan();
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_travels_in_pieces() {
+    fn a_data_file_travels_in_chunks() {
         let sender = disk();
         let file = write_file(&sender, dir(), (6, Format::Plain), (1..900).map(record), |_, _| {});
         let meta = block_on(file).expect("in memory").expect("there are records");

@@ -1,4 +1,4 @@
-//! Writes runs, from records in order or from other runs.
+//! Writes data files, from records in order or from other data files.
 
 use crate::data_file::{self, BlockEntry, DataFile, DataFileMeta, Format, Scan, Stored, Trailer};
 use crate::error::StorageError;
@@ -24,7 +24,7 @@ pub const SYNC_BYTES: u64 = 1 << 20;
 /// are probably encrypted.
 const FAILURES_MAX: u32 = 3;
 
-/// A run that is being written, under a temporary name.
+/// A data file that is being written, under a temporary name.
 pub struct DataFileWriter {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -44,7 +44,7 @@ pub struct DataFileWriter {
     first: RecordRevision,
     last: Option<RecordRevision>,
     records: u64,
-    /// Whether the run must survive a power failure. If not, nothing waits for the device.
+    /// Whether the data file must survive a power failure. If not, nothing waits for the device.
     pub durable: bool,
     /// Whether another thread compresses the blocks. That needs a runtime, which tools do not have.
     pub compresses_in_pool: bool,
@@ -53,8 +53,8 @@ pub struct DataFileWriter {
 }
 
 impl Drop for DataFileWriter {
-    /// Frees the space of an unfinished run at once, because other writes may need it on a full
-    /// disk.
+    /// Frees the space of an unfinished data file at once, because other writes may need it on a
+    /// full disk.
     fn drop(&mut self) {
         if !self.finished {
             // Best effort: the next start removes files with a temporary name.
@@ -96,7 +96,7 @@ impl DataFileWriter {
         })
     }
 
-    /// Adds a record, which must be later than the one before. Returns the place of its value.
+    /// Adds a record, which must be later than the one before. Returns the position of its value.
     pub async fn push(&mut self, record: &Record) -> Result<ValuePosition, StorageError> {
         let revision = record.revision();
         if let Some(last) = self.last {
@@ -158,8 +158,8 @@ impl DataFileWriter {
         Ok(())
     }
 
-    /// Completes the run. When this returns, the file and its name are durable, if they must be.
-    /// `None` if there was no record; then there is no file either.
+    /// Completes the data file. When this returns, the file and its name are durable, if they must
+    /// be. `None` if there was no record; then there is no file either.
     pub async fn finish(mut self) -> Result<Option<DataFileMeta>, StorageError> {
         let Some(last) = self.last else { return Ok(None) };
         self.seal().await;
@@ -248,7 +248,7 @@ pub fn create_afresh(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, Stor
     disk.create(path).map_err(failed)
 }
 
-/// Makes a complete file durable and renames it to the run's name.
+/// Makes a complete file durable and renames it to the data file's name.
 pub async fn publish(
     disk: &dyn Disk,
     dir: &Path,
@@ -262,8 +262,8 @@ pub async fn publish(
     disk.sync_dir(dir).await.map_err(failed)
 }
 
-/// Writes records, in the order of their revisions, as run `id`. Calls `placed` with the place of
-/// each value. `None` if there are no records.
+/// Writes records, in the order of their revisions, as data file `id`. Calls `on_written` with the
+/// position of each value. `None` if there are no records.
 pub async fn write_file(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -279,11 +279,12 @@ pub async fn write_file(
     writer.finish().await
 }
 
-/// Writes the records that `keep` accepts from several runs into one, in the order of revisions.
+/// Writes the records that `keep` accepts from several data files into one, in the order of
+/// revisions.
 ///
-/// No revision may occur in two of the runs. `keep` may only drop a tombstone if no older run has a
-/// record of its key, which only the caller can know. Writes of clients do not wait for a rewrite,
-/// so it works at the speed of `pace`.
+/// No revision may occur in two of the data files. `keep` may only drop a tombstone if no older
+/// data file has a record of its key, which only the caller can know. Writes of clients do not wait
+/// for a rewrite, so it works at the speed of `pace`.
 pub async fn rewrite(
     mut writer: DataFileWriter,
     files: &[&DataFile],
@@ -311,13 +312,13 @@ pub async fn rewrite(
     writer.finish().await
 }
 
-/// A run that is being read, with its next record.
+/// A data file that is being read, with its next record.
 struct Head<'a> {
     scan: Scan<'a>,
     next: Option<Stored>,
 }
 
-/// Takes the earliest of the next records of all runs.
+/// Takes the earliest of the next records of all data files.
 async fn next_of(heads: &mut [Head<'_>]) -> Result<Option<Record>, StorageError> {
     let revision = |head: &&mut Head<'_>| head.next.as_ref().map(|next| next.record.revision());
     let unfinished = heads.iter_mut().filter(|head| head.next.is_some());
@@ -383,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_gives_back_records_and_values() {
+    fn a_data_file_gives_back_records_and_values() {
         for format in [Format::Plain, Format::Compressed] {
             gives_back_records_and_values(format);
         }
@@ -457,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn of_values_that_are_read_in_order_a_damaged_block_costs_its_own() {
+    fn of_values_that_are_read_in_order_a_corrupt_block_costs_its_own() {
         let (_, disk) = disk();
         let written = records(1..3000, 300);
         let data_file =
@@ -481,7 +482,7 @@ mod tests {
             }
         }
         assert!((1..100).contains(&unread), "{unread} values");
-        // A transfer finds the damage too, even if the block is longer than a piece.
+        // A transfer finds the corruption too, even if the block is longer than a piece.
         let pieces =
             (0..data_file.meta().bytes).step_by(100).map(|at| block_on(data_file.piece(at, 100)));
         assert_eq!(pieces.filter(Result::is_err).count(), 1);
@@ -507,7 +508,7 @@ mod tests {
         let (_, disk) = disk();
         let (odd, even): (Vec<_>, Vec<_>) =
             records(1..500, 100).into_iter().partition(|record| record.main % 2 == 1);
-        // One run is of an earlier version.
+        // One data file is of an earlier version.
         for (file, part) in [((1, Format::Plain), odd), ((2, Format::Compressed), even)] {
             let written = write_file(&disk, dir(), file, part.into_iter(), |_, _| {});
             block_on(written).expect("in memory");

@@ -18,13 +18,13 @@ pub enum StorageError {
     NoSpace { path: PathBuf },
     /// Too many files are open. Nothing was changed, and the caller may try again.
     NoDescriptors { path: PathBuf },
-    /// A new file was damaged before anything needed it. The caller may write it again.
+    /// A new file was corrupt before anything needed it. The caller may write it again.
     CorruptOnWrite { path: PathBuf },
     /// Data that was durable does not verify.
     Corrupt { path: PathBuf, offset: u64, what: String },
     /// The log lacks entries that a durable commit index or a checkpoint depends on.
     Missing { path: PathBuf, what: String },
-    /// The file was written by a later version of this program.
+    /// The file was written by a later version of detcd.
     Newer { path: PathBuf, found: u32, supported: u32 },
     /// The directory has no log: none was ever created, or its creation was interrupted.
     NotInitialised { path: PathBuf },

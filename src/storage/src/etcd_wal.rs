@@ -78,11 +78,11 @@ struct HardState {
 pub struct FreshLog {
     pub member_id: u64,
     pub cluster_id: u64,
-    /// The founding members. Each one is an entry, beginning at index 1.
+    /// The initial members. Each one is an entry, beginning at index 1.
     pub initial_members: Vec<InitialMember>,
 }
 
-/// A founding member of a cluster, as etcd writes it into its log.
+/// An initial member of a cluster, as etcd writes it into its log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct InitialMember {
@@ -92,7 +92,7 @@ pub struct InitialMember {
     pub peer_urls: Vec<String>,
 }
 
-/// Reads a log with a single segment. None if it contains anything except the founding members.
+/// Reads a log with a single segment. None if it contains anything except the initial members.
 ///
 /// # Errors
 /// When the log can't be read.
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_of_founders_is_fresh_and_any_other_is_not() {
+    fn a_log_of_initial_members_is_fresh_and_any_other_is_not() {
         let fresh = FreshLog {
             member_id: 7,
             cluster_id: 9,

@@ -3,9 +3,9 @@
 //!
 //! One append writes one batch with one sync. The next batch is written only after that sync
 //! returned, so only the last batch of a log can be torn. A torn batch lacks some of its sectors.
-//! These read as zeros, because the end of a segment is zeroed before anything is appended. So
-//! damage counts as torn only if the first part that does not verify touches a sector of zeros; all
-//! other damage is corruption.
+//! These read as zeros, because the end of a segment is zeroed before anything is appended. So a
+//! mismatch counts as torn only if the first part that does not verify touches a sector of zeros;
+//! any other mismatch is corruption.
 //!
 //! ```text
 //! batch    magic u32 | header crc u32 | sequence u64 | body length u64 |
@@ -235,7 +235,7 @@ pub struct Expected {
     pub chain: u32,
 }
 
-/// Reads the batch at `place.offset` of a segment.
+/// Reads the batch at `position.offset` of a segment.
 pub fn read_batch(segment: &[u8], position: BatchPosition, expected: Expected) -> Found {
     let start = position.offset as usize;
     let rot = |offset, what| Found::Corruption(Corruption { offset, what, can_be_torn: false });

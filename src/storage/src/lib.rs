@@ -1,4 +1,4 @@
-//! The files that survive a crash: the write-ahead log, runs and checkpoints, on a
+//! The files that survive a crash: the write-ahead log, data files and checkpoints, on a
 //! [`detcd_env::disk::Disk`].
 //!
 //! The log comes first: `wal` makes each batch durable with one sync. `frame` is the format of
@@ -6,10 +6,11 @@
 //! file of the log, `replay` reads the log at the start, and `data_dir` knows where all files
 //! are.
 //!
-//! A `run` is an immutable file of key-value records in the order of their revisions.
-//! `data_file_writer` writes runs, and `data_file_receiver` receives them from another member. A
-//! `manifest` names the runs, and the rest of the state, for one log index. A manifest with its
-//! runs is a checkpoint; `checkpoint` stores them, and finds the newest valid one at the start.
+//! A `data_file` is an immutable file of key-value records in the order of their revisions.
+//! `data_file_writer` writes data files, and `data_file_receiver` receives them from another
+//! member. A `manifest` names the data files, and the rest of the state, for one log index. A
+//! manifest with its data files is a checkpoint; `checkpoint` stores them, and finds the newest
+//! valid one at the start.
 //!
 //! `verify` checks all files of a member that is not running. `bbolt` is the format of etcd's
 //! backups; `etcd_wal` reads a log that etcd's tools wrote.

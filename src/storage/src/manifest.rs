@@ -1,12 +1,12 @@
-//! `Manifest`: names the runs of a checkpoint and its log index, and has the state that is not in
-//! runs.
+//! `Manifest`: names the data files of a checkpoint and its log index, and has the state that is
+//! not in data files.
 //!
 //! ```text
 //! magic 8 | version u32 | installed u32 | body length u64 | body | crc u32 over all before
 //! ```
 //!
 //! The newest manifest that verifies is the checkpoint. The manifest before it is kept with its
-//! runs, in case the newest gets corrupted.
+//! data files, in case the newest gets corrupted.
 
 use crate::data_file::DataFileMeta;
 use crate::data_file_writer::create_afresh;
@@ -43,7 +43,7 @@ pub struct Manifest {
     pub conf_state: ConfState,
     pub revision: i64,
     pub compact_revision: i64,
-    /// The id of the next run. Every earlier run of this member has a lower one.
+    /// The id of the next data file. Every earlier data file of this member has a lower one.
     pub next_file: u64,
     /// In the order of their revisions.
     pub files: Vec<DataFileMeta>,
@@ -192,7 +192,7 @@ impl Manifest {
     }
 
     /// Makes this the newest checkpoint. When this returns, the file and its name are durable. All
-    /// runs in the manifest must be durable before.
+    /// data files in the manifest must be durable before.
     pub async fn store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
         let path = dir.join(file_name(self.sequence));
         let temporary = dir.join(format!("{}{TEMPORARY}", file_name(self.sequence)));

@@ -1,4 +1,4 @@
-//! A record: one revision of one key, as runs store it.
+//! A record: one revision of one key, as data files store it.
 
 use crate::varint::{self, Reader};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -37,11 +37,11 @@ pub struct RecordView<'a> {
     pub value: &'a [u8],
 }
 
-/// The place of a value in a run, from which it can be read again.
+/// The position of a value in a data file, from which it can be read again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValuePosition {
     pub file: u64,
-    /// From the start of the file of the run.
+    /// From the start of the data file.
     pub offset: u64,
     pub length: u32,
 }

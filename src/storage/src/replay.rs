@@ -325,7 +325,7 @@ impl Reader {
     }
 }
 
-/// Judges the end of the log, where no further batch verifies. Returns None for a clean end, and
+/// Checks the end of the log, where no further batch verifies. Returns None for a clean end, and
 /// the reason for a torn one. Fails if the data is corrupted and only looks like an end.
 pub(super) fn classify_end(
     segment: &Segment,

@@ -1,8 +1,9 @@
 //! Restores a backup in etcd's format into the data directory of a member of a new cluster.
 //!
-//! The result is a checkpoint and an empty log after it. The runs hold every record of the backup,
-//! and the manifest holds the rest of the state and the new membership. The runs and the manifest
-//! are written first, so no member starts from a directory whose restore was interrupted.
+//! The result is a checkpoint and an empty log after it. The data files hold every record of the
+//! backup, and the manifest holds the rest of the state and the new membership. The data files and
+//! the manifest are written first, so no member starts from a directory whose restore was
+//! interrupted.
 
 use super::restored_id::RestoredId;
 use crate::bbolt::BboltError;
@@ -39,7 +40,7 @@ const TRAILER_BYTES: u64 = 32;
 /// A backup consists of pages and a checksum. Its length modulo this unit is the length of the
 /// checksum.
 const LENGTH_UNIT: u64 = 512;
-/// Once a run exceeds this size, the next transaction starts a new run.
+/// Once a data file exceeds this size, the next transaction starts a new data file.
 const FILE_BYTES: u64 = 256 << 20;
 /// The term of a cluster that has had no election yet.
 pub const FIRST_TERM: u64 = 1;
@@ -83,7 +84,7 @@ impl BackupFile {
     /// Opens a backup and verifies its checksum.
     ///
     /// # Errors
-    /// When the file can't be read, is damaged, or is not a backup.
+    /// When the file can't be read, is corrupt, or is not a backup.
     pub fn open(disk: &dyn Disk, path: &Path, skip_hash: bool) -> Result<BackupFile, String> {
         let failed = |error: std::io::Error| format!("cannot read {}: {error}", path.display());
         let file = disk.open_to_read(path).map_err(failed)?;
@@ -162,7 +163,7 @@ impl BackupFile {
     /// started.
     ///
     /// # Errors
-    /// When the file is damaged.
+    /// When the file is corrupt.
     pub fn voters(&self) -> Result<Vec<InitialMember>, String> {
         let mut voters = Vec::new();
         for (_, bucket) in self.buckets.iter().filter(|(name, _)| name == "members") {
@@ -407,7 +408,7 @@ fn follow_lease(newest: &mut BTreeMap<Bytes, i64>, record: &Record) {
     }
 }
 
-/// Writes records into runs, one run after the other.
+/// Writes records into data files, one data file after the other.
 struct DataFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -466,7 +467,7 @@ impl DataFiles {
     }
 }
 
-/// Converts a record of the store, with its value, to one of a run.
+/// Converts a record of the store, with its value, to one of a data file.
 pub fn to_stored(record: Record, value: Bytes) -> stored::Record {
     stored::Record {
         main: record.revision.main,

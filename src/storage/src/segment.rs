@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"detcdWAL";
-/// The version of the segment format that this program writes. It reads no other version.
+/// The version of the segment format that this binary writes. It reads no other version.
 pub const VERSION: u32 = 1;
 pub const HEADER_BYTES: u64 = 512;
 /// Bytes per read.
@@ -218,7 +218,7 @@ fn verified(
 }
 
 /// Reads a file whose end is mostly zeros, reserved for later batches. Memory allocated as zeros
-/// takes no room until it is written, so chunks of zeros are not copied.
+/// takes no space until it is written, so chunks of zeros are not copied.
 fn read_sparsely(file: &dyn File, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length];
     let mut chunk = vec![0; READ_BYTES.min(length)];

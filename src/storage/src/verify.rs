@@ -10,14 +10,15 @@ use detcd_env::disk::Disk;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// A file, or the log, and its damage.
+/// A file, or the log, and its corruption.
 #[derive(Debug)]
 pub struct FileReport {
     pub what: String,
     pub corruption: Option<StorageError>,
 }
 
-/// Reads every block of every run that a manifest names, and the log after the newest manifest.
+/// Reads every block of every data file that a manifest names, and the log after the newest
+/// manifest.
 ///
 /// # Errors
 /// When the directory can't be read, or a member is running in it.
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_member_is_whole_and_a_damaged_file_is_named() {
+    fn a_whole_member_is_whole_and_a_corrupt_file_is_named() {
         let mem = MemDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(mem.clone());
         block_on(member(&disk));

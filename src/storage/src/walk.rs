@@ -1,5 +1,5 @@
 //! Reads a log record by record, for people. Shows also entries that were overwritten later, and
-//! stops at the first damage.
+//! stops at the first corruption.
 
 use crate::error::StorageError;
 use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
@@ -31,7 +31,7 @@ pub struct End {
 /// Calls `each` for each step until it breaks off; then the result is None. Changes nothing.
 ///
 /// # Errors
-/// At the first damage, or if the log can't be read.
+/// At the first corruption, or if the log can't be read.
 pub fn walk(
     disk: &dyn Disk,
     dir: &Path,
@@ -88,7 +88,7 @@ struct Here {
 }
 
 impl Here {
-    /// Reads batches until none follows. Returns the damage, if that is the reason.
+    /// Reads batches until none follows. Returns the corruption, if that is the reason.
     fn read(
         &mut self,
         segment: &Segment,
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_shown_as_it_was_written_and_up_to_the_first_damage() {
+    fn a_log_is_shown_as_it_was_written_and_up_to_the_first_corruption() {
         let mem = MemDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(mem.clone());
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };

@@ -449,7 +449,7 @@ fn leaderships(members: &[Lane], end: Micros) -> Vec<Leadership> {
     leaderships
 }
 
-/// The marks at the beginning of each reign.
+/// The marks at the beginning of each leadership.
 fn elections(leaderships: &[Leadership]) -> Vec<Mark> {
     let mut marks = Vec::new();
     for (i, leadership) in leaderships.iter().enumerate() {

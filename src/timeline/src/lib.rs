@@ -34,7 +34,7 @@ pub struct Timeline {
     /// For a real cluster: the wall clock at moment 0, in microseconds since the Unix epoch.
     pub wall_us: Option<u64>,
     pub members: Vec<Lane>,
-    /// The leaders, without gaps. A reign without a leader is a time in which no member led.
+    /// The leaders, without gaps. A period without a leader is a time in which no member led.
     #[serde(rename = "reigns")]
     pub leaderships: Vec<Leadership>,
     pub faults: Vec<Band>,

@@ -77,7 +77,7 @@ fn events(out: &mut String, timeline: &Timeline) {
     }
 }
 
-/// Adds the times without a leader, and how many calls were answered meanwhile.
+/// Adds the times without a leader, and how many calls got a response meanwhile.
 fn leaders(out: &mut String, timeline: &Timeline) {
     if timeline.leaderships.iter().all(|leadership| leadership.member.is_none()) {
         return line(out, format_args!("no leader was elected"));

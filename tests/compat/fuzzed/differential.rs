@@ -1,4 +1,4 @@
-//! Sends the same odd requests one after the other to one etcd and one detcd. If etcd refuses a
+//! Sends the same fuzzed requests one after the other to one etcd and one detcd. If etcd refuses a
 //! request, detcd must refuse it with the same code and text.
 
 use super::draw::{Form, Fuzzed, Generator};
@@ -13,9 +13,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-/// If neither server answers a call within this time, the call is waiting for something.
+/// If neither server responds to a call within this time, the call is waiting for something.
 const SILENT: Duration = Duration::from_millis(150);
-/// After one server has answered, the other one has this much time.
+/// After one server has responded, the other one has this much time.
 const OTHER_MAX: Duration = Duration::from_secs(5);
 /// After a cancelled call, both servers get this much time to clean up.
 const SETTLE: Duration = Duration::from_millis(30);
@@ -24,7 +24,7 @@ const SETTLE: Duration = Duration::from_millis(30);
 struct Meant {
     /// The name of the call, or empty for all calls.
     call: &'static str,
-    /// The beginnings of etcd's and detcd's answers.
+    /// The beginnings of etcd's and detcd's responses.
     etcd: &'static str,
     detcd: &'static str,
     why: &'static str,
@@ -87,7 +87,7 @@ struct Side {
     known: Known,
 }
 
-/// The answer of one server to one request.
+/// The response of one server to one request.
 #[derive(PartialEq)]
 struct Verdict {
     /// The code and the text of a refusal, or "Ok".
@@ -96,7 +96,7 @@ struct Verdict {
     revision: Option<i64>,
 }
 
-/// Compares all answers. Returns the number of different kinds of differences.
+/// Compares all responses. Returns the number of different kinds of differences.
 pub async fn run(options: &Options, etcd: &Path) -> Result<u64, String> {
     let (drawer, begin) = (Generator::new(options.seed), Instant::now());
     let (mut theirs, mut ours) = (Side::start(etcd).await?, Side::start(&options.binary).await?);
@@ -170,7 +170,7 @@ fn why_meant(call: &str, etcd: &str, detcd: &str) -> Option<&'static str> {
     MEANT.iter().find(fits).map(|meant| meant.why)
 }
 
-/// Sends a request to both servers at once. After one has answered, waits for the other.
+/// Sends a request to both servers at once. After one has responded, waits for the other.
 async fn both(theirs: &mut Wire, a: &Fuzzed, ours: &mut Wire, b: &Fuzzed) -> (Verdict, Verdict) {
     let (mut first, mut second) = (None, None);
     {
@@ -203,7 +203,7 @@ fn describe(fuzzed: &Fuzzed, response: &Reply) -> Verdict {
     Verdict { text: "Ok".to_string(), revision: revision(fuzzed, &response.message) }
 }
 
-/// The revision in the header of an answer.
+/// The revision in the header of a response.
 fn revision(fuzzed: &Fuzzed, message: &Bytes) -> Option<i64> {
     if fuzzed.method.name() == "Snapshot" {
         // A backup has its revision in the last one of many messages.
@@ -244,7 +244,7 @@ impl Side {
         Ok(Side { wire: Wire::new(&urls[0]), cluster, known })
     }
 
-    /// Whether the process has ended. This can only be seen a moment after its last answer.
+    /// Whether the process has ended. This can only be seen a moment after its last response.
     async fn has_ended(&mut self, verdict: &Verdict) -> bool {
         let is_last = ["Unknown", "Unavailable", "Internal", "Cancelled"];
         if is_last.iter().any(|code| verdict.text.starts_with(code)) {

@@ -1,4 +1,4 @@
-//! Generates odd requests as they are sent: by gRPC or in JSON, and some of them invalid.
+//! Generates fuzzed requests as they are sent: by gRPC or in JSON, and some of them invalid.
 
 use super::json;
 use prost::Message;
@@ -23,7 +23,7 @@ pub struct Fuzzed {
     pub number: u64,
     pub method: MethodDescriptor,
     pub form: Form,
-    /// The time limit for each attempt; None waits for the answer.
+    /// The time limit for each attempt; None waits for the response.
     pub timeouts: Vec<Option<Duration>>,
     /// Whether the client keeps its side of the stream open.
     pub open: bool,

@@ -1,5 +1,5 @@
-//! Tests odd clients with real processes. They send extreme values in every field of every call, by
-//! gRPC and in JSON, cancel calls and repeat them. Ordinary clients run beside them.
+//! Tests fuzzed clients with real processes. They send extreme values in every field of every call,
+//! by gRPC and in JSON, cancel calls and repeat them. Ordinary clients run beside them.
 //!
 //! `DETCD_SEED=S DETCD_FROM=N DETCD_REQUESTS=1` repeats request N.
 
@@ -24,11 +24,11 @@ pub struct Options {
     pub from: u64,
     pub members: usize,
     pub seed: u64,
-    /// The number of odd requests that run at the same time.
+    /// The number of fuzzed requests that run at the same time.
     pub at_once: usize,
     /// How long the ordinary clients run alone first, in seconds.
     pub alone_s: u64,
-    /// The highest allowed time for an answer to `/version`.
+    /// The highest allowed time for a response to `/version`.
     pub version_ms_max: u64,
     /// The highest allowed memory of one member.
     pub memory_mib_max: u64,

@@ -1,5 +1,5 @@
-//! Watches the members while odd requests are sent: their processes, leader, term and memory, and
-//! how long `/version` takes.
+//! Watches the members while fuzzed requests are sent: their processes, leader, term and memory,
+//! and how long `/version` takes.
 
 use detcd_proto::etcdserverpb as pb;
 use pb::maintenance_client::MaintenanceClient;
@@ -11,7 +11,7 @@ use tonic::transport::Endpoint;
 
 /// The time between two checks of one member.
 const PACE: Duration = Duration::from_millis(20);
-/// A member that does not answer within this time has stopped.
+/// A member that does not respond within this time has stopped.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The status that all members report.

@@ -1,5 +1,5 @@
-//! The ordinary clients, which run beside the odd ones. They write, read, watch, keep a lease alive
-//! and use a lock. They must see no error, lose nothing and get answers as fast as before.
+//! The ordinary clients, which run beside the fuzzed ones. They write, read, watch, keep a lease
+//! alive and use a lock. They must see no error, lose nothing and get responses as fast as before.
 
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::v3lockpb::lock_client::LockClient;
@@ -34,7 +34,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 /// The number of faults of each kind that are printed.
 const PRINTED_MAX: u64 = 3;
 
-/// The results of the ordinary clients, in two phases: without the odd clients, and with them.
+/// The results of the ordinary clients, in two phases: without the fuzzed clients, and with them.
 pub struct Observations {
     pub phase: AtomicUsize,
     pub stop: AtomicBool,
@@ -83,7 +83,7 @@ impl Observations {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    /// Makes a call and records its time. Returns the answer if the call succeeded.
+    /// Makes a call and records its time. Returns the response if the call succeeded.
     async fn timed<T>(
         &self,
         kind: &'static str,
@@ -303,7 +303,7 @@ async fn lock(channel: Channel, observations: &Observations) {
     }
 }
 
-/// Compacts at the revision of a moment ago, and tells the odd clients the present revision.
+/// Compacts at the revision of a moment ago, and tells the fuzzed clients the present revision.
 async fn compact(channel: Channel, observations: &Observations, known: &Known) {
     let mut kv = KvClient::new(channel);
     let mut last = 0;
@@ -314,7 +314,7 @@ async fn compact(channel: Channel, observations: &Observations, known: &Known) {
         known.revision.store(now, Ordering::Relaxed);
         if last > 0 {
             let compaction = pb::CompactionRequest { revision: last, physical: false };
-            // An odd client may already have compacted at a later revision.
+            // A fuzzed client may already have compacted at a later revision.
             drop(kv.compact(compaction).await);
         }
         last = now;

@@ -1,4 +1,4 @@
-//! Runs many odd clients and some ordinary ones on a cluster at the same time, and judges the
+//! Runs many fuzzed clients and some ordinary ones on a cluster at the same time, and checks the
 //! result.
 
 use super::draw::{Fuzzed, Generator};
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-/// Limit for the answer to a call that must be answered.
+/// Limit for the response to a call that must be answered.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of recent requests that are kept, to find the one that ended a member.
 const RECENT_MAX: usize = 300;
@@ -23,7 +23,7 @@ const READY_MAX: Duration = Duration::from_secs(30);
 /// The time between two checks of the processes.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// The data that the odd clients share.
+/// The data that the fuzzed clients share.
 struct Storm<'a> {
     options: &'a Options,
     drawer: Generator,

@@ -1,4 +1,4 @@
-//! Sends generated requests unchanged by gRPC and by HTTP, and returns the answers as bytes.
+//! Sends generated requests unchanged by gRPC and by HTTP, and returns the responses as bytes.
 
 use super::draw::{Form, Fuzzed};
 use crate::raw::Raw;
@@ -14,12 +14,12 @@ use tonic::{Code, Status};
 /// Limit for the messages that are read from a stream. No call here needs more.
 const MESSAGES_MAX: usize = 10_000;
 
-/// The answer of a server, as a code, a text and bytes.
+/// The response of a server, as a code, a text and bytes.
 #[derive(Clone, Debug)]
 pub struct Reply {
     pub code: Code,
     pub text: String,
-    /// The first message of the answer, in the same format as the request.
+    /// The first message of the response, in the same format as the request.
     pub message: Bytes,
 }
 
@@ -38,8 +38,8 @@ impl Wire {
         Wire { address: url.replace("http://", ""), channel, http: None }
     }
 
-    /// Sends a request and waits for the end of its answer, or for the first message of a call that
-    /// never ends. Dropping the future cancels the call.
+    /// Sends a request and waits for the end of its response, or for the first message of a call
+    /// that never ends. Dropping the future cancels the call.
     pub async fn send(&mut self, fuzzed: &Fuzzed) -> Reply {
         match &fuzzed.form {
             Form::Grpc(messages) => self.grpc(fuzzed, messages.clone()).await,
@@ -77,8 +77,8 @@ impl Wire {
         Reply { code: Code::Ok, text: String::new(), message: first.unwrap_or_default() }
     }
 
-    /// Sends a POST. Reads only one line if the answer may never end. A failed or cancelled request
-    /// closes the connection.
+    /// Sends a POST. Reads only one line if the response may never end. A failed or cancelled
+    /// request closes the connection.
     async fn json(&mut self, path: &str, body: &Bytes, line: bool) -> std::io::Result<Reply> {
         let mut http = match self.http.take() {
             Some(http) => http,

@@ -12,7 +12,7 @@ use tonic::transport::{Channel, Endpoint};
 const FLAGS: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
 /// Limit until all members serve, and for reaching the same state.
 const READY_MAX: Duration = Duration::from_secs(30);
-/// Limit for the answer of a member that can be reached.
+/// Limit for the response of a member that can be reached.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(20);
 

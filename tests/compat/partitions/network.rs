@@ -12,7 +12,7 @@ pub const CLIENTS: usize = MEMBERS_MAX;
 /// The environment variable that names the directory for test data.
 const SCRATCH: &str = "DETCD_TEST_DIR";
 
-/// A cut link from the first place to the second: the second loses all packets from the first.
+/// A cut link from the first member to the second: the second loses all packets from the first.
 pub type Cut = (usize, usize);
 
 /// The command that starts this binary in a new network namespace and a new mount namespace.

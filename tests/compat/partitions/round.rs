@@ -1,4 +1,4 @@
-//! Runs one partition on a new cluster. The store begins empty, because the judge expects that.
+//! Runs one partition on a new cluster. The store begins empty, because the checker expects that.
 
 use super::clients::{self, Observations};
 use super::members::Members;
@@ -123,7 +123,7 @@ fn wait_writable(members: &[usize], observations: &Observations) -> Result<Durat
 }
 
 /// Checks the history and what the watchers were told. Returns the history without writes of
-/// unknown outcome, for an external judge: a search over dozens of such writes would never end.
+/// unknown outcome, for an external checker: a search over dozens of such writes would never end.
 fn check(history: &History) -> Result<History, String> {
     let unknown =
         |o: &&Operation| matches!(o.outcome, Outcome::Unknown(_)) && o.request.may_write();

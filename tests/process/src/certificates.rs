@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-/// An authority, and one certificate that members and clients share. Its common name is `root`.
+/// A CA, and one certificate that members and clients share. Its common name is `root`.
 ///
 /// Invariant: when this value is dropped, the files are removed.
 pub struct Certificates(PathBuf);
@@ -44,7 +44,7 @@ impl Certificates {
         Ok(certificates)
     }
 
-    /// The file of the authority.
+    /// The CA file.
     pub fn ca(&self) -> String {
         self.file("ca.crt")
     }

@@ -1,15 +1,14 @@
 //! Starts members of a cluster as real processes on loopback, and ends each of them by its id.
 //!
-//! The program may be detcd or etcd: both are started with the same flags. This
-//! package needs nothing that detcd does not need too, so tests and measurements share it at no
-//! cost.
+//! The binary may be detcd or etcd: both are started with the same flags. This package needs
+//! nothing that detcd does not need too, so tests and measurements share it at no cost.
 
 mod cargo;
 /// Makes members with TLS.
 pub mod certificates;
 /// Gives members a slow disk or a wrong clock.
 pub mod faults;
-/// Runs the simulator as a program.
+/// Runs the simulator as a binary.
 pub mod simulator;
 /// Reads from `/proc` what a process uses.
 pub mod usage;
@@ -35,16 +34,15 @@ pub struct Member {
     pub dir: PathBuf,
     pub client_url: String,
     pub peer_url: String,
-    /// A command that starts the program in another environment; it comes before the program's
-    /// name.
+    /// A command that starts the binary in another environment; it comes before the binary's name.
     pub launcher: Vec<String>,
-    /// The members of the cluster that it joins, in the form of `--initial-cluster`. None for a
-    /// founding member.
+    /// The members of the cluster that it joins, in the form of `--initial-cluster`. None for an
+    /// initial member.
     joins: Option<String>,
     child: Option<Child>,
 }
 
-/// A cluster of processes of one program, in a directory of its own.
+/// A cluster of processes of one binary, in a directory of its own.
 ///
 /// Invariant: when this value is dropped, its processes end and its directory is removed.
 pub struct Cluster {
@@ -217,7 +215,7 @@ impl Cluster {
         flags
     }
 
-    /// Starts another program from now on. Members that run go on with theirs.
+    /// Starts another binary from now on. Members that run go on with theirs.
     pub fn set_binary(&mut self, binary: &Path) {
         self.binary = binary.to_path_buf();
     }

@@ -1,4 +1,4 @@
-//! Reads from `/proc` how much processor time and memory processes and the machine use.
+//! Reads from `/proc` how much CPU time and memory processes and the machine use.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 /// Clock ticks per second in `/proc`, the same on every Linux that we support.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Processor seconds that these processes have used. A process that has ended counts 0.
+/// CPU seconds that these processes have used. A process that has ended counts 0.
 pub fn cpu_seconds(pids: &[u32]) -> f64 {
     pids.iter().map(|pid| cpu_ticks(&format!("/proc/{pid}/stat")) as f64 / TICKS_PER_SECOND).sum()
 }
@@ -22,7 +22,7 @@ pub fn threads(pids: &[u32]) -> BTreeMap<PathBuf, f64> {
     dirs.flatten().flatten().map(used).collect()
 }
 
-/// Processor seconds that the busiest of their threads has used since `before`.
+/// CPU seconds that the busiest of their threads has used since `before`.
 pub fn busiest_thread(pids: &[u32], before: &BTreeMap<PathBuf, f64>) -> f64 {
     let used = threads(pids).into_iter();
     used.map(|(thread, used)| used - before.get(&thread).unwrap_or(&0.0)).fold(0.0, f64::max)
@@ -35,12 +35,12 @@ pub fn first_thread(pids: &[u32], before: &BTreeMap<PathBuf, f64>) -> f64 {
     paths.filter_map(|path| Some(now.get(&path)? - before.get(&path)?)).fold(0.0, f64::max)
 }
 
-/// Processor seconds that the calling process used so far.
+/// CPU seconds that the calling process used so far.
 pub fn own_cpu_seconds() -> f64 {
     cpu_ticks("/proc/self/stat") as f64 / TICKS_PER_SECOND
 }
 
-/// Seconds that the processors of the machine were busy.
+/// Seconds that the CPUs of the machine were busy.
 pub fn machine_busy_seconds() -> f64 {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
     let fields: Vec<u64> = text

@@ -142,7 +142,7 @@ pub struct Keys {
     from_key: bool,
 }
 
-/// Prints an answer that has only a header.
+/// Prints a response that has only a header.
 fn done<M: Message>(
     options: &Options,
     name: &str,

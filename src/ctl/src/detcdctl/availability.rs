@@ -148,7 +148,7 @@ fn state(one: &Seen, report: &mut Report) {
     );
 }
 
-/// Reports the listed members that do not answer.
+/// Reports the listed members that do not respond.
 fn silent_members(seen: &[Seen], report: &mut Report) {
     let silent = || seen.iter().filter(is_silent_member);
     if silent().next().is_none() {

@@ -147,7 +147,7 @@ pub async fn member(args: Members, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Prints the answer to a change of the members.
+/// Prints the response to a change of the members.
 fn show<M: Message>(
     options: &Options,
     name: &str,

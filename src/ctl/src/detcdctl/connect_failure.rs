@@ -1,17 +1,17 @@
-//! Why this program gets no answer from an endpoint, and what to try.
+//! Why this program gets no response from an endpoint, and what to try.
 
 /// What stands between this program and a member. None of these says anything about its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectFailure {
     Refused,
-    /// No connection, or no answer in time.
+    /// No connection, or no response in time.
     Silence,
     UnknownHost,
     /// The member was added, and has not published its client URLs yet.
     NotStarted,
     /// The member says that it serves no clients now.
     NotServing,
-    /// Another member answers at its client URL.
+    /// Another member responds at its client URL.
     OtherMember,
     ServerCertificate,
     ClientCertificate,
@@ -45,7 +45,7 @@ const SIGNS: [(&str, ConnectFailure); 18] = [
 ];
 
 impl ConnectFailure {
-    /// The obstacle that the text of an error shows.
+    /// The failure that the text of an error shows.
     pub fn of(error: &str) -> ConnectFailure {
         let found = SIGNS.iter().find(|(sign, _)| error.contains(sign));
         found.map_or(ConnectFailure::Silence, |(_, failure)| *failure)

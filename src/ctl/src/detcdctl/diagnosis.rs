@@ -284,7 +284,7 @@ fn size_of_cluster(seen: &[Seen], report: &mut Report) {
     }
 }
 
-/// Ways to the data that are open to strangers.
+/// Ways to the data that are open to unauthenticated clients.
 fn exposure(seen: &[Seen], needs_login: Option<bool>, report: &mut Report) {
     if needs_login == Some(false) {
         let what =
@@ -366,7 +366,7 @@ mod tests {
             let mut seen = [member(1, ""), member(2, ""), member(3, "")];
             let says = seen.iter_mut().zip(conditions).map(|(one, it)| put_into(one, it));
             let is_leaderless = says.filter(|says| *says).count() > 0;
-            // Without answers there is no list of members.
+            // Without responses there is no list of members.
             if mix >= 12_usize.pow(3) || seen.iter().all(|one| one.responses.is_err()) {
                 seen.iter_mut().for_each(|one| one.member = None);
             }

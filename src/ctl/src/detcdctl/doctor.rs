@@ -1,5 +1,5 @@
-//! `doctor`: what is wrong with a cluster, the worst first, each with its cure and the page of the
-//! documentation about it.
+//! `doctor`: what is wrong with a cluster, the worst first, each with its remedy and the page of
+//! the documentation about it.
 
 use crate::args::exactly;
 use crate::diagnosis::diagnose;

@@ -177,7 +177,7 @@ async fn health_of(address: &str, options: &Options) -> Health {
     Health { address: address.to_string(), took, error }
 }
 
-/// Sends the request to each member. Members that don't answer are named on the error output.
+/// Sends the request to each member. Members that don't respond are named on the error output.
 async fn ask_each<R: Rpc>(
     addresses: &[String],
     options: &Options,
@@ -232,7 +232,7 @@ async fn status(addresses: &[String], options: &Options) -> Result<()> {
         }
         _ => rows.iter().for_each(|row| println!("{}", row.join(", "))),
     }
-    // etcdctl says no more than which member did not answer.
+    // etcdctl says no more than which member did not respond.
     failure.map_or(Ok(()), |_| Err(Failure::new(ERROR, "")))
 }
 

@@ -253,7 +253,7 @@ pub fn print_range(output: Output, response: &RangeResponse, values_only: bool) 
     output.print("RangeResponse", response, simple, |fields| fields.range(response));
 }
 
-/// Puts the pieces of an answer together.
+/// Puts the pieces of a response together.
 async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeResponse> {
     let mut kv = client.kv();
     let mut pieces = kv.range_stream(client.request(request)).await?.into_inner();

@@ -56,7 +56,7 @@ struct Flags {
     /// Check a connection that was silent for so long.
     #[arg(long, default_value = "2s", value_parser = duration)]
     keepalive_time: Duration,
-    /// Close a connection that does not answer this check.
+    /// Close a connection that does not respond to this check.
     #[arg(long, default_value = "6s", value_parser = duration)]
     keepalive_timeout: Duration,
     /// Limit for the size of a request; 0 for 2 MiB.

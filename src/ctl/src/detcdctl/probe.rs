@@ -1,5 +1,5 @@
 //! Looks at all members of a cluster at once: their status, their metrics and their clocks. It
-//! needs no leader, and no more than one member that answers.
+//! needs no leader, and no more than one member that responds.
 
 use crate::connect_failure::ConnectFailure;
 use crate::failure::{Result, with_timeout};
@@ -21,9 +21,9 @@ pub struct Seen {
     pub address: String,
     /// From the list of members; unknown if no member could be asked for it.
     pub member: Option<Member>,
-    /// Its answers by gRPC, or the reason why there are none.
+    /// Its responses by gRPC, or the reason why there are none.
     pub responses: std::result::Result<Responses, Unreached>,
-    /// These two need no login and no leader, so they may be there without the answers.
+    /// These two need no login and no leader, so they may be there without the responses.
     pub page: Option<StatusPage>,
     pub metrics: Option<Metrics>,
     /// How far the member's clock is ahead of the clock here, in seconds.
@@ -36,7 +36,7 @@ pub struct Responses {
     pub is_secure: bool,
 }
 
-/// Why a member gave no answers.
+/// Why a member gave no responses.
 #[derive(Debug)]
 pub struct Unreached {
     pub failure: ConnectFailure,
@@ -78,7 +78,7 @@ impl Seen {
         header.map(|header| header.cluster_id).or_else(|| id(&self.page.as_ref()?.cluster_id))
     }
 
-    /// Whether a member has answered in any way.
+    /// Whether a member has responded in any way.
     pub fn responds(&self) -> bool {
         self.page.is_some() || self.has_leader().is_some()
     }
@@ -124,7 +124,7 @@ pub async fn look(options: &Options) -> Result<Vec<Seen>> {
     let others = members.iter().filter(|member| seen.iter().all(|one| one.id() != member.id));
     let others = join_all(others.map(|member| ask_member(member, options))).await;
     seen.extend(others);
-    // One member may have several addresses. One at which it answers counts.
+    // One member may have several addresses. One at which it responds counts.
     seen.sort_by_key(|one| (one.responses.is_err(), !one.responds()));
     let (mut ids, mut clusters) = (BTreeSet::new(), BTreeSet::new());
     seen.retain(|one| {

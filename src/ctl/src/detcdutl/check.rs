@@ -8,7 +8,7 @@ use detcd_env::clock::{Clock, RealClock};
 use detcd_jwt::Jwt;
 use detcd_net::tls::ports::{check_files, shares_ca};
 
-/// Checks the settings of a server, and lists what they leave open to strangers.
+/// Checks the settings of a server, and lists what they leave open to unauthenticated clients.
 #[derive(Args)]
 #[command(after_help = "Example: detcdutl check --config-file /etc/detcd/detcd.yaml")]
 pub struct Check {

@@ -46,7 +46,7 @@ pub struct Dump {
 /// Prints the log in the format of `--write-out`.
 ///
 /// # Errors
-/// The file and the offset of the first damage.
+/// The file and the offset of the first corruption.
 pub fn dump(args: &Dump, format: &str) -> Result<(), String> {
     let dir = wal_dir(args)?;
     let (start, end) = (args.start_index, args.end_index);

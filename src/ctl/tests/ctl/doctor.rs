@@ -142,7 +142,7 @@ fn members_that_are_only_out_of_reach_from_here() {
 }
 
 #[test]
-fn the_first_member_after_a_power_cut_is_not_called_damaged() {
+fn the_first_member_after_a_power_cut_is_not_called_corrupt() {
     let mut cluster = start(3, &["--feature-gates=InitialCorruptCheck=true"]);
     let (all, first) = (cluster.endpoints().join(","), cluster.endpoints().remove(0));
     (0..3).for_each(|index| cluster.kill(index).expect("it runs"));
@@ -233,7 +233,7 @@ fn a_full_disk() {
 }
 
 #[test]
-fn a_damaged_file() {
+fn a_corrupt_file() {
     let cluster = start(1, &["--snapshot-count=50", "--resident-bytes=0"]);
     let endpoint = cluster.endpoints().remove(0);
     let runs = cluster.members[0].dir.join("member/runs");

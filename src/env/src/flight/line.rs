@@ -56,7 +56,7 @@ pub enum What {
     SyncOutstanding {
         for_us: u64,
     },
-    /// Messages to this peer are lost, or it does not answer.
+    /// Messages to this peer are lost, or it does not respond.
     PeerLost {
         peer: String,
     },
@@ -81,7 +81,7 @@ pub enum What {
     ClockJump {
         by_us: i64,
     },
-    /// The process did not run for this long: it was paused, or got no processor time.
+    /// The process did not run for this long: it was paused, or got no CPU time.
     NotRunning {
         for_us: u64,
     },
@@ -93,20 +93,20 @@ pub enum What {
         index: u64,
         term: u64,
     },
-    /// The new standing of the state: trusted, unverified or quarantined.
+    /// The new integrity of the state: trusted, unverified or quarantined.
     #[serde(rename = "standing")]
     Integrity {
         #[serde(rename = "standing")]
         integrity: String,
         index: u64,
     },
-    /// A run is damaged.
+    /// A data file is corrupt.
     #[serde(rename = "damaged")]
     Corrupt {
         #[serde(rename = "run")]
         file: String,
     },
-    /// An undamaged run has replaced the damaged one.
+    /// An intact data file has replaced the corrupt one.
     Repaired {
         #[serde(rename = "run")]
         file: String,
@@ -176,7 +176,7 @@ pub fn role_text(role: RoleName) -> &'static str {
     }
 }
 
-/// A standing as text.
+/// An integrity as text.
 pub fn integrity_text(integrity: Integrity) -> &'static str {
     match integrity {
         Integrity::Trusted => "trusted",

@@ -32,7 +32,7 @@ impl Ring {
         Ring { disk, dir: dir.to_path_buf(), segment_bytes, number: 0, open: None }
     }
 
-    /// Appends lines. A new segment starts with the result of `opening`.
+    /// Appends lines. A new segment starts with the result of `header`.
     ///
     /// # Errors
     /// When the file system returns an error. The next call then starts a new segment.

@@ -135,7 +135,7 @@ async fn a_jump_of_the_wall_clock_and_a_pause_of_the_process_are_told() {
 }
 
 #[tokio::test]
-async fn what_a_full_disk_cost_is_said_once_there_is_room_again() {
+async fn what_a_full_disk_cost_is_said_once_there_is_space_again() {
     let setup = setup();
     let recorder = setup.recorder.clone();
     setup

@@ -1,4 +1,4 @@
-//! One call on a connection: the body of its request, and the way for its answer.
+//! One call on a connection: the body of its request, and the way for its response.
 
 use super::frame::Code;
 use super::hpack;
@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use tonic::Status;
 
-/// One open stream. All methods must be called by the same task. If it is dropped before its answer
-/// is complete, the stream is reset.
+/// One open stream. All methods must be called by the same task. If it is dropped before its
+/// response is complete, the stream is reset.
 pub struct Call {
     session: Arc<Mutex<Session>>,
     id: u32,
@@ -50,7 +50,7 @@ impl Call {
         poll_fn(|cx| lock(&self.session).poll_ended(self.id, cx))
     }
 
-    /// Sends a whole answer whose headers and trailers are already encoded.
+    /// Sends a whole response whose headers and trailers are already encoded.
     pub async fn respond_encoded(&self, headers: &[u8], data: Vec<u8>, trailers: &[u8]) {
         {
             let mut session = lock(&self.session);
@@ -63,7 +63,7 @@ impl Call {
         lock(&self.session).send_headers(self.id, trailers, true);
     }
 
-    /// Sends any answer. Each part of its body is taken when the one before is written.
+    /// Sends any response. Each part of its body is taken when the one before is written.
     pub async fn respond(&self, response: Response<impl Body<Data = Bytes> + Unpin>) {
         let (head, mut body) = response.into_parts();
         let mut status = Vec::new();

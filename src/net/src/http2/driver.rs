@@ -1,7 +1,7 @@
 //! The task of one connection: moves bytes between the socket and the session, and starts calls.
 //!
-//! It works in turns. In each turn it reads a limited amount, and sends all answers that are ready
-//! with one system call. Between two turns the calls run.
+//! It works in turns. In each turn it reads a limited amount, and sends all responses that are
+//! ready with one system call. Between two turns the calls run.
 
 use super::call::Call;
 use super::head::Head;

@@ -212,7 +212,7 @@ mod tests {
         let mut decoder = Decoder::default();
         assert_eq!(values(&mut decoder, b"\x40\x01a\x01x\x40\x01B\x01\n"), Some(vec!["x".into()]));
         assert_eq!(values(&mut decoder, b"\xbf"), Some(vec!["x".into()]), "the older one");
-        // 34 bytes have room for the newer one only.
+        // 34 bytes have space for the newer one only.
         assert_eq!(values(&mut decoder, b"\x3f\x03\xbe"), Some(vec![]));
         assert_eq!(values(&mut decoder, b"\xbf"), None);
     }
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn a_new_field_displaces_the_oldest_one_from_a_full_table() {
         let mut decoder = Decoder::default();
-        // 68 bytes have room for two of these.
+        // 68 bytes have space for two of these.
         values(&mut decoder, b"\x3f\x25\x40\x01a\x01x\x40\x01a\x01y\x40\x01a\x01z");
         assert_eq!(values(&mut decoder, b"\xbe\xbf"), Some(vec!["z".into(), "y".into()]));
         assert_eq!(values(&mut decoder, b"\xc0"), None);

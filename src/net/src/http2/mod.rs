@@ -1,6 +1,6 @@
 //! The server side of HTTP/2 (RFC 9113), made for many short calls.
 //!
-//! A general library took about half of the processor time of a read, so this is our own code
+//! A general library took about half of the CPU time of a read, so this is our own code
 //! (`docs/performance.md` has the measurement). It has no server push, ignores priorities, and does
 //! not compress the headers that it sends. It knows nothing about gRPC or the server.
 //!
@@ -13,7 +13,7 @@
 //! - `driver` is the task of a connection. It alone touches the socket.
 //! - `reader` takes the client's frames apart (`frame`, `hpack`, `huffman`, `head`).
 //! - `session` has the open streams, flow control, and the bytes for the socket.
-//! - `call` reads one request from the session, and writes its answer there.
+//! - `call` reads one request from the session, and writes its response there.
 //!
 //! | a client that | meets this limit |
 //! |---|---|

@@ -10,14 +10,14 @@ use std::task::{Context, Poll, Waker};
 
 /// The size of all windows before any setting or update.
 const FIRST_WINDOW: u32 = 65_535;
-/// The data of answers waits in its stream while the output is longer than this. So it is also
+/// The data of responses waits in its stream while the output is longer than this. So it is also
 /// about the most that one turn sends. With a quarter of it, a burst of writes leaves a thousand
 /// watchers behind.
 const OUTPUT_DATA_BYTES: usize = 512 << 10;
 /// The client is not read while the output is longer than this. Data alone never gets there, so a
 /// client that reads slowly can still cancel calls.
 const OUTPUT_BYTES_MAX: usize = 640 << 10;
-/// The least room for output at the start of a turn. An idle connection has none.
+/// The least space for output at the start of a turn. An idle connection has none.
 const OUTPUT_FIRST_BYTES: usize = 2 << 10;
 /// The payload of the ping between the two GOAWAY frames of a graceful shutdown.
 const CLOSING_PING: [u8; 8] = *b"closing?";
@@ -35,7 +35,7 @@ pub struct Settings {
 /// The state that the driver and the calls of a connection share.
 ///
 /// Invariants:
-/// - A stream is in `streams` from its request until its answer is written or it is reset.
+/// - A stream is in `streams` from its request until its response is written or it is reset.
 /// - A stream has `is_queued` set exactly if its id is in `queue`. It is queued if it has unsent
 ///   data and its own window is open.
 /// - Each received byte is in a stream's `received`, or was freed in `window`.
@@ -172,7 +172,7 @@ impl Session {
     }
 
     /// Begins a graceful shutdown. Requests that are on their way are still accepted: they arrive
-    /// before the answer to a ping (RFC 9113, section 6.8).
+    /// before the response to a ping (RFC 9113, section 6.8).
     pub fn begin_close(&mut self) {
         if !self.is_closed {
             self.go_away(NUMBER_MAX, Violation(Code::NoError, ""));
@@ -367,7 +367,7 @@ impl Stream {
     }
 }
 
-// --- answers ---
+// --- responses ---
 
 impl Session {
     /// Writes headers or trailers. The data before them must be written.
@@ -393,7 +393,7 @@ impl Session {
         self.write(kind, flags | frame::END_HEADERS, id, rest);
     }
 
-    /// Ends an answer that has no trailers. Its data must be written.
+    /// Ends a response that has no trailers. Its data must be written.
     pub(super) fn send_end(&mut self, id: u32) {
         if self.is_open(id) {
             self.write(frame::DATA, frame::END_STREAM, id, &[]);
@@ -540,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn short_answers_keep_within_both_windows_and_the_limit_of_the_output() {
+    fn short_responses_keep_within_both_windows_and_the_limit_of_the_output() {
         let sent = |mut session: Session| {
             (0..1000).take_while(|_| session.send_at_once(1, &[7; 1000])).count()
         };

@@ -21,13 +21,13 @@ const LIMITS: Settings =
     Settings { streams_max: 8, stream_window: 64 << 10, connection_window: 160 << 10 };
 /// The head of a POST to `/`.
 const POST: &[u8] = b"\x83\x86\x84";
-/// The head of a GET, which `Echo` neither reads nor answers.
+/// The head of a GET, which `Echo` neither reads nor responds.
 const GET: &[u8] = b"\x82\x86\x84";
-/// The head of a PUT, which `Echo` answers without reading it.
+/// The head of a PUT, which `Echo` responds without reading it.
 const PUT: &[u8] = b"\x02\x03PUT\x86\x84";
 const WHOLE: u8 = END_HEADERS | END_STREAM;
 
-/// Answers each POST with its own headers and body.
+/// Responds to each POST with its own headers and body.
 struct Echo;
 
 impl Calls for Echo {
@@ -295,7 +295,7 @@ async fn data_that_no_call_reads_does_not_use_up_the_window() {
 }
 
 #[tokio::test]
-async fn answers_keep_within_both_windows_and_take_turns() {
+async fn responses_keep_within_both_windows_and_take_turns() {
     let mut raw = Raw::new().await;
     let open = |id| frame(HEADERS, END_HEADERS, id, POST);
     let calls = [setting(INITIAL_WINDOW_SIZE, 0), open(1), open(3)];
@@ -313,7 +313,7 @@ async fn answers_keep_within_both_windows_and_take_turns() {
 }
 
 #[tokio::test]
-async fn trailers_wait_for_the_data_and_an_early_answer_ends_the_request() {
+async fn trailers_wait_for_the_data_and_an_early_response_ends_the_request() {
     let mut raw = Raw::new().await;
     let asked = [setting(INITIAL_WINDOW_SIZE, 2), frame(HEADERS, END_HEADERS, 1, PUT)];
     assert_eq!(raw.send(&asked).await.last(), Some(&frame(DATA, 0, 1, b"an")));
@@ -383,7 +383,7 @@ async fn a_client_that_reads_nothing_is_not_read_either() {
 }
 
 #[tokio::test]
-async fn a_graceful_shutdown_answers_the_requests_that_were_on_their_way() {
+async fn a_graceful_shutdown_responds_to_the_requests_that_were_on_their_way() {
     let mut raw = Raw::new().await;
     lock(&raw.session).begin_close();
     let go_away = |last: u32| frame(GOAWAY, 0, 0, &[last.to_be_bytes(), [0; 4]].concat());

@@ -148,7 +148,7 @@ impl<'a> Certificate<'a> {
 }
 
 impl fmt::Display for Certificate<'_> {
-    /// Names it for the log. A stranger may have chosen the name.
+    /// Names it for the log. An untrusted peer may have chosen the name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name: String = self.name().common_name.chars().take(64).collect();
         let serial: String = self.0.raw_serial_as_string().chars().take(64).collect();

@@ -13,7 +13,8 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::x509::X509Version;
 
-/// The most issuers that are tried for one handshake, as in Go. A stranger chooses the chain.
+/// The most issuers that are tried for one handshake, as in Go. An untrusted peer chooses the
+/// chain.
 const ATTEMPTS_MAX: usize = 100;
 
 /// The identifier of `anyPolicy`, 2.5.29.32.0.
@@ -135,8 +136,8 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Verifies a chain from its root down. So no work is spent on the keys or the constraints of
-    /// a certificate that a stranger has made.
+    /// Verifies a chain from its root down. So no work is spent on the keys or the constraints of a
+    /// certificate that an untrusted peer has made.
     fn verify(&self, chain: &[&Certificate<'_>]) -> Result<(), Refusal> {
         for pair in chain.windows(2).rev() {
             if !signature::is_signed_by(pair[0], pair[1]).map_err(Refusal::Invalid)? {

@@ -1,7 +1,7 @@
-//! Judges the certificate of the other side: its signature, its dates, its names, and whether it
+//! Checks the certificate of the other side: its signature, its dates, its names, and whether it
 //! was revoked.
 //!
-//! A client, a member that connects and a member that is called are judged alike, as in etcd
+//! A client, a member that connects and a member that is called are checked alike, as in etcd
 //! (`client/pkg/transport/listener.go`, `listener_tls.go`).
 
 use crate::tls::certificate::{self, Certificate, SubjectNames, Usage};
@@ -22,7 +22,7 @@ use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
 
-/// The authorities in a file.
+/// The CAs in a file.
 #[derive(Debug)]
 pub struct Trusted(Roots);
 
@@ -31,7 +31,7 @@ impl Trusted {
         Roots::new(certificates).map(Trusted)
     }
 
-    /// The authorities that the system trusts.
+    /// The CAs that the system trusts.
     fn of_system() -> Result<Trusted, String> {
         let mut found = rustls_native_certs::load_native_certs().certs;
         found.retain(|one| Certificate::parse(one).is_ok());
@@ -47,9 +47,9 @@ impl Trusted {
 /// Where trust comes from.
 #[derive(Debug)]
 enum CaSource {
-    /// Any server is accepted: `--peer-auto-tls` has no authorities.
+    /// Any server is accepted: `--peer-auto-tls` has no CAs.
     None,
-    /// Those of the system, as in Go. They are read when the first certificate is judged, because
+    /// Those of the system, as in Go. They are read when the first certificate is checked, because
     /// most servers never need them.
     System(Mutex<Option<Arc<Trusted>>>),
     File(Arc<Reloaded<Trusted>>),
@@ -100,7 +100,7 @@ impl Checks {
         })
     }
 
-    /// The file of authorities, if there is one.
+    /// The CA file, if there is one.
     pub fn file(&self) -> Option<&Arc<Reloaded<Trusted>>> {
         match &self.cas {
             CaSource::File(file) => Some(file),

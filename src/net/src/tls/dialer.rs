@@ -257,8 +257,8 @@ impl Connector {
     }
 }
 
-/// A connection to a member. With TLS 1.3, the member judges this server's certificate after the
-/// handshake is over for this side, so a refusal comes in place of the first answer.
+/// A connection to a member. With TLS 1.3, the member checks this server's certificate after the
+/// handshake is over for this side, so a refusal comes in place of the first response.
 pub struct Called {
     stream: Stream,
     by: Connector,

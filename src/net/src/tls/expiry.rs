@@ -31,8 +31,8 @@ impl Dated {
         }
     }
 
-    /// The begin and the end of its certificate, in seconds since 1970. Of several authorities, the
-    /// first to end counts.
+    /// The begin and the end of its certificate, in seconds since 1970. Of several CAs, the first
+    /// to end counts.
     fn validity(&self) -> Option<(i64, i64)> {
         match self {
             Dated::Own(identity) => identity.validity(),

@@ -1,14 +1,14 @@
 //! TLS for the ports of the server and for connections to other members.
 //!
-//! `ports` reads the configuration, and `listener` binds the ports. `server` makes the
-//! handshake of a new connection, and `dialer` opens connections to members. Both show an
-//! `identity` (a certificate with its key) and judge the other side by the same `checks`.
-//! `chain` finds the way to a trusted CA, with `signature` and `name_constraints`.
+//! `ports` reads the configuration, and `listener` binds the ports. `server` makes the handshake of
+//! a new connection, and `dialer` opens connections to members. Both show an `identity` (a
+//! certificate with its key) and check the other side by the same `checks`. `chain` finds the way
+//! to a trusted CA, with `signature` and `name_constraints`.
 //!
 //! All of this comes from files, and every handshake sees what is in them at that moment:
-//! `reloaded` reads a file again when it has changed. So certificates, authorities and revocation
-//! lists are replaced without a restart. Sessions are never resumed, because a resumed session
-//! would skip the checks.
+//! `reloaded` reads a file again when it has changed. So certificates, CAs and revocation lists are
+//! replaced without a restart. Sessions are never resumed, because a resumed session would skip the
+//! checks.
 //!
 //! `provider` chooses the algorithms; `p521` adds one curve to them. `jwt` signs the tokens of
 //! users, with keys from files too.

@@ -17,7 +17,7 @@ const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 /// Checks that signatures of a certificate's key can be verified here.
 ///
 /// # Errors
-/// A text that names the certificate and the cure.
+/// A text that names the certificate and the remedy.
 pub fn check_key(certificate: &Certificate<'_>) -> Result<(), String> {
     let is_known = all().iter().any(|algorithm| fits_key(*algorithm, certificate));
     let has_size = match certificate.fields().public_key().parsed() {
@@ -39,7 +39,7 @@ pub fn check_key(certificate: &Certificate<'_>) -> Result<(), String> {
 /// Whether the key of `issuer` has signed `child`.
 ///
 /// # Errors
-/// When that can't be told here. The text names the certificate and the cure.
+/// When that can't be told here. The text names the certificate and the remedy.
 pub fn is_signed_by(child: &Certificate<'_>, issuer: &Certificate<'_>) -> Result<bool, String> {
     check_key(issuer)?;
     let fields = child.fields();

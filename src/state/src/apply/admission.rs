@@ -2,9 +2,9 @@
 //! first failure is the same as in etcd (`server/etcdserver/api/v3rpc/key.go`).
 //!
 //! Every request goes through `admit` before it enters the log, whether it comes from a client or
-//! from this program's own locks and elections. Every member can decode and apply an admitted
+//! from this binary's own locks and elections. Every member can decode and apply an admitted
 //! request, now and after every later restart. Changes of membership have their own check on the
-//! leader, `server/ring/reconfig_check.rs`.
+//! leader, `node/reconfig_check.rs`.
 //!
 //! Two checks are stricter than in etcd, on purpose:
 //! - A range with the end `"\0"` is open-ended also when the deletes and puts of a transaction are
@@ -37,7 +37,7 @@ pub const TXN_TOTAL_FACTOR: usize = 4;
 /// Checks an operation before it becomes a log entry.
 ///
 /// # Errors
-/// The error that etcd answers to such a request.
+/// The error that etcd responds to such a request.
 pub fn admit(op: &Op, max_txn_ops: usize) -> Result<()> {
     match op {
         Op::Put(request) => check_put(request),
@@ -71,13 +71,13 @@ pub fn check_range(request: &RangeRequest) -> Result<()> {
     Ok(())
 }
 
-/// Why a range can't be streamed: an order or a filter needs the complete answer first.
+/// Why a range can't be streamed: an order or a filter needs the complete response first.
 pub enum StreamLimit {
     Order,
     Filter,
 }
 
-/// Checks a range request that is answered in chunks. Chunks are sent in key order, without
+/// Checks a range request that gets a response in chunks. Chunks are sent in key order, without
 /// filters.
 pub fn check_range_stream(request: &RangeRequest) -> Result<Option<StreamLimit>> {
     check_range(request)?;
@@ -181,7 +181,7 @@ fn check_op(op: &RequestOp, max_ops: usize, budget: &mut Budget) -> Result<()> {
         Some(Request::RequestPut(request)) => check_put(request),
         Some(Request::RequestDeleteRange(request)) => check_delete_range(request),
         Some(Request::RequestTxn(request)) => check_ops(request, max_ops, budget),
-        // etcd answers this to an operation without a request.
+        // etcd responds with this to an operation without a request.
         None => Err(Error::KeyNotFound),
     }
 }

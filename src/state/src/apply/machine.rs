@@ -31,7 +31,7 @@ pub struct Position {
 
 /// An entry that is being applied.
 pub struct Applying {
-    /// The level of its operation (see `operations`).
+    /// The feature version of its operation (see `operations`).
     pub feature_version: u32,
     position: Position,
     now: Duration,
@@ -148,7 +148,7 @@ impl StateMachine {
             u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 has twenty bytes"));
     }
 
-    /// The answer with the list of all members.
+    /// The response with the list of all members.
     fn member_list(&self) -> Response {
         Response::Members(self.members.iter().cloned().collect())
     }
@@ -166,8 +166,8 @@ impl StateMachine {
     /// `now` is this member's monotonic time. It sets lease deadlines and decides nothing else.
     ///
     /// # Errors
-    /// What is wrong with an entry that this program can't have written. Skipping it could make
-    /// this member's state differ from the others'.
+    /// What is wrong with an entry that this binary can't have written. Skipping it could make this
+    /// member's state differ from the others'.
     pub fn begin(&self, entry: &Entry, now: Duration) -> std::result::Result<Applying, String> {
         assert!(!self.is_lost, "entry {} is applied to a lost state", entry.index);
         assert_eq!(
@@ -404,7 +404,8 @@ impl StateMachine {
         Ok(Response::Done)
     }
 
-    /// The answer's header, with the revision only. The member that the client asked adds the rest.
+    /// The response's header, with the revision only. The member that the client asked adds the
+    /// rest.
     fn header(&self) -> Option<api::ResponseHeader> {
         Some(api::ResponseHeader { revision: self.store.revision(), ..Default::default() })
     }

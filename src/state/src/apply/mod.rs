@@ -11,12 +11,12 @@
 //! - `operations`: the table of operations: name, cost, alarms and permission of each.
 //! - `permission`: decides whether a caller is permitted to do something.
 //! - `request`: encodes a request as the bytes of a log entry, and decodes it.
-//! - `outcome`: the result of an entry: an answer, changes for watchers, a new membership.
+//! - `outcome`: the result of an entry: a response, changes for watchers, a new membership.
 //! - `machine`: the state machine, `StateMachine`.
 //! - `snapshot`: saves the state machine in a checkpoint, and restores it.
 //! - `buckets`: writes the state machine as etcd's database, for backups, and reads it.
 //!
-//! If every replica refuses a request for the same reason, the refusal is an answer. Any other
+//! If every replica refuses a request for the same reason, the refusal is a response. Any other
 //! failure is a bug, and causes a panic before replicas can diverge.
 
 pub mod admission;

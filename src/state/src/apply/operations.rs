@@ -1,20 +1,20 @@
 //! The table of operations: for each request in the log its name, its cost, which alarms stop it,
 //! what its caller must be permitted to do, and since when members know it.
 //!
-//! A new operation without an answer to each of these questions does not compile.
+//! A new operation without a response to each of these questions does not compile.
 
 use super::request::Op;
 use crate::alarm::{LEASE_COST_BYTES, put_cost_bytes, txn_cost_bytes};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 
-/// The newest level that this build knows. It grows when operations are added, when an old one gets
-/// another effect, or when members treat each other's messages or files in a new way. Nothing of a
-/// level is used before every member has it.
+/// The newest feature version that this build knows. It grows when operations are added, when an
+/// old one gets another effect, or when members treat each other's messages or files in a new way.
+/// Nothing of a feature version is used before every member has it.
 pub const FEATURE_VERSION: u32 = 4;
-/// The level at which checkpoints may be compressed.
+/// The feature version at which checkpoints may be compressed.
 pub const COMPRESSED_CHECKPOINTS: u32 = 3;
-/// The level at which a leader ignores a proposal that was sent to it in an earlier term.
+/// The feature version at which a leader ignores a proposal that was sent to it in an earlier term.
 pub const PROPOSALS_OF_ONE_TERM: u32 = 4;
 
 /// One row of the table.
@@ -22,7 +22,7 @@ pub struct Operation<'a> {
     /// The name in etcd's metrics.
     pub name: &'static str,
     /// It reads or writes data. So the alarm CORRUPT stops it, and a member whose state is doubtful
-    /// can't answer it.
+    /// can't respond to it.
     pub touches_data: bool,
     pub cost: Cost<'a>,
     pub needs: Needs<'a>,

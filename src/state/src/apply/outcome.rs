@@ -6,11 +6,11 @@ use detcd_proto::error::Result;
 use detcd_proto::{etcdserverpb as api, raftpb};
 use std::sync::Arc;
 
-/// The answer to a request. Its header has the revision at which the request was applied; the
+/// The response to a request. Its header has the revision at which the request was applied; the
 /// member that the client asked adds the rest.
 #[derive(Debug)]
 pub enum Response {
-    /// Keys were put or deleted. The member that the client asked reads the rest of the answer.
+    /// Keys were put or deleted. The member that the client asked reads the rest of the response.
     Written(Box<PendingResponse>),
     Compaction(api::CompactionResponse),
     LeaseGrant(api::LeaseGrantResponse),
@@ -70,7 +70,7 @@ pub struct Outcome {
     pub request_id: u64,
     /// The name of the operation as in etcd; empty for the first entry of a term.
     pub op: &'static str,
-    /// The request read or wrote keys or leases, so its answer depends on them.
+    /// The request read or wrote keys or leases, so its response depends on them.
     pub touches_data: bool,
     pub result: Result<Response>,
     /// The changes for watchers, one element for each new revision, in order.

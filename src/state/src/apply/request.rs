@@ -58,8 +58,8 @@ struct Envelope {
 
 /// Decodes any bytes that may be a log entry of kind Normal.
 ///
-/// The protobuf decoder limits how deep messages may be nested. A transaction that is too deep
-/// is decoded on its own. It may then use all levels, as it could when the client sent it.
+/// The protobuf decoder limits how deep messages may be nested. A transaction that is too deep is
+/// decoded on its own. It may then use all feature versions, as it could when the client sent it.
 ///
 /// # Errors
 /// A description of what is invalid in the bytes.

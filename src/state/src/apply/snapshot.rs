@@ -120,7 +120,7 @@ pub fn encode_sections(
 }
 
 /// The hash of the state that these sections were captured from. None if it was not saved, or if
-/// its version is not the one that this program computes.
+/// its version is not the one that this binary computes.
 pub fn recorded_hash(sections: &[(String, Bytes)]) -> Option<u64> {
     let (version, hash) = section(sections, HASH).ok()?.split_first_chunk::<4>()?;
     let hash = hash.first_chunk::<8>()?;

@@ -157,7 +157,7 @@ fn fifty_thousand_ends_in_one_second_come_out_in_batches() {
 }
 
 #[test]
-fn damaged_bytes_are_refused() {
+fn corrupt_bytes_are_refused() {
     let mut lessor = Lessor::new(MIN);
     lessor.grant(nth(1), 10, secs(0)).expect("granted");
     lessor.attach(&Bytes::from("key"), 1);

@@ -86,8 +86,7 @@ impl Branch {
         self.heads = self.separators.iter().map(|separator| head(separator, prefix)).collect();
     }
 
-    /// Inserts a node after child `place`. The node has taken that child's keys from `separator`
-    /// on.
+    /// Inserts a node after child `slot`. The node has taken that child's keys from `separator` on.
     pub(super) fn insert(&mut self, slot: usize, separator: Bytes, node: NodeId, live: u64) {
         self.live[slot] -= live;
         self.separators.insert(slot, separator);
@@ -96,7 +95,7 @@ impl Branch {
         self.rehead();
     }
 
-    /// Removes child `place`, which has no keys.
+    /// Removes child `slot`, which has no keys.
     pub(super) fn remove(&mut self, slot: usize) {
         assert_eq!(self.live[slot], 0, "live keys in a node that is removed");
         self.children.remove(slot);
@@ -107,7 +106,7 @@ impl Branch {
         }
     }
 
-    /// Removes child `place` + 1, after its keys were moved to child `place`.
+    /// Removes child `slot` + 1, after its keys were moved to child `slot`.
     pub(super) fn merged(&mut self, slot: usize) {
         let live = self.live.remove(slot + 1);
         self.live[slot] += live;
@@ -120,7 +119,7 @@ impl Branch {
         &self.separators[slot]
     }
 
-    /// Moves the children from `place` on into a new branch. Returns it with the separator between
+    /// Moves the children from `slot` on into a new branch. Returns it with the separator between
     /// the two, which moves to the parent.
     pub(super) fn split(&mut self, slot: usize) -> (Bytes, Branch) {
         let mut right = Branch {

@@ -32,7 +32,7 @@ impl Store {
     /// them at most. Returns true if there is more to do. The rest may have to wait for a reader;
     /// see `is_sweep_held`.
     ///
-    /// Answers, `live_bytes` and `state_hash` do not depend on how far the sweep has come.
+    /// Responses, `live_bytes` and `state_hash` do not depend on how far the sweep has come.
     pub fn compact_step(&mut self, max_records: usize) -> bool {
         if self.hash_compaction(max_records) {
             return true;
@@ -73,9 +73,9 @@ impl Store {
         self.log.from(main, sub).next().map(|record| record.main)
     }
 
-    /// Looks at up to `max` changes of revision `main`, from the place where the sweep is: removes
-    /// the records that they ended, and their tombstones if `main` is below the compact revision.
-    /// Returns the number of records looked at.
+    /// Looks at up to `max` changes of revision `main`, from the position where the sweep is:
+    /// removes the records that they ended, and their tombstones if `main` is below the compact
+    /// revision. Returns the number of records looked at.
     fn sweep(&mut self, main: i64, max: usize) -> usize {
         let records: Vec<_> = self
             .log

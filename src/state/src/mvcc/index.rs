@@ -19,7 +19,7 @@ pub(super) enum Walk {
     Live,
 }
 
-/// A node this small is merged with a neighbour, if the merged node has room for growth.
+/// A node this small is merged with a neighbour, if the merged node has space for growth.
 const SMALL: usize = 16;
 const MERGED_MAX: usize = 48;
 
@@ -267,7 +267,7 @@ impl Index {
         if height == 0 { self.leaf(node).len() } else { self.branch(node).len() }
     }
 
-    /// Merges child `place` with a neighbour, if the merged node has room for growth.
+    /// Merges child `slot` with a neighbour, if the merged node has space for growth.
     fn merge_child(&mut self, keys: &Keys, node: NodeId, height: usize, slot: usize) {
         let branch = self.branch(node);
         let below = height - 1;

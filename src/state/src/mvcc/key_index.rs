@@ -33,7 +33,7 @@ enum Older {
     Many(Box<VecDeque<Mark>>),
 }
 
-/// The longest key that is copied into answers and events.
+/// The longest key that is copied into responses and events.
 const SHORT_KEY_BYTES: usize = 256;
 
 /// The bytes of a key. A short key has no reference count, which saves memory. A long key is shared

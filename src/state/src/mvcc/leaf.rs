@@ -104,7 +104,7 @@ impl Leaf {
         }
     }
 
-    /// Inserts a key at a position. The leaf must have room.
+    /// Inserts a key at a position. The leaf must have space.
     pub(super) fn insert(&mut self, keys: &Keys, slot: usize, id: KeyId, live: bool) {
         assert!(self.len < LEAF_KEYS && slot <= self.len, "no room at {slot} of {}", self.len);
         self.heads.copy_within(slot..self.len, slot + 1);
@@ -139,7 +139,7 @@ impl Leaf {
         self.live ^= bit;
     }
 
-    /// Moves the keys from `place` on into a new leaf.
+    /// Moves the keys from `slot` on into a new leaf.
     pub(super) fn split(&mut self, keys: &Keys, slot: usize) -> Box<Leaf> {
         let mut right = Leaf::new();
         right.len = self.len - slot;

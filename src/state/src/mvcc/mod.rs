@@ -6,12 +6,12 @@
 //!
 //! - `store` holds the central type, `Store`, and ties the other files together.
 //! - `log` holds the records in the order of their revisions, in 64 bytes each beside the value.
-//! - `numbers` packs three numbers of a record into the room of one.
+//! - `numbers` packs three numbers of a record into the space of one.
 //! - `key_index` lists the revisions of each key, `index` the keys in order, with counts.
 //! - `queue` keeps the keys of some ranges in the order of creation, for locks and elections.
 //! - `txn`, `compare`, `range`, `compact`, `history`, `hash`, `recheck` and `restore` are the
 //!   operations of a store.
-//! - `txn` writes and `answer` reads in bounded steps; `pins` keep the versions that are being
+//! - `txn` writes and `response` reads in bounded steps; `pins` keep the versions that are being
 //!   read.
 //! - `work` counts the records and keys that all this looks at, for the simulator.
 //! - `crc` combines checksums, so that `hash` needs no value from disk.

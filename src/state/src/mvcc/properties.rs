@@ -1,4 +1,4 @@
-//! Compares the store with its simple model (`twin`) on random histories.
+//! Compares the store with its simple model (`reference_model`) on random histories.
 
 use crate::mvcc::change::{Change, RangeResult};
 use crate::mvcc::record::{ColdValues, Location, Value};
@@ -245,7 +245,7 @@ impl Harness {
     }
 
     /// Writes in steps of at most `budget` keys, and checks that readers in between see the state
-    /// before. Then reads the answer in such steps while compactions go on.
+    /// before. Then reads the response in such steps while compactions go on.
     fn write(
         &mut self,
         transaction: Transaction,

@@ -5,7 +5,7 @@
 //! range, like any sorted range. If the range has many keys, the store keeps their order and
 //! updates it when keys are created or deleted. An empty queue is dropped.
 //!
-//! Queues are not part of the replicated state: answers do not depend on them.
+//! Queues are not part of the replicated state: responses do not depend on them.
 
 use crate::mvcc::key_index::{KeyId, Keys};
 use crate::mvcc::revision::KeyRange;

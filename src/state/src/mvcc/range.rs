@@ -19,7 +19,7 @@ use std::ops::Bound;
 
 /// A range request in progress, which reads at one point of the history.
 ///
-/// `count` and `more` are final once `Store::next_chunk` has answered `None`.
+/// `count` and `more` are final once `Store::next_chunk` has returned `None`.
 #[derive(Clone, Debug)]
 pub struct RangeCursor {
     request: RangeRequest,
@@ -94,7 +94,7 @@ enum Order {
 enum Phase {
     /// Visits keys and returns them.
     Walk,
-    /// Visits all keys and keeps those that belong to the answer.
+    /// Visits all keys and keeps those that belong to the response.
     Gather(Best),
     /// Returns the keys that were kept.
     Emit(std::vec::IntoIter<Picked>),
@@ -189,7 +189,7 @@ impl Store {
         Point::after(self.revision)
     }
 
-    /// Reads the whole answer to a range request.
+    /// Reads the whole response to a range request.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResult> {
         if request.range_end.is_empty() {
             let point = self.point_of(request, self.present())?;

@@ -1,4 +1,4 @@
-//! Recheck: compares the records in memory with the state hash, to find damaged memory.
+//! Recheck: compares the records in memory with the state hash, to find corrupt memory.
 //!
 //! The state hash contains each record as it was written. If the memory changes later, for example
 //! by a flipped bit, only hashing the record again shows it.
@@ -14,8 +14,7 @@ use bytes::Bytes;
 pub struct Rechecked {
     /// The revision at which to continue; None at the end.
     pub next: Option<Revision>,
-    /// The difference between the state hash and the hash of these records; 0 if they are
-    /// undamaged.
+    /// The difference between the state hash and the hash of these records; 0 if they are intact.
     pub corruption: u64,
 }
 
@@ -49,8 +48,8 @@ impl Store {
     }
 
     /// The first value on disk that differs from the value that was written, although its block
-    /// verifies: it was already damaged when the run was written. Reads all values on disk; for
-    /// simulations and tests.
+    /// verifies: it was already corrupt when the data file was written. Reads all values on disk;
+    /// for simulations and tests.
     pub fn corrupt_on_disk(&self) -> Option<Revision> {
         let is_corrupt = |record: &&Version| match &record.value {
             Value::Cold(location) if self.survives(record) => {
@@ -68,7 +67,7 @@ impl Store {
         self.corruption = corruption;
     }
 
-    /// Whether the last recheck found damage.
+    /// Whether the last recheck found corruption.
     pub fn is_corrupt(&self) -> bool {
         self.corruption != 0
     }
@@ -134,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_leaves_damaged_memory_is_hashed_as_it_was_written() {
+    fn a_value_that_leaves_corrupt_memory_is_hashed_as_it_was_written() {
         let mut store = Store::new();
         put(&mut store, "a", "some value");
         let before = store.hash_kv(0);
@@ -146,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_damage_is_what_a_restored_store_differs_by() {
+    fn the_corruption_is_what_a_restored_store_differs_by() {
         let mut store = Store::new();
         ["a", "b", "c"].into_iter().for_each(|key| put(&mut store, key, "some value"));
         store.flip_bit(0, 1);

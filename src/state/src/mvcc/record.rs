@@ -4,14 +4,14 @@ use crate::mvcc::revision::Revision;
 use bytes::Bytes;
 use detcd_proto::error::Result;
 
-/// The position on disk of a value that is not in memory: a byte range in a run.
+/// The position on disk of a value that is not in memory: a byte range in a data file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Location {
     pub file: u64,
     pub offset: u64,
     pub len: u32,
     /// The CRC-32C of the value as it is on disk, so that HashKV need not read it. (The copy in
-    /// memory may have been damaged since it was written.)
+    /// memory may have been corrupt since it was written.)
     pub crc: u32,
 }
 
@@ -54,7 +54,7 @@ impl Value {
 pub trait ColdValues {
     /// # Errors
     /// `Unreadable` when the value can't be read now: it must be fetched from disk first, or its
-    /// part of the disk is damaged. The caller of the read takes care of both, and then reads
+    /// part of the disk is corrupt. The caller of the read takes care of both, and then reads
     /// again.
     fn read(&self, location: Location) -> Result<Bytes>;
 }
@@ -75,7 +75,7 @@ pub struct RecordRef<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Swept {
     pub revision: Revision,
-    /// The key, if the record is a tombstone: runs need it while they still hold the versions
+    /// The key, if the record is a tombstone: data files need it while they still hold the versions
     /// before it.
     pub tombstone: Option<Bytes>,
     /// The length of the key and the value together.

@@ -1,4 +1,4 @@
-//! A simple model of the store for tests: all versions in one list, and every question scans it.
+//! A simple model of the store for tests: all versions in one list, and every request scans it.
 
 use crate::mvcc::change::{Change, RangeResult};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! The answer to a request, read in bounded steps.
+//! The response to a request, read in bounded steps.
 //!
 //! A transaction may read any amount of data between its writes, but applying it must be quick on
 //! every member. So apply only notes the reads and their points in history. Afterwards the member
@@ -30,7 +30,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// The approximate size of a key in a response, apart from its name and its value.
 const KEY_OVERHEAD_BYTES: usize = 32;
 
-/// One part of an answer, in the order in which the request was executed.
+/// One part of a response, in the order in which the request was executed.
 #[derive(Debug)]
 pub(super) enum Part {
     /// A transaction. The next `operations` parts, with those nested in them, belong to it.
@@ -80,7 +80,7 @@ struct Undecided {
 }
 
 impl Undecided {
-    /// The parts of the answer, after the compares are complete.
+    /// The parts of the response, after the compares are complete.
     fn parts(self, store: &Store) -> Result<Vec<Part>> {
         let Undecided { request, compares, point } = self;
         let succeeded = compares.path[0];
@@ -98,7 +98,7 @@ impl Undecided {
     }
 }
 
-/// An answer that is being read.
+/// A response that is being read.
 #[derive(Debug)]
 pub struct PendingResponse {
     /// The revision of the state after the write, or of the state that was read.
@@ -141,7 +141,7 @@ impl PendingResponse {
         }
     }
 
-    /// Begins the answer to a range request.
+    /// Begins the response to a range request.
     ///
     /// # Errors
     /// A refusal.
@@ -152,7 +152,7 @@ impl PendingResponse {
         Ok(PendingResponse::new(revision, parts, Arc::default()))
     }
 
-    /// Begins the answer to a transaction that contains only ranges. All of it is read at one
+    /// Begins the response to a transaction that contains only ranges. All of it is read at one
     /// point.
     pub fn to_txn(store: &Store, request: TxnRequest) -> PendingResponse {
         let mut response = PendingResponse::new(store.revision(), Vec::new(), Arc::default());
@@ -162,7 +162,8 @@ impl PendingResponse {
     }
 
     /// Continues to read. Subtracts the keys that it looks at from `budget`. Returns true once the
-    /// answer is complete. The caller pins the answer before it lets other tasks write in between.
+    /// response is complete. The caller pins the response before it lets other tasks write in
+    /// between.
     ///
     /// # Errors
     /// A refusal of a range in a transaction. `Unreadable` when a value can't be read now; the next
@@ -211,7 +212,7 @@ impl PendingResponse {
         self.pin = oldest.map(|revision| store.pins.pin(revision));
     }
 
-    /// Returns no further keys, because the answer would become too large. The remaining ranges
+    /// Returns no further keys, because the response would become too large. The remaining ranges
     /// return their count and set `more`.
     pub fn cut(&mut self) {
         self.is_cut = true;
@@ -227,7 +228,7 @@ impl PendingResponse {
         std::mem::take(&mut self.creations)
     }
 
-    /// The operations that are not answered yet: all of them before the first call of `read_on`.
+    /// The operations that have no response yet: all of them before the first call of `read_on`.
     pub fn operations(&self) -> Operations {
         let mut operations = Operations::default();
         for part in self.parts.as_slice() {
@@ -245,12 +246,12 @@ impl PendingResponse {
         self.finished.is_some()
     }
 
-    /// The complete answer. As in etcd, its header and the headers inside have only the revision.
+    /// The complete response. As in etcd, its header and the headers inside have only the revision.
     pub fn finish(self) -> Response {
         self.finished.expect("the answer was read to its end")
     }
 
-    /// Adds the response of an operation to its transaction, or makes it the whole answer.
+    /// Adds the response of an operation to its transaction, or makes it the whole response.
     fn take(&mut self, response: Response) {
         let Some(frame) = self.frames.last_mut() else {
             let header = Some(ResponseHeader { revision: self.revision, ..Default::default() });

@@ -329,7 +329,8 @@ impl Store {
     }
 
     /// Notes that the value of a record is at `location`, and removes it from memory. Used when
-    /// values leave memory and when a run is rewritten. Returns false if the record does not exist.
+    /// values leave memory and when a data file is rewritten. Returns false if the record does not
+    /// exist.
     pub fn relocate(&mut self, revision: Revision, location: Location) -> bool {
         let Ok(sub) = u32::try_from(revision.sub) else { return false };
         let Some(record) = self.log.find_mut(revision.main, sub) else { return false };
@@ -367,8 +368,8 @@ impl Store {
         true
     }
 
-    /// The records that were physically removed since the last call. The owner of the runs that
-    /// contain them needs the list.
+    /// The records that were physically removed since the last call. The owner of the data files
+    /// that contain them needs the list.
     pub fn take_swept(&mut self) -> Vec<Swept> {
         std::mem::take(&mut self.swept_out)
     }

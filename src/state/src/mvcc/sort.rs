@@ -9,7 +9,7 @@ pub(super) enum SortKey {
     Value(Bytes),
 }
 
-/// A record that may be part of the answer.
+/// A record that may be part of the response.
 #[derive(Clone, Debug)]
 pub(super) struct Picked {
     key: SortKey,
@@ -19,7 +19,7 @@ pub(super) struct Picked {
 }
 
 impl Picked {
-    /// A record that is the whole answer.
+    /// A record that is the whole response.
     pub(super) fn alone(revision: (i64, u32)) -> Picked {
         Picked { key: SortKey::Number(0), position: 0, revision }
     }
@@ -63,7 +63,7 @@ impl Best {
         self.kept.truncate(self.limit);
     }
 
-    /// The sorted answer, and whether the limit cut records off.
+    /// The sorted response, and whether the limit cut records off.
     pub(super) fn finish(mut self) -> (Vec<Picked>, bool) {
         self.drop_rest();
         let descending = self.descending;

@@ -33,8 +33,8 @@ pub type SharedColdValues = Arc<dyn ColdValues + Send + Sync>;
 /// Invariants:
 /// - Every key in `index` has at least one record in `log`; `keys` lists exactly the records of
 ///   each key that `log` holds.
-/// - Answers at a revision not below `compacted` do not depend on how far the physical removal
-///   of records (`swept`) has come, and neither do `live_bytes` and `state_hash`.
+/// - Responses at a revision not below `compacted` do not depend on how far the physical removal of
+///   records (`swept`) has come, and neither do `live_bytes` and `state_hash`.
 /// - `revision` never goes back.
 /// - While a transaction is under way, its changes have a revision after `revision`: readers at a
 ///   revision, `live_bytes` and `state_hash` do not see them.
@@ -55,7 +55,7 @@ pub struct Store {
     pub(super) compacted: i64,
     /// Physical removal is complete for a compaction at this revision.
     pub(super) swept: i64,
-    /// The place at which the sweep continues.
+    /// The position at which the sweep continues.
     pub(super) sweep_next: Point,
     /// The sum of all records ever written, including removed ones.
     pub(super) added: Sum,
@@ -193,7 +193,7 @@ impl Store {
     /// compaction has removed that version since then, `change.prev` becomes None.
     ///
     /// # Errors
-    /// `Unreadable` when the value lies in a damaged part of the disk.
+    /// `Unreadable` when the value lies in a corrupt part of the disk.
     pub fn fill_prev(&self, change: &mut Change) -> Result<()> {
         if change.prev_is_cold {
             let is_compacted = change.kv.mod_revision <= self.compacted;

@@ -55,7 +55,7 @@ fn a_delete_and_a_compaction_leave_nothing() {
     assert_eq!((store.record_count(), store.key_count()), (1, 1));
 }
 
-/// The answer to a range that is read one key at a time, and the number of steps.
+/// The response to a range that is read one key at a time, and the number of steps.
 fn in_steps(store: &mut Store, request: &RangeRequest) -> (Vec<Bytes>, bool, usize) {
     let mut cursor = store.open_range(request).unwrap();
     let (mut keys, mut steps) = (Vec::new(), 0);
@@ -162,7 +162,7 @@ fn op(request: Request) -> RequestOp {
 
 /// A value that one member can't read does not change what that member writes.
 #[test]
-fn a_damaged_value_decides_nothing_and_only_the_answer_waits() {
+fn a_corrupt_value_decides_nothing_and_only_the_response_waits() {
     let (mut whole, _) = store_with_a_cold_value();
     let (mut corrupt, disk) = store_with_a_cold_value();
     disk.corrupt.store(true, Ordering::Relaxed);
@@ -199,7 +199,7 @@ fn a_damaged_value_decides_nothing_and_only_the_answer_waits() {
 }
 
 #[test]
-fn what_depends_on_a_damaged_value_waits_and_writes_nothing() {
+fn what_depends_on_a_corrupt_value_waits_and_writes_nothing() {
     let (mut store, disk) = store_with_a_cold_value();
     disk.corrupt.store(true, Ordering::Relaxed);
     let hash = store.state_hash();

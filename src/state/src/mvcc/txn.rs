@@ -2,7 +2,7 @@
 //!
 //! A transaction may touch a million keys, and other tasks must not wait for as long as that takes.
 //! So it is executed in bounded steps; between them, readers see the revision before it. Its ranges
-//! are read afterwards, and only by the member that the client asked (`answer`).
+//! are read afterwards, and only by the member that the client asked (`response`).
 
 use crate::mvcc::change::Change;
 use crate::mvcc::compare::{Compares, side};
@@ -155,7 +155,7 @@ impl Store {
         Ok(self.end(changes, vec![part]))
     }
 
-    /// Executes the whole write and reads the answer. For simulations and tests.
+    /// Executes the whole write and reads the response. For simulations and tests.
     ///
     /// # Errors
     /// As for `write_on`.
@@ -204,7 +204,7 @@ impl Store {
                     !has_more
                 });
                 if has_more && *deleted == 0 {
-                    // Reserves room first: to move a million changes to a larger buffer would take
+                    // Reserves space first: to move a million changes to a larger buffer would take
                     // long.
                     let all = self.index.live_within(&self.keys, range.bounds());
                     changes.reserve(usize::try_from(all).expect("keys fit into memory"));

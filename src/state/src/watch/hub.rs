@@ -275,7 +275,7 @@ impl Hub {
     fn end_watcher(&mut self, id: StreamId, watch_id: i64, cancel_reason: String) {
         let Some(&slot) = self.stream(id.0).ids.get(&watch_id) else { return };
         self.remove_watcher(slot);
-        // This watcher's events are gone, so a parked watcher may have room now. If the line is
+        // This watcher's events are gone, so a parked watcher may have space now. If the line is
         // empty, no later turn would check this.
         self.unpark(id);
         let mut reply = self.response(watch_id, self.revision);
@@ -285,8 +285,8 @@ impl Hub {
         stream.delay_progress();
     }
 
-    /// Asks for a progress notification for all watchers of a stream. There is no answer unless all
-    /// of them are synced and have reached their start revision.
+    /// Asks for a progress notification for all watchers of a stream. There is no response unless
+    /// all of them are synced and have reached their start revision.
     pub fn request_progress(&mut self, id: StreamId) {
         let revision = self.revision;
         let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");

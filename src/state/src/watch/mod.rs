@@ -11,7 +11,7 @@
 //! - Atomic: all events of one revision for one watcher are in one response, unless the watcher
 //!   allows fragments.
 //! - Reliable: no event between two others is missing.
-//! - Resumable: a watcher from revision R gets all events since R, or the answer that R is
+//! - Resumable: a watcher from revision R gets all events since R, or the response that R is
 //!   compacted.
 //! - Bookmarkable: a progress notification for R arrives after all events up to R.
 //!

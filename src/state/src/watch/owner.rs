@@ -6,7 +6,7 @@ use bytes::Bytes;
 use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 
-/// The owner of a watcher. Whether they may read its keys is judged when it is created, and again
+/// The owner of a watcher. Whether they may read its keys is checked when it is created, and again
 /// after each change of permissions.
 pub struct Owner {
     who: Identity,

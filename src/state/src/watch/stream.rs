@@ -14,7 +14,7 @@ pub const PROGRESS_IN_LINE_MAX: usize = 4;
 /// comes, the watcher may be cancelled, and another one may get its slot.
 #[derive(Debug)]
 pub enum Turn {
-    /// The answer to a request.
+    /// The response to a request.
     Reply(Box<WatchResponse>),
     /// All events that wait for a watcher when its turn comes.
     Events(Slot, u64),

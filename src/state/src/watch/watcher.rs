@@ -20,7 +20,7 @@ pub enum State {
     Synced,
     /// From history. The hub lists it in `behind`, at `next`.
     Behind,
-    /// From history, once its stream has room. The stream lists it in `parked`.
+    /// From history, once its stream has space. The stream lists it in `parked`.
     Parked,
     /// Nowhere: a revision that it needs is compacted. It is cancelled after the events that still
     /// wait.

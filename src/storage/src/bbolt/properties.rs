@@ -150,7 +150,7 @@ proptest! {
     }
 
     #[test]
-    fn no_damage_makes_the_reader_panic(
+    fn no_corruption_makes_the_reader_panic(
         buckets in prop::collection::vec(items(), 3),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..20),
         cut: prop::sample::Index,

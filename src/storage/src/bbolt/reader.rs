@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use detcd_env::disk::File;
 use std::sync::Arc;
 
-/// The possible page sizes: those of the processors that etcd runs on.
+/// The possible page sizes: those of the CPUs that etcd runs on.
 const PAGE_SIZES: [u64; 7] = [1 << 10, 1 << 11, 1 << 12, 1 << 13, 1 << 14, 1 << 15, 1 << 16];
 /// A tree of this depth would not fit on any disk.
 const DEPTH_MAX: usize = 64;
@@ -254,7 +254,7 @@ struct Elements<'a> {
     database: &'a Database,
     start: Option<Start>,
     stack: Vec<(Page, usize)>,
-    /// The number of pages read so far. It limits the reading, because a damaged tree could contain
+    /// The number of pages read so far. It limits the reading, because a corrupt tree could contain
     /// a cycle.
     visited: u64,
     last: Option<Bytes>,

@@ -273,7 +273,7 @@ impl Writer {
         Some(BucketValue::Bytes(value.freeze()))
     }
 
-    /// Allocates the next page, with room for `bytes` bytes.
+    /// Allocates the next page, with space for `bytes` bytes.
     fn allot(&mut self, bytes: usize) -> u64 {
         let id = self.next_page;
         self.next_page += bytes.div_ceil(PAGE_BYTES) as u64;

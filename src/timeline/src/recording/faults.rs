@@ -153,7 +153,7 @@ fn lost_by_others(
     moments.into_iter()
 }
 
-/// Stalls, pauses and jumps within one life.
+/// Stalls, pauses and jumps within one incarnation.
 fn of_incarnation(member: usize, incarnation: &Incarnation, found: &mut Vec<ObservedFault>) {
     let mut outstanding: Option<WallMicros> = None;
     // The start of a process is ignored: it has much to do at once, and no member relies on it yet.

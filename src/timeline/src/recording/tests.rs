@@ -27,7 +27,7 @@ fn back(peer: usize) -> What {
     What::PeerBack { peer: id_text(ids()[peer]) }
 }
 
-/// A life from one moment to another, in tenths of a second, with a summary every second.
+/// An incarnation from one moment to another, in tenths of a second, with a summary every second.
 fn incarnation(member: usize, from: u64, to: u64, line: &[(u64, What)]) -> Incarnation {
     let tenth = SECOND / 10;
     let member = id_text(ids()[member]);

@@ -44,7 +44,7 @@ impl Fields {
         let header = header.copied().unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
-        // Only answers about keys have one.
+        // Only responses about keys have one.
         if header.revision > 0 {
             self.line("Revision", header.revision);
         }
@@ -62,7 +62,7 @@ impl Fields {
     }
 }
 
-/// Answers that are also parts of a transaction's answer.
+/// Responses that are also parts of a transaction's response.
 impl Fields {
     pub fn range(&mut self, response: &RangeResponse) {
         self.header(response.header.as_ref());

@@ -29,7 +29,7 @@ pub fn base64(bytes: &[u8]) -> String {
     format!("\"{}\"", BASE64.encode(bytes))
 }
 
-/// The fields of a header, without braces: answers about leases have them beside their own.
+/// The fields of a header, without braces: responses about leases have them beside their own.
 pub fn header_fields(header: Option<&ResponseHeader>) -> String {
     let text = message("ResponseHeader", &header.copied().unwrap_or_default());
     text[1..text.len() - 1].to_string()

@@ -1,5 +1,5 @@
-//! Prints answers in each form that etcdctl has: `simple` for people, `fields`, `json`, `protobuf`
-//! (the message as it came) and, for a few commands, `table`.
+//! Prints responses in each form that etcdctl has: `simple` for people, `fields`, `json`,
+//! `protobuf` (the message as it came) and, for a few commands, `table`.
 
 pub mod duration;
 pub mod fields;
@@ -66,7 +66,8 @@ impl Output {
         self.refuse(&[Format::Table])
     }
 
-    /// Prints an answer of the server. `name` is that of its message in the package `etcdserverpb`.
+    /// Prints a response of the server. `name` is that of its message in the package
+    /// `etcdserverpb`.
     pub fn print<M: Message, S: Into<Vec<u8>>>(
         self,
         name: &str,

@@ -9,8 +9,8 @@ use crate::mvcc::branch::NodeId;
 use crate::mvcc::key_index::{KeyId, Keys};
 use crate::mvcc::leaf::LEAF_KEYS;
 
-/// Invariants: while `is_set`, `path` leads from the root to `leaf`. While a finger is in use, no
-/// key is removed from the index, and keys are added only through the finger.
+/// Invariants: while `is_set`, `path` leads from the root to `leaf`. While a cursor is in use, no
+/// key is removed from the index, and keys are added only through the cursor.
 #[derive(Default, Debug)]
 pub(in crate::mvcc) struct Cursor {
     is_set: bool,
@@ -23,7 +23,7 @@ pub(in crate::mvcc) struct Cursor {
 }
 
 impl Index {
-    /// Looks for `key`. If it is not there, returns the position in the finger's leaf where it
+    /// Looks for `key`. If it is not there, returns the position in the cursor's leaf where it
     /// belongs.
     pub(in crate::mvcc) fn find_near(
         &self,
