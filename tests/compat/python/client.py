@@ -45,7 +45,7 @@ def leases(client):
     lease = client.lease(600)
     client.put("/py/leased", "x", lease=lease)
     print("granted", lease.granted_ttl, lease.keys, 0 < lease.remaining_ttl <= 600)
-    print("refresh", [answer.TTL for answer in lease.refresh()])
+    print("refresh", [response.TTL for response in lease.refresh()])
     lease.revoke()
     print("after revoke", client.get("/py/leased"))
 

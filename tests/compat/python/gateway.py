@@ -20,15 +20,15 @@ def since_first(name, value):
     return int(value) - FIRST if name.endswith("revision") else plain(value)
 
 
-def plain(answer):
-    """An answer without what differs by run: the term, and where revisions began."""
-    if isinstance(answer, dict):
+def plain(response):
+    """A response without what differs by run: the term, and where revisions began."""
+    if isinstance(response, dict):
         # `error` is how the gateway of older releases calls the message, where it is a text.
-        hidden = {"raft_term", "error"} if isinstance(answer.get("error"), str) else {"raft_term"}
-        return {name: since_first(name, value) for name, value in answer.items() if name not in hidden}
-    if isinstance(answer, list):
-        return [plain(value) for value in answer]
-    return answer
+        hidden = {"raft_term", "error"} if isinstance(response.get("error"), str) else {"raft_term"}
+        return {name: since_first(name, value) for name, value in response.items() if name not in hidden}
+    if isinstance(response, list):
+        return [plain(value) for value in response]
+    return response
 
 
 class ByHand:
@@ -40,26 +40,26 @@ class ByHand:
         return requests.post(self.base + path, data=data, timeout=10, **options)
 
     def show(self, path, body, message=True):
-        answer = self.post(path, body)
-        kind = answer.headers["Content-Type"]
-        shown = plain(answer.json())
+        response = self.post(path, body)
+        kind = response.headers["Content-Type"]
+        shown = plain(response.json())
         if not message:
             shown.pop("message", None)
         # Etcd 3.4 has a status of its own for code 9.
-        status = 400 if answer.status_code == 412 else answer.status_code
+        status = 400 if response.status_code == 412 else response.status_code
         print(path, body, status, kind, json.dumps(shown, sort_keys=True))
-        return answer.json()
+        return response.json()
 
     def lines(self, path, body, count):
-        with self.post(path, body, stream=True) as answer:
-            rows = answer.iter_lines()
+        with self.post(path, body, stream=True) as response:
+            rows = response.iter_lines()
             for _ in range(count):
                 row = next(row for row in rows if row)
                 shown = plain(json.loads(row))
                 # Of events from the past etcd names the revision of now, and detcd theirs.
                 header = shown.get("result", {}).get("header", {})
                 header.pop("revision", None)
-                print(path, answer.status_code, json.dumps(shown, sort_keys=True))
+                print(path, response.status_code, json.dumps(shown, sort_keys=True))
 
 
 def calls(by_hand):
@@ -89,9 +89,9 @@ def calls(by_hand):
     for path in ("/v3/nonsense", "/v3/kv/range/"):
         print(path, by_hand.post(path, {"key": a}).status_code)
     for method in ("GET", "PUT"):
-        answer = requests.request(method, by_hand.base + "/v3/kv/range", timeout=10)
+        response = requests.request(method, by_hand.base + "/v3/kv/range", timeout=10)
         # Which of the two is a matter of etcd's release.
-        print(method, answer.status_code in (405, 501))
+        print(method, response.status_code in (405, 501))
     return int(first)
 
 
@@ -123,9 +123,9 @@ def streams(by_hand, revision):
     by_hand.lines("/v3/watch", create, 2)
     two = '{"create_request":{"key":"YQ==","watch_id":5}} {"create_request":{"key":"YQ==","watch_id":5}}'
     by_hand.lines("/v3/watch", two + '{"cancel_request":{"watch_id":5}}', 3)
-    answer = by_hand.post("/v3/maintenance/snapshot", {}, stream=True)
-    blobs = [json.loads(row)["result"].get("blob", "") for row in answer.iter_lines() if row]
-    print("snapshot", answer.status_code, base64.b64decode(blobs[0])[16:20].hex(), len(blobs) > 1)
+    response = by_hand.post("/v3/maintenance/snapshot", {}, stream=True)
+    blobs = [json.loads(row)["result"].get("blob", "") for row in response.iter_lines() if row]
+    print("snapshot", response.status_code, base64.b64decode(blobs[0])[16:20].hex(), len(blobs) > 1)
 
 
 def with_client(client):

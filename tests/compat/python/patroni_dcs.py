@@ -49,7 +49,7 @@ def woken_by(dcs, change):
 
 
 def both(what, first, second=None):
-    print(what, *[bool(answer) for answer in (first, second) if answer is not None])
+    print(what, *[bool(response) for response in (first, second) if response is not None])
 
 
 def run(host, port, more={}):

@@ -9,16 +9,16 @@ import patroni_dcs
 ROOT = {"name": "root", "password": "a b/c"}
 
 
-def run(url, authority):
+def run(url, ca_file):
     session = requests.Session()
-    session.verify = authority
+    session.verify = ca_file
     # Otherwise a variable of the environment would name other authorities.
     session.trust_env = False
 
     def call(path, body):
-        answer = session.post(f"{url}/v3/{path}", json=body, timeout=10)
-        print(path, answer.status_code, answer.json().get("message"))
-        return answer.json()
+        response = session.post(f"{url}/v3/{path}", json=body, timeout=10)
+        print(path, response.status_code, response.json().get("message"))
+        return response.json()
 
     call("auth/user/add", ROOT)
     call("auth/user/grant", {"user": "root", "role": "root"})
@@ -31,5 +31,5 @@ def run(url, authority):
     call("kv/range", {"key": "YQ=="})
     client = etcd3gw.client(host=host, port=int(port), protocol="https", session=session, api_path="/v3/")
     gateway.with_client(client)
-    secure = {"protocol": "https", "cacert": authority, "username": "root", "password": ROOT["password"]}
+    secure = {"protocol": "https", "cacert": ca_file, "username": "root", "password": ROOT["password"]}
     patroni_dcs.run(host, int(port), secure)
