@@ -16,7 +16,7 @@ use detcd_server::http;
 use detcd_server::http::host_policy::HostPolicy;
 use detcd_server::http::listener::{HttpListener, Options};
 use detcd_server::http::threads::Threads;
-use detcd_server::member::shared::Limits;
+use detcd_server::member::settings::Limits;
 use detcd_server::server::Server;
 use detcd_server::startup::server_config::ServerConfig;
 use futures::StreamExt;
@@ -67,7 +67,7 @@ async fn start_within(limits: Limits, options: Options) -> Port {
     let config = ServerConfig { segment_bytes: 1 << 20, limits, ..ServerConfig::default() };
     let server = Server::start(config, env).await.expect("an empty disk is fine to start from");
     tokio::time::timeout(LIMIT, server.ready()).await.expect("one member elects itself");
-    let listener = HttpListener::clients(server.handle(), options);
+    let listener = HttpListener::clients(&server.handle(), options);
     let (address, stop) = listen(listener).await;
     Port { server, address, stop }
 }
@@ -521,7 +521,7 @@ async fn a_client_that_opens_calls_without_end_is_refused_and_others_are_not() {
     let limits = Limits { max_open_call_bytes: 256 << 10, ..Limits::default() };
     let Port { server, address, stop } =
         start_within(limits, options(true, HostPolicy::default())).await;
-    let budget = server.handle().shared().open_calls.clone();
+    let budget = server.handle().budgets.open_calls.clone();
     // Each of these bytes stands for a whole header. Then fewer calls use up the limit.
     for (headers, calls) in [(0, 60), (250, 40)] {
         for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"] {
@@ -547,7 +547,7 @@ async fn requests_that_lack_their_end_hold_up_only_other_long_ones() {
     let limits = Limits { max_arriving_bytes: 256 << 10, ..Limits::default() };
     let Port { server, address, stop } =
         start_within(limits, options(true, HostPolicy::default())).await;
-    let budget = server.handle().shared().arriving_requests.clone();
+    let budget = server.handle().budgets.arriving_requests.clone();
     // The first 16 KiB of a message of 1 MiB, and also any further 16 KiB of it.
     let part = [&b"\0\0\x10\0\0"[..], &[0; (16 << 10) - 5]].concat();
     let begin = |n: u32| {
@@ -595,7 +595,7 @@ async fn keep_thousands_alive(Port { server, address, stop }: Port) {
 async fn the_peer_port_has_two_pages_and_reads_little_of_a_stranger() {
     let Port { server, address: _, stop } = start().await;
     let options = options(false, HostPolicy::default());
-    let listener = HttpListener::peers(server.handle(), server.peer_service(), options);
+    let listener = HttpListener::peers(&server.handle(), server.peer_service(), options);
     let (address, stop_members) = listen(listener).await;
     let client = PeerClient::connect(format!("http://{address}")).await;
     let mut client = client.expect("gRPC is answered");

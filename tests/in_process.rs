@@ -10,7 +10,7 @@ use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use detcd_server::member::checkpointing::CheckpointOptions;
 use detcd_server::server::{Server, serve_peers};
-use detcd_server::service::handle::Caller;
+use detcd_server::service::permissions::Caller;
 use detcd_server::startup::server_config::ServerConfig;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -76,7 +76,7 @@ async fn what_one_member_acknowledges_every_member_reads() {
             value: "value".into(),
             ..PutRequest::default()
         };
-        let put = server.handle().put(&caller, put).await.expect("a leader is there");
+        let put = server.handle().kv.put(&caller, put).await.expect("a leader is there");
         assert_eq!(put.header.expect("filled in").revision, 2 + i as i64);
         for reader in &servers {
             let range = RangeRequest {
@@ -84,15 +84,12 @@ async fn what_one_member_acknowledges_every_member_reads() {
                 range_end: "kez".into(),
                 ..RangeRequest::default()
             };
-            let range = reader.handle().range(&caller, range).await.expect("a leader is there");
+            let range = reader.handle().kv.range(&caller, range).await.expect("a leader is there");
             assert_eq!(range.count, 1 + i as i64);
         }
     }
-    let hashes: Vec<_> = servers.iter().map(|s| s.handle().hash_kv(4)).collect();
-    assert!(hashes.iter().all(|hash| {
-        hash.as_ref().expect("the revision is there").hash
-            == hashes[0].as_ref().expect("the revision is there").hash
-    }));
+    let hashes: Vec<_> = servers.iter().map(|s| s.handle().state.read().store.hash_kv(4)).collect();
+    assert!(hashes.iter().all(|hash| hash.is_ok() && *hash == hashes[0]), "{hashes:?}");
     for server in servers {
         server.stop();
     }
@@ -150,30 +147,39 @@ async fn a_slow_read_of_the_disk_holds_up_nobody_else() {
         ..PutRequest::default()
     };
     for i in 0..40 {
-        servers[0].handle().put(&caller, put(format!("key{i}"))).await.expect("a leader is there");
+        servers[0]
+            .handle()
+            .kv
+            .put(&caller, put(format!("key{i}")))
+            .await
+            .expect("a leader is there");
     }
-    let leader = servers.iter().find(|server| server.handle().view().is_leader);
+    let leader = servers.iter().find(|server| server.handle().status.view().is_leader);
     let leader = leader.expect("it took the writes").handle();
-    leader.shared().checkpoints.wait_for(leader.view().applied).await;
-    while leader.shared().state().store.resident_bytes() > 0 {
+    leader.internals.checkpoints.wait_for(leader.status.view().applied).await;
+    while leader.state.read().store.resident_bytes() > 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let term = leader.view().term;
+    let term = leader.status.view().term;
     disks.iter().for_each(|disk| disk.delay_reads(READ));
     let range =
         RangeRequest { key: "key1".into(), range_end: "key2".into(), ..RangeRequest::default() };
     let begun = Instant::now();
-    let (read, gap) = longest_gap(leader.range(&caller, range)).await;
+    let (read, gap) = longest_gap(leader.kv.range(&caller, range)).await;
     let read = read.expect("a slow disk is no broken one");
     assert!(read.kvs.len() == 11 && read.kvs.iter().all(|kv| kv.value == value));
     assert!(gap < READ / 4, "nothing else ran for {gap:?}");
     // An entry that depends on a value on disk waits for it, and its response contains the value.
-    let (swapped, gap) = longest_gap(leader.txn(&caller, swap("key30", &value))).await;
+    let (swapped, gap) = longest_gap(leader.kv.txn(&caller, swap("key30", &value))).await;
     let swapped = format!("{:?}", swapped.expect("a slow disk is no broken one"));
     assert!(swapped.contains("succeeded: true") && swapped.contains("prev_kv: Some"), "{swapped}");
     assert!(gap < READ / 4, "nothing else ran for {gap:?}");
     assert!(begun.elapsed() >= 2 * READ, "the disk was not slow");
-    assert!(leader.view().is_leader && leader.view().term == term, "{:?}", leader.view());
+    assert!(
+        leader.status.view().is_leader && leader.status.view().term == term,
+        "{:?}",
+        leader.status.view()
+    );
     for server in servers {
         server.stop();
     }

@@ -12,8 +12,9 @@ use detcd_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     PutRequest, RangeRequest, WatchCreateRequest, WatchResponse,
 };
+use detcd_server::handle::Handle;
 use detcd_server::server::Server;
-use detcd_server::service::handle::{Caller, Handle};
+use detcd_server::service::permissions::Caller;
 use detcd_server::service::recipes::queue_prefix;
 use detcd_server::service::watch_stream::WatchSession;
 use detcd_server::startup::server_config::ServerConfig;
@@ -87,14 +88,14 @@ impl World {
 
     async fn grant(&self, ttl: i64) -> i64 {
         let request = LeaseGrantRequest { ttl, id: 0 };
-        let granted = self.run(self.handle().lease_grant(&Caller::anonymous(), request)).await;
+        let granted = self.run(self.handle().lease.grant(&Caller::anonymous(), request)).await;
         granted.expect("a leader is there").id
     }
 
     async fn put(&self, key: &str, value: &str, lease: i64) -> i64 {
         let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
         let request = PutRequest { key, value, lease, ..Default::default() };
-        let put = self.run(self.handle().put(&Caller::anonymous(), request)).await;
+        let put = self.run(self.handle().kv.put(&Caller::anonymous(), request)).await;
         put.expect("a leader is there").header.expect("filled in").revision
     }
 
@@ -102,7 +103,7 @@ impl World {
         let key = Bytes::from(prefix.to_owned());
         let range_end = Bytes::from(format!("{prefix}~"));
         let request = RangeRequest { key, range_end, ..Default::default() };
-        let range = self.run(self.handle().range(&Caller::anonymous(), request)).await;
+        let range = self.run(self.handle().kv.range(&Caller::anonymous(), request)).await;
         range.expect("a leader is there").count
     }
 
@@ -120,13 +121,13 @@ async fn a_lease_ends_when_nobody_keeps_it_alive_and_not_before() {
     let world = World::new().await;
     let lease = world.grant(5).await;
     let put = world.put("key", "value", lease).await;
-    let mut session = world.handle().watch(true).expect("a leader is there");
+    let mut session = world.handle().watch.open(true).expect("a leader is there");
     session.create(&Identity::Anonymous, &watch("key", put + 1));
     assert!(world.next(&mut session).await.created);
 
     for _ in 0..10 {
         world.pass(Duration::from_secs(4)).await;
-        let ttl = world.run(world.handle().lease_renew(&Caller::anonymous(), lease)).await;
+        let ttl = world.run(world.handle().lease.renew(&Caller::anonymous(), lease)).await;
         assert_eq!(ttl, Ok(5));
     }
     world.pass(Duration::from_millis(4900)).await;
@@ -135,10 +136,10 @@ async fn a_lease_ends_when_nobody_keeps_it_alive_and_not_before() {
     assert_eq!(world.count("key").await, 0);
     let event = world.next(&mut session).await.events.remove(0);
     assert_eq!((event.r#type, event.kv.expect("a key").mod_revision), (1, put + 1));
-    assert_eq!(world.run(world.handle().lease_renew(&Caller::anonymous(), lease)).await, Ok(0));
+    assert_eq!(world.run(world.handle().lease.renew(&Caller::anonymous(), lease)).await, Ok(0));
     let gone = LeaseTimeToLiveRequest { id: lease, keys: true };
     let gone = world
-        .run(world.handle().lease_time_to_live(&Caller::anonymous(), gone))
+        .run(world.handle().lease.time_to_live(&Caller::anonymous(), gone))
         .await
         .expect("answered");
     assert_eq!((gone.ttl, gone.granted_ttl), (-1, 0));
@@ -154,7 +155,7 @@ async fn a_renewed_lease_has_all_its_time_under_the_next_leader() {
     world.put("key", "value", lease).await;
     // The log has a remaining time of some ten seconds, and then the renewal of the lease.
     world.pass(Duration::from_secs(20)).await;
-    assert_eq!(world.run(world.handle().lease_renew(&Caller::anonymous(), lease)).await, Ok(30));
+    assert_eq!(world.run(world.handle().lease.renew(&Caller::anonymous(), lease)).await, Ok(30));
     world.server.stop();
 
     let world = World::start(config, disk).await;
@@ -170,15 +171,16 @@ async fn a_response_names_the_revision_at_which_its_request_was_applied() {
     let (handle, caller) = (world.handle(), Caller::anonymous());
     let lease = world.grant(60).await;
     let put = world.put("key", "value", lease).await;
-    let grant = handle.lease_grant(&caller, LeaseGrantRequest { ttl: 60, id: 0 });
-    let revoke = handle.lease_revoke(&caller, LeaseRevokeRequest { id: lease });
+    let grant = handle.lease.grant(&caller, LeaseGrantRequest { ttl: 60, id: 0 });
+    let revoke = handle.lease.revoke(&caller, LeaseRevokeRequest { id: lease });
     let compaction = CompactionRequest { revision: put, physical: true };
-    let compact = handle.compact(&caller, compaction);
-    let alarm = handle.alarm(&caller, AlarmRequest::default());
+    let compact = handle.kv.compact(&caller, compaction);
+    let alarm = handle.maintenance.alarm(&caller, AlarmRequest::default());
     // All requests are in the log together, and the put is applied last.
     let later = PutRequest { key: "later".into(), ..Default::default() };
-    let all =
-        async { tokio::join!(biased; grant, revoke, compact, alarm, handle.put(&caller, later)) };
+    let all = async {
+        tokio::join!(biased; grant, revoke, compact, alarm, handle.kv.put(&caller, later))
+    };
     let (grant, revoke, compact, alarm, later) = world.run(all).await;
     let headers = [
         grant.expect("granted").header,
@@ -200,7 +202,7 @@ async fn a_jump_of_the_wall_clock_ends_nothing() {
     world.clock.set_wall(Duration::ZERO);
     let request = LeaseTimeToLiveRequest { id: lease, keys: false };
     let left = world
-        .run(world.handle().lease_time_to_live(&Caller::anonymous(), request))
+        .run(world.handle().lease.time_to_live(&Caller::anonymous(), request))
         .await
         .expect("answered");
     assert!((48..=50).contains(&left.ttl), "{} seconds left", left.ttl);
@@ -210,15 +212,15 @@ async fn a_jump_of_the_wall_clock_ends_nothing() {
 async fn requests_for_leases_get_a_response_as_etcd_responds_to_them() {
     let world = World::new().await;
     let (handle, caller) = (world.handle(), Caller::anonymous());
-    let grant = |ttl, id| handle.lease_grant(&caller, LeaseGrantRequest { ttl, id });
+    let grant = |ttl, id| handle.lease.grant(&caller, LeaseGrantRequest { ttl, id });
     assert_eq!(world.run(grant(1, 4711)).await.expect("granted").ttl, 2);
     assert_eq!(world.run(grant(60, 4711)).await, Err(Error::LeaseExists));
     assert_eq!(world.run(grant(9_000_000_001, 0)).await, Err(Error::LeaseTtlTooLarge));
     let given = world.run(grant(-5, 0)).await.expect("granted");
     assert!(given.id > 0 && given.ttl == 2);
-    let listed = world.run(handle.lease_leases(&Caller::anonymous())).await.expect("listed").leases;
+    let listed = world.run(handle.lease.list(&Caller::anonymous())).await.expect("listed").leases;
     assert_eq!(listed.len(), 2);
-    let revoke = handle.lease_revoke(&caller, LeaseRevokeRequest { id: 99 });
+    let revoke = handle.lease.revoke(&caller, LeaseRevokeRequest { id: 99 });
     assert_eq!(world.run(revoke).await, Err(Error::LeaseNotFound));
 }
 
@@ -231,10 +233,10 @@ async fn leases_that_fall_due_together_are_gone_soon_and_writes_go_on() {
         let (handle, caller) = (&handle, &caller);
         async move {
             let request = LeaseGrantRequest { ttl: 30, id };
-            handle.lease_grant(caller, request).await.expect("granted");
+            handle.lease.grant(caller, request).await.expect("granted");
             let key = Bytes::from(format!("leased/{id}"));
             let put = PutRequest { key, lease: id, ..Default::default() };
-            handle.put(caller, put).await.expect("attached");
+            handle.kv.put(caller, put).await.expect("attached");
         }
     });
     world.run(futures::future::join_all(grants)).await;
@@ -246,12 +248,7 @@ async fn leases_that_fall_due_together_are_gone_soon_and_writes_go_on() {
         assert!(world.clock.now() - before < Duration::from_secs(5), "leases linger");
     }
     assert!(
-        world
-            .run(handle.lease_leases(&Caller::anonymous()))
-            .await
-            .expect("listed")
-            .leases
-            .is_empty()
+        world.run(handle.lease.list(&Caller::anonymous())).await.expect("listed").leases.is_empty()
     );
 }
 
@@ -261,14 +258,15 @@ async fn locks_are_handed_on_in_order_and_given_up_by_who_goes_away() {
     let (handle, caller) = (world.handle(), Caller::anonymous());
     let prefix = queue_prefix(&Bytes::from("lock"));
     let leases = [world.grant(600).await, world.grant(600).await, world.grant(600).await];
-    let turn = |n: usize| handle.take_turn(&caller, &prefix, leases[n], Bytes::new());
+    let turn =
+        |n: usize| handle.lock.queues.take_turn(&caller, &prefix, leases[n], Bytes::new(), || ());
 
     let first = world.run(turn(0)).await.expect("answered").expect("it is alone");
     assert!(!first.waits);
     let mut second = Box::pin(turn(1));
     let mut third = Box::pin(turn(2));
     let settled = async {
-        while world.handle().shared().watchers.hub().stats().watchers < 4 {
+        while world.handle().internals.watchers.hub().stats().watchers < 4 {
             tokio::task::yield_now().await;
         }
     };
@@ -287,7 +285,7 @@ async fn locks_are_handed_on_in_order_and_given_up_by_who_goes_away() {
     drop(second);
     world.pass(Duration::from_millis(100)).await;
     assert_eq!(world.count("lock/").await, 2);
-    world.run(handle.leave(&caller, &first.queue_key)).await.expect("left");
+    world.run(handle.lock.queues.leave(&caller, &first.queue_key)).await.expect("left");
     let third = world.run(third).await.expect("answered").expect("its turn");
     assert!(third.queue_key.revision > first.queue_key.revision);
 
@@ -302,7 +300,8 @@ async fn a_call_that_is_sent_again_keeps_the_key_of_the_one_that_was_given_up() 
     let (handle, caller) = (world.handle(), Caller::anonymous());
     let prefix = queue_prefix(&Bytes::from("lock"));
     let lease = world.grant(600).await;
-    let turn = || Box::pin(handle.take_turn(&caller, &prefix, lease, Bytes::new()));
+    let turn =
+        || Box::pin(handle.lock.queues.take_turn(&caller, &prefix, lease, Bytes::new(), || ()));
     // The caller leaves while its key is being proposed.
     let give_up = || assert!(turn().now_or_never().is_none());
 
@@ -321,7 +320,7 @@ async fn a_call_that_is_sent_again_keeps_the_key_of_the_one_that_was_given_up() 
     give_up();
     world.pass(Duration::from_millis(100)).await;
     assert_eq!(world.count("lock/").await, 1);
-    world.run(handle.leave(&caller, &held.queue_key)).await.expect("left");
+    world.run(handle.lock.queues.leave(&caller, &held.queue_key)).await.expect("left");
     assert_eq!(world.count("lock/").await, 0);
 }
 
@@ -331,13 +330,13 @@ async fn a_waiter_whose_lease_ran_out_is_refused_at_once() {
     let (handle, caller) = (world.handle(), Caller::anonymous());
     let prefix = queue_prefix(&Bytes::from("lock"));
     let (holder, waiter) = (world.grant(600).await, world.grant(3).await);
-    let held = handle.take_turn(&caller, &prefix, holder, Bytes::new());
+    let held = handle.lock.queues.take_turn(&caller, &prefix, holder, Bytes::new(), || ());
     world.run(held).await.expect("answered").expect("it is alone");
     let began = world.clock.now();
-    let refused = handle.take_turn(&caller, &prefix, waiter, Bytes::new());
+    let refused = handle.lock.queues.take_turn(&caller, &prefix, waiter, Bytes::new(), || ());
     assert!(world.run(refused).await.expect("answered").is_none());
     assert!(world.clock.now() - began < Duration::from_secs(5));
-    let unknown = handle.take_turn(&caller, &prefix, 12345, Bytes::new());
+    let unknown = handle.lock.queues.take_turn(&caller, &prefix, 12345, Bytes::new(), || ());
     assert_eq!(world.run(unknown).await.err(), Some(Error::LeaseNotFound));
 }
 
@@ -348,7 +347,7 @@ async fn a_watch_of_the_past_meets_the_present() {
     for n in 0..300 {
         last = world.put("key", &n.to_string(), 0).await;
     }
-    let mut session = world.handle().watch(false).expect("no leader is asked for");
+    let mut session = world.handle().watch.open(false).expect("no leader is asked for");
     session.create(&Identity::Anonymous, &watch("key", 2));
     let created = world.next(&mut session).await;
     let header = created.header.expect("filled in");
@@ -368,14 +367,14 @@ async fn a_watch_of_the_past_meets_the_present() {
 #[tokio::test]
 async fn streams_end_when_the_server_stops() {
     let world = World::new().await;
-    let mut session = world.handle().watch(true).expect("a leader is there");
+    let mut session = world.handle().watch.open(true).expect("a leader is there");
     session.create(&Identity::Anonymous, &watch("key", 0));
     assert!(world.next(&mut session).await.created);
     let handle = world.handle();
     world.server.stop();
     assert_eq!(session.next().await, Some(Err(Error::Stopped)));
     assert_eq!(session.next().await, None);
-    assert_eq!(handle.lease_renew(&Caller::anonymous(), 1).await, Err(Error::Stopped));
+    assert_eq!(handle.lease.renew(&Caller::anonymous(), 1).await, Err(Error::Stopped));
 }
 
 #[tokio::test]
@@ -389,7 +388,7 @@ async fn salts_and_tokens_do_not_follow_from_the_seed() {
         let config = ServerConfig { bcrypt_cost: 4, ..ServerConfig::default() };
         let world = World::start(config, Arc::new(MemDisk::new())).await;
         let (handle, root) = (world.handle(), || "root".to_string());
-        let hash = handle.hash_password("a".into()).await.expect("it is short");
+        let hash = handle.auth.hash_password("a".into()).await.expect("it is short");
         let user = AuthUserAddRequest {
             name: root(),
             hashed_password: hash.clone(),
@@ -400,10 +399,10 @@ async fn salts_and_tokens_do_not_follow_from_the_seed() {
             Op::AuthUserGrantRole(AuthUserGrantRoleRequest { user: root(), role: root() }),
             Op::AuthEnable(AuthEnableRequest {}),
         ] {
-            world.run(handle.change_auth(&Caller::anonymous(), op)).await.expect("a leader");
+            world.run(handle.auth.change_auth(&Caller::anonymous(), op)).await.expect("a leader");
         }
         // bcrypt takes real time, so the clock stays where it is.
-        let token = handle.authenticate("root", "a".into()).await.expect("the right password");
+        let token = handle.auth.authenticate("root", "a".into()).await.expect("the right password");
         drawn.push((hash, token.split_once('.').expect("two parts").0.to_string()));
     }
     assert!(drawn[0].0 != drawn[1].0 && drawn[0].1 != drawn[1].1, "{drawn:?}");

@@ -3,7 +3,7 @@
 
 use crate::random::SimRng;
 use detcd_server::member::checkpointing::CheckpointOptions;
-use detcd_server::member::shared::Limits;
+use detcd_server::member::settings::Limits;
 use detcd_state::lease::CHECKPOINT_INTERVAL;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

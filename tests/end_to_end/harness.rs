@@ -8,10 +8,10 @@ use detcd_env::disk::Disk;
 use detcd_env::mem_disk::MemDisk;
 use detcd_env::recorder::NoRecorder;
 use detcd_env::secrets::SeededSecrets;
-use detcd_proto::etcdserverpb::{AlarmRequest, HashKvResponse};
+use detcd_proto::etcdserverpb::AlarmRequest;
 use detcd_server::http::grpc::{self, Services};
 use detcd_server::server::Server;
-use detcd_server::service::handle::Caller;
+use detcd_server::service::permissions::Caller;
 use detcd_server::startup::server_config::ServerConfig;
 use detcd_storage::restore::{BackupFile, RestoreOptions, restore};
 use futures::poll;
@@ -122,7 +122,7 @@ impl Machine {
         let server = started.unwrap_or_else(|error| panic!("{dir} does not start: {error}"));
         self.soon("a member that is ready", server.ready()).await;
         // Entries after a checkpoint are applied later.
-        let barrier = self.soon("a read", server.handle().linearizable_barrier()).await;
+        let barrier = self.soon("a read", server.handle().consensus.linearizable_barrier()).await;
         barrier.expect("a member alone always leads");
         server
     }
@@ -140,7 +140,7 @@ impl Machine {
         path: &str,
         message: &[u8],
     ) -> Option<Result<Bytes, Status>> {
-        let services = Services::new(server.handle(), None);
+        let services = Services::new(&server.handle(), None);
         let mut frame = BytesMut::new();
         frame.put_u8(0);
         frame.put_u32(u32::try_from(message.len()).expect("a message is short"));
@@ -173,10 +173,10 @@ impl Machine {
 
         let applied = state_of(&server).index;
         let handle = server.handle();
-        self.soon("a checkpoint", handle.shared().checkpoints.wait_for(applied)).await;
+        self.soon("a checkpoint", handle.internals.checkpoints.wait_for(applied)).await;
         // An entry after the checkpoint, so that its hash is known after the start.
         let caller = Caller::anonymous();
-        let request = handle.alarm(&caller, AlarmRequest::default());
+        let request = handle.maintenance.alarm(&caller, AlarmRequest::default());
         self.soon("an answer", request).await.expect("alarms are always answered");
         let before = state_of(&server);
         self.stop(server).await;
@@ -186,10 +186,20 @@ impl Machine {
     }
 
     async fn back_up_and_restore(&self, server: Server) {
-        let revision = server.handle().shared().state().store.revision();
-        let hash = server.handle().hash_kv(revision).expect("the revision is the newest");
-        let mut pieces =
-            server.handle().backup(&Caller::anonymous()).await.expect("nobody else takes one");
+        let revision = server.handle().state.revision();
+        let hash = server
+            .handle()
+            .state
+            .read()
+            .store
+            .hash_kv(revision)
+            .expect("the revision is the newest");
+        let mut pieces = server
+            .handle()
+            .maintenance
+            .backup(&Caller::anonymous())
+            .await
+            .expect("nobody else takes one");
         let file = async {
             let mut file = Vec::new();
             while let Some(piece) = pieces.recv().await {
@@ -219,22 +229,22 @@ impl Machine {
         let restored = self.soon("a restore", restore(disk, &backup, &options)).await;
         restored.expect("a backup can be restored");
         let server = self.start("/restored").await;
-        let again = server.handle().hash_kv(revision).expect("the revision is there");
-        let known = |hash: HashKvResponse| (hash.hash, hash.compact_revision, hash.hash_revision);
-        assert_eq!(known(again), known(hash), "from a backup");
+        let again =
+            server.handle().state.read().store.hash_kv(revision).expect("the revision is there");
+        assert_eq!(again, hash, "from a backup");
         self.stop(server).await;
     }
 }
 
 fn state_of(server: &Server) -> At {
     let handle = server.handle();
-    let state = handle.shared().state();
+    let state = handle.state.read();
     At { index: state.applied().index, hash: state.state_hash() }
 }
 
 /// The state hash after an entry that was applied since the start.
 fn hash_at(server: &Server, index: u64) -> Option<u64> {
-    server.handle().shared().hashes().at(index)
+    server.handle().state.hashes().at(index)
 }
 
 /// Reads any bytes as a list of calls. Each has its number, the length of its message in two bytes,

@@ -12,7 +12,7 @@ use detcd_proto::v3electionpb::{LeaderKey, ProclaimRequest, ResignRequest};
 use detcd_proto::v3lockpb::UnlockRequest;
 use detcd_server::member::event::Event;
 use detcd_server::server::Server;
-use detcd_server::service::handle::Caller;
+use detcd_server::service::permissions::Caller;
 use detcd_state::apply::request::{self, Op};
 use detcd_state::auth::identity::Identity;
 use harness::{CALLS, Machine, end_to_end};
@@ -91,7 +91,7 @@ fn what_could_not_be_applied_is_refused() {
 /// Puts an entry into the log that clients can no longer send.
 async fn log(server: &Server, op: Op) {
     let (id, data) = (1, request::encode(1, &Identity::Anonymous, op));
-    let inbox = server.handle().shared().inbox.clone();
+    let inbox = server.handle().internals.inbox.clone();
     assert!(
         inbox.send(Event::Propose { id, data, again: true }).await.is_ok(),
         "the member is at work"
@@ -130,19 +130,19 @@ fn the_alarm_of_a_removed_member_is_taken_back() {
         let handle = server.handle();
         let caller = Caller::anonymous();
         let url = vec!["http://127.0.0.1:1".to_string()];
-        let added = machine.soon("a learner", handle.member_add(&caller, url, true)).await;
+        let added = machine.soon("a learner", handle.cluster.add(&caller, url, true)).await;
         let (member, _) = added.expect("one learner may be added");
-        let removed = machine.soon("a removal", handle.member_remove(&caller, member.id)).await;
+        let removed = machine.soon("a removal", handle.cluster.remove(&caller, member.id)).await;
         removed.expect("a learner may go");
         let raise = |member_id| {
             let (action, alarm) = (AlarmAction::Activate.into(), pb::AlarmType::Nospace.into());
-            handle.alarm(&caller, pb::AlarmRequest { action, member_id, alarm })
+            handle.maintenance.alarm(&caller, pb::AlarmRequest { action, member_id, alarm })
         };
         let (stranger, gone) = (7, member.id);
         for member in [stranger, gone] {
             machine.soon("an alarm", raise(member)).await.expect("anybody may raise one");
         }
-        let raised = || handle.shared().state().alarms.list(pb::AlarmType::Nospace);
+        let raised = || handle.state.read().alarms.list(pb::AlarmType::Nospace);
         let ended = async {
             while raised().iter().any(|alarm| alarm.member_id == gone) {
                 tokio::task::yield_now().await;

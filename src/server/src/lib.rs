@@ -9,6 +9,7 @@ pub mod checkpoints;
 pub mod daemon;
 /// Reads values that are on the disk and not in memory.
 pub mod data_files;
+pub mod handle;
 #[cfg(not(madsim))]
 pub mod http;
 /// The data that all tasks of one member share.
@@ -27,3 +28,4 @@ pub mod startup;
 mod thread_orders;
 /// The connections to the other members.
 pub mod transport;
+mod wiring;

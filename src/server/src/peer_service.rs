@@ -1,15 +1,20 @@
 //! The gRPC service on the peer port.
 
-use crate::checkpoints::snapshots::{Outgoing, await_checkpoint};
+use crate::checkpoints::snapshots::Outgoing;
+use crate::checkpoints::snapshots::Snapshots;
+use crate::data_files::table::DataFileTable;
 use crate::member::event::Event;
-use crate::member::shared::Shared;
-use crate::metrics::hex;
-use crate::service::handle::Handle;
-use crate::service::reconfigure;
-use crate::transport::streams::{NO_STATE, PROTOCOL_VERSION, Peers, REFUSALS_LOG_INTERVAL};
+use crate::member::lifecycle::Lifecycle;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
+use crate::member::status::RaftStatus;
+use crate::metrics::{Metrics, hex};
+use crate::service::lease_driver::LeaseDriver;
+use crate::service::reconfigure::ClusterService;
+use crate::transport::streams::{NO_STATE, PROTOCOL_VERSION, Peers};
 use crate::transport::wire;
+use detcd_env::clock::Clock;
 use detcd_env::rate_limiter::RateLimiter;
-use detcd_env::recorder::Integrity;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
 use detcd_raft::message::{Message, NodeId};
@@ -17,25 +22,29 @@ use detcd_state::apply::request::core_change;
 use detcd_state::mvcc::store::STATE_HASH_VERSION;
 use futures::stream::BoxStream;
 use std::sync::Arc;
+use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Serves the other members.
 #[derive(Clone)]
 pub struct PeerService {
-    handle: Handle,
-    shared: Arc<Shared>,
-    peers: Arc<Peers>,
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub inbox: mpsc::Sender<Event>,
+    pub files: Arc<DataFileTable>,
+    pub peers: Arc<Peers>,
+    pub lease_driver: Arc<LeaseDriver>,
+    pub cluster: Arc<ClusterService>,
+    pub snapshots: Arc<Snapshots>,
     /// Limits the log lines about refused peers.
-    refusals: Arc<RateLimiter>,
+    pub refusals: Arc<RateLimiter>,
 }
 
 impl PeerService {
-    pub fn new(handle: Handle) -> PeerService {
-        let (shared, peers) = (handle.shared().clone(), handle.peers().clone());
-        let refusals = Arc::new(RateLimiter::every(REFUSALS_LOG_INTERVAL));
-        PeerService { handle, shared, peers, refusals }
-    }
-
     /// Refuses a peer of another cluster, a peer that looks for another member, and one with a
     /// newer protocol.
     fn check(&self, header: Option<pb::PeerHeader>) -> Result<pb::PeerHeader, Status> {
@@ -51,11 +60,11 @@ impl PeerService {
             return Err(self.refuse(&header, reason));
         }
         self.check_cluster(&header)?;
-        if header.to != self.shared.member_id {
+        if header.to != self.settings.member_id {
             let reason = format!(
                 "this is member {}, and the sender expected {}; check the peer URLs of both",
-                self.shared.named(self.shared.member_id),
-                self.shared.named(header.to)
+                self.state.named(self.settings.member_id),
+                self.state.named(header.to)
             );
             return Err(self.refuse(&header, reason));
         }
@@ -63,7 +72,7 @@ impl PeerService {
     }
 
     fn check_cluster(&self, header: &pb::PeerHeader) -> Result<(), Status> {
-        if header.cluster_id == self.shared.cluster_id {
+        if header.cluster_id == self.settings.cluster_id {
             return Ok(());
         }
         let reason = format!(
@@ -71,14 +80,14 @@ impl PeerService {
              restore: stop all members, and restore the same backup on each, with the same \
              --initial-cluster and --initial-cluster-token. Otherwise: all founders need the same \
              values of these two flags, and a later member needs --initial-cluster-state existing",
-            header.cluster_id, self.shared.cluster_id
+            header.cluster_id, self.settings.cluster_id
         );
         Err(self.refuse(header, reason))
     }
 
     /// The error for a peer, which logs it too.
     fn refuse(&self, header: &pb::PeerHeader, reason: String) -> Status {
-        if self.refusals.allows(self.shared.env.clock.now()).is_some() {
+        if self.refusals.allows(self.clock.now()).is_some() {
             // Anybody may have sent this text.
             let url = header.peer_urls.first().map_or("", String::as_str);
             let sender: String = url.escape_default().take(200).collect();
@@ -88,7 +97,7 @@ impl PeerService {
     }
 
     fn is_removed(&self, id: NodeId) -> bool {
-        self.shared.state().members.is_removed(id)
+        self.state.read().members.is_removed(id)
     }
 }
 
@@ -116,7 +125,7 @@ impl Peer for PeerService {
         // The peer may have joined while this member was away, so that its addition is not applied
         // here yet.
         self.peers.introduce(from, &header.peer_urls);
-        let metrics = &self.shared.metrics;
+        let metrics = &self.metrics;
         let received = metrics.peer_received_bytes_total.with_label_values(&[&hex(from)]);
         let broken = |_: &Status| {
             metrics.peer_received_failures_total.with_label_values(&[&hex(from)]).inc();
@@ -136,7 +145,7 @@ impl Peer for PeerService {
                 continue;
             }
             received.inc_by(messages.iter().map(|m| wire::size_bytes(m) as u64).sum());
-            if self.shared.inbox.send(Event::Peer(messages)).await.is_err() {
+            if self.inbox.send(Event::Peer(messages)).await.is_err() {
                 return Err(Status::unavailable("this member is stopping"));
             }
         }
@@ -149,7 +158,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::LeaseRenewResponse>, Status> {
         let request = request.into_inner();
         self.check(request.header)?;
-        let ttls = crate::service::lease_driver::renew_here(&self.handle, &request.ids).await;
+        let ttls = self.lease_driver.renew_here(&request.ids).await;
         let ttls = ttls.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::LeaseRenewResponse { ttls }))
     }
@@ -160,7 +169,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::PeerLeaseTimeToLiveResponse>, Status> {
         let request = request.into_inner();
         self.check(request.header)?;
-        let found = crate::service::lease_driver::time_to_live_here(&self.handle, request.id).await;
+        let found = self.lease_driver.time_to_live_here(request.id).await;
         let found = found.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(match found {
             Some(found) => pb::PeerLeaseTimeToLiveResponse {
@@ -184,19 +193,19 @@ impl Peer for PeerService {
         {
             return Err(refusal);
         }
-        let leader = self.handle.view().leader;
-        let state = self.shared.state();
+        let leader = self.status.view().leader;
+        let state = self.state.read();
         if state.is_lost() {
             return Err(Status::unavailable(NO_STATE));
         }
         Ok(Response::new(pb::InfoResponse {
-            cluster_id: self.shared.cluster_id,
-            member_id: self.shared.member_id,
+            cluster_id: self.settings.cluster_id,
+            member_id: self.settings.member_id,
             version: detcd_proto::ETCD_VERSION.to_string(),
             members: state.members.iter().cloned().collect(),
             removed: state.members.removed().collect(),
             applied: state.applied().index,
-            feature_version: self.shared.feature_version,
+            feature_version: self.settings.feature_version,
             needed_feature_version: state.members.feature_version(),
             leader,
         }))
@@ -211,7 +220,7 @@ impl Peer for PeerService {
         let change = request.change.filter(|change| core_change(change).is_some());
         let change =
             change.ok_or_else(|| Status::invalid_argument("the change names no member"))?;
-        Ok(Response::new(reconfigure::serve_forwarded(&self.handle, change, request.caller).await))
+        Ok(Response::new(self.cluster.serve_forwarded(change, request.caller).await))
     }
 
     type FetchSnapshotStream = BoxStream<'static, Result<pb::SnapshotChunk, Status>>;
@@ -222,8 +231,8 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let request = request.into_inner();
         let to = self.check(request.header.clone())?.from;
-        await_checkpoint(&self.shared, request.index_min).await?;
-        let outgoing = Outgoing::open(&self.shared, &self.peers, to, &request).await?;
+        self.snapshots.await_checkpoint(request.index_min).await?;
+        let outgoing = Outgoing::open(&self.snapshots, to, &request).await?;
         let pieces = futures::stream::unfold(outgoing, |mut outgoing| async {
             let piece = outgoing.next_piece().await?;
             Some((piece, outgoing))
@@ -237,10 +246,11 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::FetchValuesResponse>, Status> {
         let request = request.into_inner();
         self.check(request.header)?;
-        if self.shared.integrity() == Integrity::Quarantined {
+        if self.lifecycle.is_quarantined() {
             return Err(Status::unavailable("the state of this member is damaged"));
         }
-        let values = crate::checkpoints::repair::values(&self.shared, &request.revisions).await;
+        let values =
+            crate::checkpoints::repair::values(&self.state, &self.files, &request.revisions).await;
         Ok(Response::new(pb::FetchValuesResponse { values }))
     }
 
@@ -251,7 +261,7 @@ impl Peer for PeerService {
         let request = request.into_inner();
         self.check(request.header)?;
         let version = STATE_HASH_VERSION;
-        Ok(Response::new(match self.shared.hashes().at(request.index) {
+        Ok(Response::new(match self.state.hashes().at(request.index) {
             Some(hash) => pb::StateHashResponse { index: request.index, hash, version },
             None => pb::StateHashResponse { version, ..Default::default() },
         }))

@@ -1,7 +1,7 @@
 //! The server: the tasks around the consensus core that do its input and output.
 //!
-//! `Server::start` reads the disk, puts what all tasks share into one `Shared`, and spawns the
-//! tasks. Callers get a `Handle`, which checks a request, proposes it and waits for its outcome.
+//! `Server::start` reads the disk, and `wiring` gives each task and service the handles that it
+//! uses. Callers get a `Handle` with the services.
 //!
 //! # Rooms
 //!
@@ -11,10 +11,10 @@
 //! | room | contents |
 //! |---|---|
 //! | `runs/` | reads values that are on the disk and not in memory |
-//! | `member/` | `Shared`: the state machine, the limits, and what the tasks tell each other |
+//! | `member/` | the handles that tasks share: settings, the state, the Raft status, budgets |
 //! | `peers/` | connections to the other members, and the messages on them |
 //! | `ring/` | the way of an entry: proposed, written to the log, applied |
-//! | `calls/` | `Handle`, with one file for the calls of each subject |
+//! | `calls/` | the services that clients call, one type each |
 //! | `startup/` | everything before the tasks run: recovery, joining, restoring a backup |
 //! | `upkeep/` | what a member does by itself: alarms, versions, compactions, comparisons |
 //! | `checkpoints/` | writes, sends, receives and repairs checkpoints |
@@ -29,7 +29,7 @@
 //! | `ring/log_writer` | owns the write-ahead log; makes one batch at a time durable |
 //! | `ring/log_remover` | deletes segments of the log that checkpoints have replaced |
 //! | `ring/applier` | applies committed entries, notifies watchers, answers callers |
-//! | `ring/applier`, `compactor` | removes compacted records from memory |
+//! | `ring/compactor` | removes compacted records from memory |
 //! | `ring/ticker` | turns the clock into ticks for the core |
 //! | `ring/leave` | only in a removed member: stops it when the others no longer need its vote |
 //! | `ring/violations` | only in a member whose log can't be trusted: stops it for good |
@@ -50,7 +50,7 @@
 //! | `upkeep/auto_compactor` | on the leader: requests compactions |
 //! | `upkeep/space_driver` | checks the quota and the disk, and raises the alarm NOSPACE |
 //! | `upkeep/state_check` | compares this member's state with those of the others |
-//! | `upkeep/state_check`, `recheck` | checks the values in memory (`--corrupt-check-time`) |
+//! | `member/quarantine` | checks the values in memory (`--corrupt-check-time`) |
 //! | `upkeep/quorum` | logs which members are missing; only the daemon starts it |
 //!
 //! Some short tasks come and go: one writes the key of a Lock or Campaign call, one asks why a
@@ -66,7 +66,7 @@
 //!
 //! # Limits
 //!
-//! `Limits` is in `member/shared`.
+//! `Limits` is in `member/settings`.
 //!
 //! | queue | bound | when it is full |
 //! |---|---|---|
@@ -125,107 +125,23 @@
 //! - Answers that clients have not read (`detcd_unsent_answer_bytes`, `unsent`): 512 MiB together.
 //!   Then reads wait up to 5 seconds before `too many requests`, and unread answers are dropped.
 
-use crate::background;
-use crate::checkpoints;
-use crate::checkpoints::checkpointer::Checkpointer;
-use crate::member;
-use crate::member::authenticator::Authenticator;
-use crate::member::halt_file::HaltFile;
-use crate::member::shared::{Parts, Shared, StopReason};
-use crate::member::space::{Space, SpaceParts};
+use crate::handle::Handle;
+use crate::member::lifecycle::StopReason;
 use crate::member::state::{Calls, Change};
-use crate::member::tokens::Tokens;
-use crate::metrics::Metrics;
-use crate::node;
-use crate::node::raft_node::{Node, Outlets};
-use crate::node::reconfig_check::MembershipOptions;
-use crate::node::violations::Violations;
 use crate::peer_service::PeerService;
-use crate::service;
-use crate::service::handle::Handle;
 use crate::startup;
-use crate::startup::recovery::{Recovery, recover};
+use crate::startup::recovery::recover;
 use crate::startup::server_config::ServerConfig;
 use crate::startup::start_error::StartError;
 use crate::transport;
-use crate::transport::streams::Peers;
+use crate::wiring;
 use detcd_env::Env;
-use detcd_env::passwords::Passwords;
-use detcd_env::wakes;
-use detcd_proto::raftpb::Member;
 use detcd_proto::raftpb::peer_server::{Peer, PeerServer};
-use detcd_raft::core::RaftCore;
-use detcd_raft::state::Config;
-use detcd_state::membership::Members;
-use detcd_state::watch::hub::{Hub, HubOptions};
-use detcd_storage::checkpoint::NextNumbers;
-use detcd_storage::data_dir::DataDir;
-use detcd_storage::reserve::Reserve;
-use detcd_storage::wal::Wal;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-/// The most events that wait for the consensus task.
-const INBOX_EVENTS: usize = 4096;
-
-impl ServerConfig {
-    fn hub_options(&self, seed: u64) -> HubOptions {
-        HubOptions {
-            queue_items: self.limits.watch_queue_items,
-            fragment_bytes: self.limits.max_request_bytes + (512 << 10),
-            progress_interval: self.progress_notify_interval,
-            seed,
-            ..HubOptions::default()
-        }
-    }
-
-    fn space(&self, env: &Env, data_dir: &DataDir, wal: &Wal) -> Space {
-        Space::new(SpaceParts {
-            disk: env.disk.clone(),
-            dir: data_dir.wal_dir(),
-            quota_bytes: self.quota_bytes,
-            segment_bytes: self.segment_bytes,
-            next_segment_bytes: wal.next_segment_bytes(),
-            reserve: Reserve::new(env.disk.clone(), data_dir.reserve_path()),
-            reserve_bytes: self.reserve_bytes,
-            reserve_bytes_min: self.reserve_bytes_min,
-        })
-    }
-
-    /// The members as the settings name them, and those that a joining member was told of.
-    fn known_members(&self, remotes: &[Member]) -> Members {
-        let configured = Members::bootstrap(&self.initial_cluster, &self.initial_cluster_token);
-        Members::of(configured.iter().chain(remotes).cloned())
-    }
-
-    fn core_config(&self, id: u64, seed: u64) -> Config {
-        Config {
-            id,
-            election_ticks: node::raft_node::election_ticks(self.election_ms, self.heartbeat_ms),
-            heartbeat_ticks: node::ticker::TICKS_PER_HEARTBEAT,
-            max_append_bytes: 1 << 20,
-            max_inflight_messages: 512,
-            max_inflight_bytes: 64 << 20,
-            pre_vote: self.pre_vote,
-            initial_tick_advance: self.initial_tick_advance,
-            check_quorum: true,
-            seed: seed ^ id,
-            max_uncommitted_bytes: 512 << 20,
-            max_ready_bytes: 16 << 20,
-        }
-    }
-}
-
 /// A running server. Dropping it leaves its tasks running; `stop` ends them.
-pub struct Server {
-    handle: Handle,
-    tasks: Vec<JoinHandle<()>>,
-    // Keeps the data directory locked while the server lives.
-    _data_dir: DataDir,
-}
+pub struct Server(wiring::Running);
 
 impl Server {
     /// Recovers the state from the disk and starts the tasks.
@@ -236,157 +152,58 @@ impl Server {
         startup::adopt::adopt(&env.disk, &config).await?;
         let recovery = recover(&config, &env).await?;
         recovery.report(&*env.recorder);
-        let configured = config.known_members(&recovery.remotes);
-        let lifecycle = startup::first_state::first_state(&recovery, &config, &*env.recorder);
-        let Recovery { data_dir, wal, cluster_id, member_id, state, core, files, next, .. } =
-            recovery;
-        let (inbox, events) = mpsc::channel(INBOX_EVENTS);
-        let core_config = config.core_config(member_id, env.seed);
-        let metrics = Arc::new(Metrics::new());
-        metrics.quota_backend_bytes.set(config.quota_bytes);
-        let space = config.space(&env, &data_dir, &wal);
-        let hub = Hub::new(config.hub_options(env.seed), state.store.revision());
-        let authenticator = Authenticator {
-            tokens: Tokens::new(config.token_ttl),
-            signer: config.signer.clone(),
-            passwords: Passwords::new(config.bcrypt_cost),
-            changes: Default::default(),
-        };
-        let shared = Arc::new(Shared::new(Parts {
-            env,
-            name: config.name.clone(),
-            cluster_id,
-            member_id,
-            limits: config.limits.clone(),
-            election_timeout: Duration::from_millis(config.election_ms),
-            space,
-            inbox,
-            checkpoints: config.checkpoints,
-            peer_urls: config.advertise_peer_urls.clone(),
-            feature_version: config.feature_version,
-            authenticator,
-            configured,
-            files,
-            checkpoint_dir: data_dir.checkpoint_dir(),
-            lease_ttl_secs_min: config.lease_ttl_secs_min(),
-            lease_checkpoint_interval: config.lease_checkpoint_interval,
-            state,
-            lifecycle,
-            hub,
-            metrics,
-        }));
-        let peers = Peers::new(shared.clone(), config.dialer.clone());
-        peers.set_all(&shared.state().members.iter().cloned().collect::<Vec<_>>());
-        for remote in recovery.remotes {
-            peers.set(remote.id, &remote.peer_urls);
-        }
-        let core = RaftCore::new(core_config, core);
-        let heartbeat = Duration::from_millis(config.heartbeat_ms);
-        let (membership, halt_file) = (config.membership, HaltFile::new(&data_dir.beside_wal()));
-        let recheck =
-            background::state_check::recheck(shared.clone(), config.corrupt_check_interval);
-        let parts = NodeParts { core, wal, next, events, heartbeat, membership, halt_file };
-        let handle = Handle::new(shared, peers);
-        let mut tasks = spawn_tasks(parts, &handle);
-        let (name, client_urls) = (config.name, config.advertise_client_urls);
-        let publish = background::publish::run(handle.clone(), name.clone(), client_urls.clone());
-        tasks.push(tokio::spawn(publish));
-        tasks.push(tokio::spawn(background::publish::catch_up(handle.clone(), name, client_urls)));
-        tasks.push(tokio::spawn(recheck));
-        let versions = background::versions::run(handle.clone(), config.rollback_time);
-        tasks.push(tokio::spawn(versions));
-        let compactor = background::auto_compactor::run(handle.clone(), config.auto_compaction);
-        tasks.push(tokio::spawn(compactor));
-        Ok(Server { handle, tasks, _data_dir: data_dir })
+        Ok(Server(wiring::start(config, env, recovery)))
     }
 
+    /// The services of this server.
     pub fn handle(&self) -> Handle {
-        self.handle.clone()
+        self.0.handle.clone()
     }
 
     /// The gRPC service for the peer port.
     pub fn peer_service(&self) -> PeerService {
-        PeerService::new(self.handle.clone())
+        self.0.peer_service.clone()
+    }
+
+    /// The task that logs which members are missing while there is no leader.
+    pub fn log_missing_members(&self) -> impl Future<Output = ()> + use<> {
+        self.0.quorum_log.clone().run()
     }
 
     /// Completes once this member serves clients (`member/state`).
     pub async fn ready(&self) {
-        self.handle.shared().await_state(|state| state.rules().calls == Calls::Served).await;
+        self.0.handle.lifecycle.await_state(|state| state.rules().calls == Calls::Served).await;
     }
 
     /// Completes when the server has stopped.
     pub async fn stopped(&self) -> StopReason {
-        self.handle.stopped().await
+        self.0.handle.lifecycle.stopped().await
     }
 
     /// Takes no new clients, ends watches, and transfers leadership if this member leads. Calls
     /// that have begun go on until `stop`.
     pub async fn begin_stop(&self) {
-        let shared = self.handle.shared();
-        shared.change_state(Change::Stopping);
-        if self.handle.view().is_leader && self.handle.stop_reason().is_none() {
+        let Handle { lifecycle, status, consensus, clock, settings, .. } = &self.0.handle;
+        lifecycle.change_state(Change::Stopping);
+        if status.view().is_leader && lifecycle.stop_reason().is_none() {
             tokio::select! {
                 biased;
                 // If no member can take over, the others elect a leader after a timeout.
-                _nobody = self.handle.transfer_leadership(0) => {}
-                () = shared.env.clock.sleep(shared.election_timeout) => {}
+                _nobody = consensus.transfer_leadership(0) => {}
+                () = clock.sleep(settings.election_timeout) => {}
             }
         }
     }
 
     /// Ends all tasks, and the calls that still wait for them.
-    pub fn stop(mut self) {
-        self.handle.shared().stop(StopReason::Requested);
-        self.handle.shared().pending().stop();
-        self.handle.queues().keep_alives.stop();
-        self.handle.peers().stop();
-        for task in self.tasks.drain(..) {
-            task.abort();
-        }
+    pub fn stop(self) {
+        let Handle { lifecycle, internals, .. } = &self.0.handle;
+        lifecycle.stop(StopReason::Requested);
+        internals.pending.lock().stop();
+        internals.keep_alives.stop();
+        internals.peers.stop();
+        self.0.tasks.iter().for_each(JoinHandle::abort);
     }
-}
-
-/// The state that is passed to the tasks of the ring.
-struct NodeParts {
-    core: RaftCore,
-    wal: Wal,
-    next: NextNumbers,
-    events: mpsc::Receiver<member::event::Event>,
-    heartbeat: Duration,
-    membership: MembershipOptions,
-    halt_file: HaltFile,
-}
-
-fn spawn_tasks(parts: NodeParts, handle: &Handle) -> Vec<JoinHandle<()>> {
-    let (shared, peers) = (handle.shared(), handle.peers());
-    let NodeParts { core, wal, next, events, heartbeat, membership, halt_file } = parts;
-    let (log, log_jobs) = mpsc::unbounded_channel();
-    let (apply, apply_jobs) = mpsc::unbounded_channel();
-    let (offers, offered) = mpsc::channel(1);
-    let (rebuilds, wishes) = mpsc::channel(1);
-    let checkpointer = Checkpointer::new(shared.clone(), peers.clone(), next);
-    let violations = Violations::new(shared.clone(), halt_file);
-    let outlets = Outlets { peers: peers.clone(), log, apply, offers, violations };
-    let tick = heartbeat / node::ticker::TICKS_PER_HEARTBEAT;
-    let node = Node::new(core, shared.clone(), outlets, membership);
-    vec![
-        tokio::spawn(wakes::batched(Box::pin(node.run(events)))),
-        tokio::spawn(node::log_writer::run(wal, log_jobs, peers.clone(), shared.clone())),
-        tokio::spawn(node::applier::run(apply_jobs, shared.clone())),
-        tokio::spawn(node::applier::compactor(shared.clone())),
-        tokio::spawn(checkpoints::checkpoint_dir::run(checkpointer, offered, wishes)),
-        tokio::spawn(checkpoints::hint_writer::run(shared.clone())),
-        tokio::spawn(checkpoints::repair::run(shared.clone(), peers.clone())),
-        tokio::spawn(checkpoints::scrub::run(shared.clone())),
-        tokio::spawn(node::ticker::run(tick, shared.clone())),
-        tokio::spawn(transport::prober::run(shared.clone(), peers.clone())),
-        tokio::spawn(background::state_check::run(handle.clone(), rebuilds)),
-        tokio::spawn(service::watch_stream::catch_up(shared.clone())),
-        tokio::spawn(service::lease_driver::run(handle.clone())),
-        tokio::spawn(background::space_driver::run(handle.clone())),
-        tokio::spawn(service::keep_alive::run(handle.clone())),
-        tokio::spawn(service::recipes::run(handle.clone())),
-    ]
 }
 
 /// Serves the peer port until the server stops.

@@ -7,9 +7,10 @@
 //!
 //! `cargo xtask nightly thread-orders` runs them.
 
-use crate::member::shared::Limits;
+use crate::handle::Handle;
+use crate::member::settings::Limits;
 use crate::server::Server;
-use crate::service::handle::{Caller, Handle};
+use crate::service::permissions::Caller;
 use crate::service::watch_stream::WatchSession;
 use crate::startup::server_config::ServerConfig;
 use bytes::Bytes;
@@ -123,7 +124,7 @@ async fn serve(begin: &impl Fn(&World)) {
 
 fn put(handle: &Handle, key: &str) -> Result<i64, Error> {
     let request = api::PutRequest { key: key.to_string().into(), ..Default::default() };
-    let response = block_on(handle.put(&Caller::anonymous(), request))?;
+    let response = block_on(handle.kv.put(&Caller::anonymous(), request))?;
     Ok(response.header.expect("filled in").revision)
 }
 
@@ -166,7 +167,7 @@ fn a_watcher_gets_each_change_once_wherever_it_begins() {
         // From the first change, and from whatever comes after the creation.
         for start in [2, 0] {
             world.client(move |handle| {
-                let mut session = handle.watch(true).expect("a leader");
+                let mut session = handle.watch.open(true).expect("a leader");
                 watch_everything(&session, &Identity::Anonymous, start);
                 let created = next(&mut session).expect("created");
                 assert!(created.created && created.events.is_empty());
@@ -188,7 +189,7 @@ fn an_event_is_there_when_its_writer_has_the_answer() {
     in_many_orders(|world| {
         for key in ["a", "b"] {
             world.client(move |handle| {
-                let mut session = handle.watch(true).expect("a leader");
+                let mut session = handle.watch.open(true).expect("a leader");
                 watch_everything(&session, &Identity::Anonymous, 0);
                 next(&mut session).expect("created");
                 for _ in 0..3 {
@@ -216,7 +217,7 @@ fn a_long_read_shows_one_moment() {
         let put = |n| api::RequestOp { request: Some(Request::RequestPut(put(n))) };
         let request =
             api::TxnRequest { success: (0..KEYS).map(put).collect(), ..Default::default() };
-        let written = block_on(handle.txn(&Caller::anonymous(), request)).expect("a leader");
+        let written = block_on(handle.kv.txn(&Caller::anonymous(), request)).expect("a leader");
         written.header.expect("filled in").revision
     };
     in_many_orders(move |world| {
@@ -224,7 +225,7 @@ fn a_long_read_shows_one_moment() {
             for value in [b"1", b"2", b"3"] {
                 let revision = write_all(&handle, value);
                 let compaction = api::CompactionRequest { revision, physical: true };
-                block_on(handle.compact(&Caller::anonymous(), compaction)).expect("a leader");
+                block_on(handle.kv.compact(&Caller::anonymous(), compaction)).expect("a leader");
             }
         });
         for serializable in [false, true] {
@@ -232,7 +233,7 @@ fn a_long_read_shows_one_moment() {
                 let mut newest = Bytes::new();
                 while newest != b"3"[..] {
                     let request = api::RangeRequest { serializable, ..everything() };
-                    let read = block_on(handle.range(&Caller::anonymous(), request));
+                    let read = block_on(handle.kv.range(&Caller::anonymous(), request));
                     let kvs = read.expect("the latest revision can always be read").kvs;
                     let first = kvs.first().map(|kv| kv.value.clone()).unwrap_or_default();
                     assert!(kvs.is_empty() || kvs.len() == KEYS);
@@ -253,7 +254,7 @@ fn a_member_in_quarantine_answers_nobody() {
         let tell = known.clone();
         // As a task of the ring does it.
         tokio::spawn(async move {
-            handle.shared().set_integrity(Integrity::Quarantined);
+            handle.internals.quarantine.set_integrity(Integrity::Quarantined);
             tell.store(true, Ordering::SeqCst);
         });
         let is_known = known.clone();
@@ -261,7 +262,7 @@ fn a_member_in_quarantine_answers_nobody() {
             let request = api::RangeRequest { serializable: true, ..everything() };
             loop {
                 let must_fail = is_known.load(Ordering::SeqCst);
-                match block_on(handle.range(&Caller::anonymous(), request.clone())) {
+                match block_on(handle.kv.range(&Caller::anonymous(), request.clone())) {
                     Ok(_) => assert!(!must_fail),
                     Err(error) => return assert_eq!(error, Error::NotServing),
                 }
@@ -271,7 +272,7 @@ fn a_member_in_quarantine_answers_nobody() {
         world.client(move |handle| {
             loop {
                 let must_fail = known.load(Ordering::SeqCst);
-                match handle.watch(false) {
+                match handle.watch.open(false) {
                     Ok(mut session) => {
                         assert!(!must_fail);
                         watch_everything(&session, &Identity::Anonymous, 0);
@@ -303,7 +304,7 @@ fn add_reader(handle: &Handle) {
         Op::AuthUserGrantRole(role(name("reader"), name("all"))),
         Op::AuthEnable(api::AuthEnableRequest {}),
     ] {
-        block_on(handle.propose(&Caller::server(), op)).expect("a leader");
+        block_on(handle.auth.change_auth(&Caller::server(), op)).expect("a leader");
     }
 }
 
@@ -312,10 +313,10 @@ fn a_user_without_permission_sees_nothing_more() {
     in_many_orders(|world| {
         world.client(|handle| {
             add_reader(&handle);
-            let reader = Identity::user("reader", handle.shared().state().auth.revision());
+            let reader = Identity::user("reader", handle.state.read().auth.revision());
             let watcher = handle.clone();
             let watcher = thread::spawn(move || {
-                let mut session = watcher.watch(true).expect("a leader");
+                let mut session = watcher.watch.open(true).expect("a leader");
                 watch_everything(&session, &reader, 0);
                 loop {
                     let response = next(&mut session).expect("the stream goes on");
@@ -327,9 +328,9 @@ fn a_user_without_permission_sees_nothing_more() {
             });
             let role = "all".to_string();
             let gone = Op::AuthRoleDelete(api::AuthRoleDeleteRequest { role });
-            block_on(handle.propose(&Caller::server(), gone)).expect("a leader");
+            block_on(handle.auth.change_auth(&Caller::server(), gone)).expect("a leader");
             let secret = api::PutRequest { key: "secret".into(), ..Default::default() };
-            block_on(handle.put(&Caller::server(), secret)).expect("a leader");
+            block_on(handle.kv.put(&Caller::server(), secret)).expect("a leader");
             watcher.join().expect("the watcher ends");
         });
     });
@@ -342,9 +343,9 @@ fn every_renewal_is_answered_and_none_saves_a_revoked_lease() {
         let grant = api::LeaseGrantRequest { id: 7, ttl: 60 };
         let (tell, anyone) = (revoked.clone(), Caller::anonymous());
         world.client(move |handle| {
-            block_on(handle.lease_grant(&anyone, grant)).expect("a leader");
+            block_on(handle.lease.grant(&anyone, grant)).expect("a leader");
             let revoke = api::LeaseRevokeRequest { id: 7 };
-            block_on(handle.lease_revoke(&anyone, revoke)).expect("a leader");
+            block_on(handle.lease.revoke(&anyone, revoke)).expect("a leader");
             tell.store(true, Ordering::SeqCst);
         });
         for _ in 0..2 {
@@ -352,7 +353,7 @@ fn every_renewal_is_answered_and_none_saves_a_revoked_lease() {
             world.client(move |handle| {
                 loop {
                     let must_fail = revoked.load(Ordering::SeqCst);
-                    let ttl = block_on(handle.lease_renew(&Caller::anonymous(), 7));
+                    let ttl = block_on(handle.lease.renew(&Caller::anonymous(), 7));
                     assert!(matches!(ttl, Ok(0 | 60)), "{ttl:?}");
                     assert!(ttl == Ok(0) || !must_fail);
                     if must_fail {
@@ -368,12 +369,12 @@ fn every_renewal_is_answered_and_none_saves_a_revoked_lease() {
 fn every_call_is_answered_when_the_server_stops() {
     in_many_orders(|world| {
         world.client(|handle| while put(&handle, "key").is_ok() {});
-        world.client(|handle| while block_on(handle.linearizable_barrier()).is_ok() {});
+        world.client(|handle| while block_on(handle.consensus.linearizable_barrier()).is_ok() {});
         world.client(
-            |handle| while block_on(handle.lease_renew(&Caller::anonymous(), 7)).is_ok() {},
+            |handle| while block_on(handle.lease.renew(&Caller::anonymous(), 7)).is_ok() {},
         );
         world.client(|handle| {
-            let mut session = handle.watch(false).expect("it runs");
+            let mut session = handle.watch.open(false).expect("it runs");
             while next(&mut session).is_ok() {}
         });
         let stop = world.stop.clone();

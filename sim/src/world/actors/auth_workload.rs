@@ -17,7 +17,8 @@ use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{self as api, Compare, PutRequest, RequestOp, TxnRequest};
-use detcd_server::service::handle::{Caller, Handle};
+use detcd_server::handle::Handle;
+use detcd_server::service::permissions::Caller;
 use detcd_state::apply::request::Op;
 use detcd_state::auth::identity::{Identity, Proof};
 use std::time::Duration;
@@ -69,7 +70,7 @@ impl Admin {
     async fn ask(&mut self, op: Op) -> CallResult {
         let member = *self.rng.pick(&self.cluster.current());
         let call = self.cluster.within(member, |server| async move {
-            server.propose(&Caller::server(), op).await.map(|_| ())
+            server.auth.proposer.propose(&Caller::server(), op).await.map(|_| ())
         });
         let Some(call) = call else { return CallResult::Refused(Error::Stopped) };
         match timer::timeout(TIMEOUT, call).await {
@@ -136,7 +137,7 @@ impl Admin {
     /// was authorized learns that it does not.
     async fn call_unauthenticated(&self, member: usize) {
         let remove = |server: Handle| async move {
-            server.member_remove(&Caller::anonymous(), NO_MEMBER).await
+            server.cluster.remove(&Caller::anonymous(), NO_MEMBER).await
         };
         let Some(call) = self.cluster.within(member, remove) else { return };
         let event_log = self.cluster.event_log();
@@ -158,7 +159,8 @@ impl Admin {
 
     async fn hash(&mut self) -> Option<String> {
         let member = *self.rng.pick(&self.cluster.current());
-        let hash = |server: Handle| async move { server.hash_password(PASSWORD.into()).await.ok() };
+        let hash =
+            |server: Handle| async move { server.auth.hash_password(PASSWORD.into()).await.ok() };
         self.cluster.within(member, hash)?.await?
     }
 
@@ -218,8 +220,8 @@ pub async fn read(cluster: Cluster, number: u64, until: Instant) {
         let (shown, watches) = (proof.clone(), rng.chance(300));
         let serializable = rng.chance(300);
         let call = cluster.within(member, |server| async move {
-            server.await_token(&shown).await;
-            let caller = Caller { who: server.identify(&shown), require_leader: false };
+            server.auth.await_token(&shown).await;
+            let caller = Caller { who: server.auth.identify(&shown), require_leader: false };
             match watches {
                 true => watch(&server, &caller.who).await,
                 false => get(&server, &caller, serializable).await,
@@ -230,7 +232,7 @@ pub async fn read(cluster: Cluster, number: u64, until: Instant) {
             Ok(Some(Ok(values))) => check_no_secret(&cluster, member, &values),
             Ok(Some(Err(Error::UserEmpty | Error::InvalidAuthToken))) => {
                 let sign_in = |server: Handle| async move {
-                    server.authenticate(USER, PASSWORD.into()).await.ok()
+                    server.auth.authenticate(USER, PASSWORD.into()).await.ok()
                 };
                 if let Some(call) = cluster.within(member, sign_in)
                     && let Ok(Some(Some(token))) = timer::timeout(TIMEOUT, call).await
@@ -249,13 +251,13 @@ pub async fn read(cluster: Cluster, number: u64, until: Instant) {
 async fn get(server: &Handle, caller: &Caller, serializable: bool) -> Result<Vec<Bytes>, Error> {
     let key = Bytes::from_static(GUARDED.as_bytes());
     let request = api::RangeRequest { key, serializable, ..Default::default() };
-    let response = server.range(caller, request).await?;
+    let response = server.kv.range(caller, request).await?;
     Ok(response.kvs.into_iter().map(|kv| kv.value).collect())
 }
 
 /// Watches until the member ends the watch, or for a while.
 async fn watch(server: &Handle, who: &Identity) -> Result<Vec<Bytes>, Error> {
-    let mut session = server.watch(false)?;
+    let mut session = server.watch.open(false)?;
     let key = Bytes::from_static(GUARDED.as_bytes());
     session.create(who, &api::WatchCreateRequest { key, ..Default::default() });
     let (mut values, until) = (Vec::new(), Instant::now() + TIMEOUT / 2);

@@ -21,13 +21,13 @@ use detcd_proto::v3electionpb::LeaderRequest;
 use detcd_proto::v3electionpb::election_client::ElectionClient;
 use detcd_proto::v3electionpb::election_server::Election as _;
 use detcd_proto::v3lockpb::lock_server::Lock as _;
-use detcd_server::api::cluster::ClusterService;
-use detcd_server::api::election::ElectionService;
+use detcd_server::api::cluster::ClusterApi;
+use detcd_server::api::election::ElectionApi;
 use detcd_server::api::interceptor::Interceptor;
-use detcd_server::api::kv::KvService;
-use detcd_server::api::lease::LeaseService;
-use detcd_server::api::lock::LockService;
-use detcd_server::api::maintenance::MaintenanceService;
+use detcd_server::api::kv::KvApi;
+use detcd_server::api::lease::LeaseApi;
+use detcd_server::api::lock::LockApi;
+use detcd_server::api::maintenance::MaintenanceApi;
 use futures::stream::{self, StreamExt};
 use prost::Message;
 use prost_reflect::DynamicMessage;
@@ -86,7 +86,7 @@ macro_rules! call {
     ($service:ident.$method:ident, $cluster:ident, $member:ident, $fuzzed:ident) => {{
         let Some(request) = typed(&$fuzzed.messages[0]) else { return Ok(()) };
         let work = |handle| async move {
-            let service = $service::new(Interceptor::new(handle));
+            let service = $service::new(Interceptor::new(&handle, None), &handle);
             service.$method(Request::new(request)).await.map(drop)
         };
         let response = match $cluster.within($member, work) {
@@ -102,32 +102,32 @@ async fn send(cluster: &Cluster, member: usize, fuzzed: &FuzzedRequest) -> Resul
     let uri = format!("http://{}", client_address(member));
     let channel = Endpoint::from_shared(uri).expect("an address is a valid URI").connect_lazy();
     match fuzzed.method.name() {
-        "Range" => call!(KvService.range, cluster, member, fuzzed),
-        "Put" => call!(KvService.put, cluster, member, fuzzed),
-        "DeleteRange" => call!(KvService.delete_range, cluster, member, fuzzed),
-        "Txn" => call!(KvService.txn, cluster, member, fuzzed),
-        "Compact" => call!(KvService.compact, cluster, member, fuzzed),
-        "LeaseGrant" => call!(LeaseService.lease_grant, cluster, member, fuzzed),
-        "LeaseRevoke" => call!(LeaseService.lease_revoke, cluster, member, fuzzed),
-        "LeaseTimeToLive" => call!(LeaseService.lease_time_to_live, cluster, member, fuzzed),
-        "LeaseLeases" => call!(LeaseService.lease_leases, cluster, member, fuzzed),
-        "Lock" => call!(LockService.lock, cluster, member, fuzzed),
-        "Unlock" => call!(LockService.unlock, cluster, member, fuzzed),
-        "Campaign" => call!(ElectionService.campaign, cluster, member, fuzzed),
-        "Proclaim" => call!(ElectionService.proclaim, cluster, member, fuzzed),
-        "Leader" => call!(ElectionService.leader, cluster, member, fuzzed),
-        "Resign" => call!(ElectionService.resign, cluster, member, fuzzed),
-        "MemberRemove" => call!(ClusterService.member_remove, cluster, member, fuzzed),
-        "MemberUpdate" => call!(ClusterService.member_update, cluster, member, fuzzed),
-        "MemberPromote" => call!(ClusterService.member_promote, cluster, member, fuzzed),
-        "MemberList" => call!(ClusterService.member_list, cluster, member, fuzzed),
-        "Alarm" => call!(MaintenanceService.alarm, cluster, member, fuzzed),
-        "Status" => call!(MaintenanceService.status, cluster, member, fuzzed),
-        "Defragment" => call!(MaintenanceService.defragment, cluster, member, fuzzed),
-        "Hash" => call!(MaintenanceService.hash, cluster, member, fuzzed),
-        "HashKV" => call!(MaintenanceService.hash_kv, cluster, member, fuzzed),
-        "MoveLeader" => call!(MaintenanceService.move_leader, cluster, member, fuzzed),
-        "Downgrade" => call!(MaintenanceService.downgrade, cluster, member, fuzzed),
+        "Range" => call!(KvApi.range, cluster, member, fuzzed),
+        "Put" => call!(KvApi.put, cluster, member, fuzzed),
+        "DeleteRange" => call!(KvApi.delete_range, cluster, member, fuzzed),
+        "Txn" => call!(KvApi.txn, cluster, member, fuzzed),
+        "Compact" => call!(KvApi.compact, cluster, member, fuzzed),
+        "LeaseGrant" => call!(LeaseApi.lease_grant, cluster, member, fuzzed),
+        "LeaseRevoke" => call!(LeaseApi.lease_revoke, cluster, member, fuzzed),
+        "LeaseTimeToLive" => call!(LeaseApi.lease_time_to_live, cluster, member, fuzzed),
+        "LeaseLeases" => call!(LeaseApi.lease_leases, cluster, member, fuzzed),
+        "Lock" => call!(LockApi.lock, cluster, member, fuzzed),
+        "Unlock" => call!(LockApi.unlock, cluster, member, fuzzed),
+        "Campaign" => call!(ElectionApi.campaign, cluster, member, fuzzed),
+        "Proclaim" => call!(ElectionApi.proclaim, cluster, member, fuzzed),
+        "Leader" => call!(ElectionApi.leader, cluster, member, fuzzed),
+        "Resign" => call!(ElectionApi.resign, cluster, member, fuzzed),
+        "MemberRemove" => call!(ClusterApi.member_remove, cluster, member, fuzzed),
+        "MemberUpdate" => call!(ClusterApi.member_update, cluster, member, fuzzed),
+        "MemberPromote" => call!(ClusterApi.member_promote, cluster, member, fuzzed),
+        "MemberList" => call!(ClusterApi.member_list, cluster, member, fuzzed),
+        "Alarm" => call!(MaintenanceApi.alarm, cluster, member, fuzzed),
+        "Status" => call!(MaintenanceApi.status, cluster, member, fuzzed),
+        "Defragment" => call!(MaintenanceApi.defragment, cluster, member, fuzzed),
+        "Hash" => call!(MaintenanceApi.hash, cluster, member, fuzzed),
+        "HashKV" => call!(MaintenanceApi.hash_kv, cluster, member, fuzzed),
+        "MoveLeader" => call!(MaintenanceApi.move_leader, cluster, member, fuzzed),
+        "Downgrade" => call!(MaintenanceApi.downgrade, cluster, member, fuzzed),
         "Watch" => drain(WatchClient::new(channel).watch(outgoing(fuzzed)).await?).await,
         "LeaseKeepAlive" => {
             drain(LeaseClient::new(channel).lease_keep_alive(outgoing(fuzzed)).await?).await

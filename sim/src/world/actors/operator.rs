@@ -86,7 +86,7 @@ async fn disarm_one(event_log: &SharedEventLog, member: usize, rng: &mut SimRng)
 /// The NOSPACE alarms that this member knows of.
 fn raised(cluster: &Cluster, member: usize) -> Vec<AlarmMember> {
     let server = cluster.server(member);
-    server.map(|s| s.shared().state().alarms.list(AlarmType::Nospace)).unwrap_or_default()
+    server.map(|s| s.state.read().alarms.list(AlarmType::Nospace)).unwrap_or_default()
 }
 
 /// Clears by hand the alarms of members that are lost with their disks, but were not removed: no

@@ -181,7 +181,7 @@ enum Source {
 impl Source {
     async fn open(kind: Kind, cluster: &Cluster, member: usize) -> Option<Source> {
         if kind == Kind::Slow {
-            let session = cluster.server(member)?.watch(false).ok()?;
+            let session = cluster.server(member)?.watch.open(false).ok()?;
             return Some(Source::Pulled(Box::new(session)));
         }
         let uri = format!("http://{}", client_address(member));

@@ -6,7 +6,7 @@ use crate::checker::raft::Fact;
 use crate::fault::Fault;
 use crate::world::harness::cluster::Cluster;
 use bytes::Bytes;
-use detcd_server::service::handle::Handle;
+use detcd_server::handle::Handle;
 use detcd_state::mvcc::record::Value;
 use detcd_state::mvcc::revision::Revision;
 use detcd_storage::data_file::Stored;
@@ -30,7 +30,7 @@ pub async fn corrupt(cluster: &Cluster, fault: &Fault) {
     let Some(server) = cluster.server(member).filter(|_| !cluster.is_corrupt(member)) else {
         return;
     };
-    let flipped = server.shared().state_mut().store.flip_bit(from, nth);
+    let flipped = server.internals.repairs.write().flip_bit(from, nth);
     let Some(revision) = flipped else { return };
     let Revision { main, .. } = revision;
     if let Some(value) = corrupt_value(&server, revision) {
@@ -44,7 +44,7 @@ pub async fn corrupt(cluster: &Cluster, fault: &Fault) {
     }
     if shows {
         let corruption = corruption(&server);
-        server.shared().state_mut().store.set_corruption(corruption);
+        server.internals.repairs.write().set_corruption(corruption);
     }
     let is_calm =
         |fault: &Fault| matches!(fault, Fault::Corrupt { .. } | Fault::TransferLeader { .. });
@@ -72,7 +72,7 @@ async fn nearly_due(cluster: &Cluster, member: usize) -> i64 {
 
 /// The value of a record in memory, if it is corrupt. A second flip may have repaired it.
 fn corrupt_value(server: &Handle, revision: Revision) -> Option<Bytes> {
-    let state = server.shared().state();
+    let state = server.state.read();
     if state.store.is_intact(revision, revision) {
         return None;
     }
@@ -104,7 +104,7 @@ async fn watch_data_files(cluster: Cluster, member: usize, revision: Revision, f
 }
 
 async fn is_in_data_file(server: &Handle, revision: Revision, value: &Bytes) -> bool {
-    let files = &server.shared().files;
+    let files = &server.internals.files;
     let at = RecordRevision { main: revision.main, sub: revision.sub };
     for file in files.metas().iter().filter_map(|meta| files.get(meta.id)) {
         let mut scan = file.scan_from(at);
@@ -122,7 +122,7 @@ async fn is_in_data_file(server: &Handle, revision: Revision, value: &Bytes) -> 
 /// The difference between the true hash of the memory's contents and the hash that the member
 /// keeps.
 fn corruption(server: &Handle) -> u64 {
-    let state = server.shared().state();
+    let state = server.state.read();
     let (mut next, mut corruption) = (Some(Revision::default()), 0_u64);
     while let Some(from) = next {
         let step = state.store.recheck(from, usize::MAX);
@@ -139,7 +139,7 @@ fn look(cluster: &Cluster, members: &[usize]) {
         let is_damaged = cluster.event_log().lock().corruption[*member].since.is_some();
         let Some(server) = cluster.server(*member).filter(|_| is_damaged) else { continue };
         let agrees = cluster.event_log().lock().raft.agrees(*member);
-        if agrees && corruption(&server) == 0 && !server.shared().state().store.is_corrupt() {
+        if agrees && corruption(&server) == 0 && !server.state.read().store.is_corrupt() {
             cluster.event_log().fact(*member, Fact::Sound);
         }
     }
@@ -161,7 +161,7 @@ pub fn report(cluster: &Cluster, members: &[usize]) {
     let at = cluster.event_log().now();
     for member in members {
         let server = cluster.server(*member);
-        let written = server.and_then(|server| server.shared().state().store.corrupt_on_disk());
+        let written = server.and_then(|server| server.state.read().store.corrupt_on_disk());
         if let Some(Revision { main, .. }) = written {
             return cluster.event_log().violated(containment::persisted(at, *member, main));
         }

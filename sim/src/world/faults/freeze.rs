@@ -11,8 +11,9 @@ use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::FREEZE_CLIENT;
 use crate::world::harness::waiting::wait_for_leader;
 use detcd_proto::status::to_status;
+use detcd_server::handle::Handle;
 use detcd_server::member::event::Event;
-use detcd_server::service::handle::{Caller, Handle};
+use detcd_server::service::permissions::Caller;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::time::Duration;
@@ -48,16 +49,15 @@ async fn freeze(cluster: &Cluster, number: usize, member: usize, time: Duration,
     let put = Put::of("frozen", format!("frozen-{number}"));
     let (sent, frozen) = (wire::put(&put), cluster.clone());
     let call = cluster.within(member, move |server: Handle| async move {
-        let shared = server.shared();
-        shared.check_serving()?;
+        server.lifecycle.check_serving()?;
         // A tick that waits in the inbox before the put will find that it has timed out.
-        let _full = shared.inbox.try_send(Event::Tick);
+        let _full = server.internals.inbox.try_send(Event::Tick);
         let caller = Caller::anonymous();
-        let mut response = pin!(server.put(&caller, sent));
+        let mut response = pin!(server.kv.put(&caller, sent));
         poll_fn(|cx| {
-            let before = shared.pending().len();
+            let before = server.internals.pending.lock().len();
             let polled = response.as_mut().poll(cx);
-            if shared.pending().len() > before && frozen.event_log().now() < latest {
+            if server.internals.pending.lock().len() > before && frozen.event_log().now() < latest {
                 frozen.block_member(member, Instant::now() + time);
                 frozen.event_log().reach("frozen with a request in its inbox");
             }

@@ -20,7 +20,7 @@ use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::mvccpb::KeyValue;
 use detcd_server::api::serve_clients;
 use detcd_server::server::{Server, serve_peers};
-use detcd_server::service::handle::Caller;
+use detcd_server::service::permissions::Caller;
 use detcd_server::startup::server_config::ServerConfig;
 use detcd_storage::restore::{BackupFile, RestoreOptions, restore};
 use madsim::runtime::{Handle, NodeHandle};
@@ -208,7 +208,7 @@ impl Machine {
 }
 
 async fn save(cluster: &Cluster, member: usize) -> Option<Vec<u8>> {
-    let mut pieces = cluster.server(member)?.backup(&Caller::anonymous()).await.ok()?;
+    let mut pieces = cluster.server(member)?.maintenance.backup(&Caller::anonymous()).await.ok()?;
     let mut file = Vec::new();
     while let Some(piece) = pieces.recv().await {
         let piece = piece.ok()?;

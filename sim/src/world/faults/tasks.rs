@@ -9,7 +9,7 @@ use crate::world::actors::slow_disk;
 use crate::world::actors::{burst, lease_probe, membership, stale_read_probe};
 use crate::world::harness::cluster::Cluster;
 use crate::world::probes::durable_images;
-use detcd_server::service::handle::Caller;
+use detcd_server::service::permissions::Caller;
 use detcd_timeline::record::What;
 use madsim::task::NodeId;
 use std::time::Duration;
@@ -210,8 +210,11 @@ async fn deaf_handover(cluster: &Cluster, member: usize, deaf_ms: u64) {
     };
     drop(tokio::spawn(async move {
         // 0 means the member with the most complete log.
-        let _in_vain =
-            tokio::time::timeout(ms(10_000), server.move_leader(&Caller::anonymous(), 0)).await;
+        let _in_vain = tokio::time::timeout(
+            ms(10_000),
+            server.maintenance.transfer_leadership(&Caller::anonymous(), 0),
+        )
+        .await;
     }));
     if let Some(held) = held {
         held.keep(cluster, member, 4 * cluster.plan().options.election_ms);
@@ -411,7 +414,7 @@ async fn other(cluster: &Cluster, fault: &Fault) {
             if let (Some(server), Some(target)) = (cluster.server(leader), target) {
                 let moved = tokio::time::timeout(
                     ms(10_000),
-                    server.move_leader(&Caller::anonymous(), target),
+                    server.maintenance.transfer_leadership(&Caller::anonymous(), target),
                 )
                 .await;
                 cluster.event_log().line(format_args!("m{leader} hands over: {moved:?}"));

@@ -11,7 +11,7 @@ use crate::world::event_log::SharedEventLog;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
 use detcd_proto::raftpb::raft_message::Payload;
-use detcd_server::member::shared::Shared;
+use detcd_server::handle::Internals;
 use detcd_server::peer_service::PeerService;
 use detcd_server::server::Server;
 use futures::stream::BoxStream;
@@ -31,7 +31,7 @@ pub struct ResettablePeer {
     breaks: Breaks,
     /// The index of the last entry that any member has sent to this process.
     received: Arc<AtomicU64>,
-    shared: Arc<Shared>,
+    internals: Arc<Internals>,
 }
 
 /// The transfers of states that are to break off, in order.
@@ -70,8 +70,8 @@ impl ResettablePeer {
         member: usize,
         breaks: Breaks,
     ) -> ResettablePeer {
-        let (service, shared) = (server.peer_service(), server.handle().shared().clone());
-        ResettablePeer { service, event_log, member, breaks, received: Arc::default(), shared }
+        let (service, internals) = (server.peer_service(), server.handle().internals);
+        ResettablePeer { service, event_log, member, breaks, received: Arc::default(), internals }
     }
 
     /// Checks the order of the messages on a stream.
@@ -116,7 +116,7 @@ impl ResettablePeer {
     /// If a member does not send its state because of corruption, checks that its repair knows the
     /// corruption.
     fn refuses(&self, status: &Status) {
-        let corruption = &self.shared.files.corruption;
+        let corruption = &self.internals.files.corruption;
         let is_known = corruption.files() > 0 || corruption.wants_checkpoint();
         if status.code() == Code::DataLoss
             && let Err(violation) = containment::told(self.event_log.now(), self.member, is_known)

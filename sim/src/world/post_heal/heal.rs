@@ -25,7 +25,7 @@ use crate::world::probes::bounds;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use detcd_proto::etcdserverpb::maintenance_server::Maintenance;
 use detcd_server::api::interceptor::Interceptor;
-use detcd_server::api::maintenance::MaintenanceService;
+use detcd_server::api::maintenance::MaintenanceApi;
 use detcd_timeline::record::What;
 use std::time::Duration;
 
@@ -148,7 +148,7 @@ fn free_all(cluster: &Cluster) {
 /// Records a coverage point if a member has read values from its disk.
 fn note_reads(cluster: &Cluster) {
     let servers = (0..cluster.members()).filter_map(|member| cluster.server(member));
-    if servers.into_iter().any(|server| server.shared().files.reads() > 0) {
+    if servers.into_iter().any(|server| server.internals.files.reads() > 0) {
         cluster.event_log().reach("cold value read");
     }
 }
@@ -284,8 +284,8 @@ pub fn connected(plan: &Plan, quorum: usize) -> Option<Vec<usize>> {
 async fn wait_for_capacity(cluster: &Cluster, core: &[usize], step: Duration) {
     let has_room = |member: &usize| {
         let Some(server) = cluster.server(*member) else { return true };
-        let pending = server.load().pending_requests;
-        pending < server.limits().max_pending_requests
+        let pending = server.internals.load().pending_requests;
+        pending < server.settings.limits.max_pending_requests
     };
     let timeout = u64::try_from(bounds::request_timeout(cluster.plan()).as_nanos());
     let until = cluster.event_log().now() + timeout.expect("a short time");
@@ -363,7 +363,7 @@ fn leads_outside(cluster: &Cluster, core: &[usize]) -> Option<usize> {
 /// A member's response to HashKV.
 async fn hash_kv(cluster: &Cluster, member: usize) -> Option<(u32, i64, i64)> {
     let call = cluster.within(member, |handle| async move {
-        let service = MaintenanceService::new(Interceptor::new(handle));
+        let service = MaintenanceApi::new(Interceptor::new(&handle, None), &handle);
         service.hash_kv(tonic::Request::new(HashKvRequest::default())).await
     });
     let response = call?.await?.ok()?.into_inner();

@@ -13,7 +13,8 @@ use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb as api;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
-use detcd_server::service::handle::{Caller, Handle};
+use detcd_server::handle::Handle;
+use detcd_server::service::permissions::Caller;
 use detcd_state::auth::identity::Identity;
 use futures::future::OptionFuture;
 use std::time::Duration;
@@ -71,7 +72,7 @@ pub async fn run(cluster: &Cluster) {
 /// Returns the lowest number of keys that a read has found.
 async fn load_keys(server: Handle) -> Result<usize, Error> {
     let caller = Caller::anonymous();
-    let begun = server.header().revision + 1;
+    let begun = server.status.header().revision + 1;
     let all = (0..KEYS).collect::<Vec<_>>();
     for keys in all.chunks(KEYS_A_TRANSACTION) {
         let put = |number: &usize| {
@@ -80,10 +81,10 @@ async fn load_keys(server: Handle) -> Result<usize, Error> {
             api::RequestOp { request: Some(Request::RequestPut(put)) }
         };
         let success = keys.iter().map(put).collect();
-        server.txn(&caller, api::TxnRequest { success, ..Default::default() }).await?;
+        server.kv.txn(&caller, api::TxnRequest { success, ..Default::default() }).await?;
     }
     // It wants none of the keys, so it reads all of them without a pause for its client.
-    let mut watch = server.watch(false)?;
+    let mut watch = server.watch.open(false)?;
     let request = api::WatchCreateRequest {
         key: "burden".into(),
         start_revision: begun,
@@ -97,18 +98,18 @@ async fn load_keys(server: Handle) -> Result<usize, Error> {
     while !reader.is_finished() {
         let last = format!("burden/{:05}", KEYS - 1).into();
         let put = api::PutRequest { key: last, value: "w".into(), ..Default::default() };
-        server.put(&caller, put).await?;
-        let revision = server.header().revision;
-        server.compact(&caller, api::CompactionRequest { revision, physical: false }).await?;
+        server.kv.put(&caller, put).await?;
+        let revision = server.status.header().revision;
+        server.kv.compact(&caller, api::CompactionRequest { revision, physical: false }).await?;
     }
     let found = reader.await.expect("the reader does not panic")?;
     let (key, range_end) = ("burden/".into(), "burden0".into());
     let delete = api::DeleteRangeRequest { key, range_end, prev_kv: false };
-    server.delete_range(&caller, delete).await?;
-    let revision = server.header().revision;
-    server.compact(&caller, api::CompactionRequest { revision, physical: false }).await?;
+    server.kv.delete_range(&caller, delete).await?;
+    let revision = server.status.header().revision;
+    server.kv.compact(&caller, api::CompactionRequest { revision, physical: false }).await?;
     // A backup passes everything that the compaction has not removed yet.
-    let mut pieces = server.backup(&caller).await?;
+    let mut pieces = server.maintenance.backup(&caller).await?;
     while pieces.recv().await.is_some() {}
     tokio::time::sleep(SWEPT).await;
     Ok(found)
@@ -123,7 +124,7 @@ async fn read_again(server: Handle) -> Result<usize, Error> {
     let request = api::TxnRequest { success, ..Default::default() };
     let mut found = KEYS;
     for _ in 0..TRANSACTIONS {
-        let reply = server.txn(&Caller::anonymous(), request.clone()).await?;
+        let reply = server.kv.txn(&Caller::anonymous(), request.clone()).await?;
         for response in reply.responses {
             let Some(Response::ResponseRange(range)) = response.response else { return Ok(0) };
             found = found.min(range.kvs.len());

@@ -11,7 +11,7 @@ use crate::random::SimRng;
 use crate::world::actors::client::Caller;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::waiting::wait_for_leader;
-use detcd_server::service::handle::Handle;
+use detcd_server::handle::Handle;
 use detcd_state::apply::operations::PROPOSALS_OF_ONE_TERM;
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ pub async fn check(cluster: &Cluster, core: &[usize]) -> Option<LeaderIsolation>
 /// Whether a write is answered. Older leaders would also take a proposal that was sent in an
 /// earlier term, so with them it is never sent again.
 async fn write(cluster: Cluster, client: u64, member: usize) -> bool {
-    let feature_version = |server: &Handle| server.shared().state().members.feature_version();
+    let feature_version = |server: &Handle| server.state.read().members.feature_version();
     if cluster.server(member).is_none_or(|server| feature_version(&server) < PROPOSALS_OF_ONE_TERM)
     {
         return true;

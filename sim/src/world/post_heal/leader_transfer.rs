@@ -4,7 +4,7 @@ use crate::fault::Fault;
 use crate::options::Mode;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::waiting::wait_for_leader;
-use detcd_server::service::handle::Caller;
+use detcd_server::service::permissions::Caller;
 use std::time::Duration;
 
 /// The number of attempts. The leader may change for other reasons meanwhile.
@@ -44,8 +44,11 @@ async fn attempt(cluster: &Cluster, core: &[usize]) -> Result<(), String> {
     let id = cluster.event_log().lock().id_of(target);
     let (Some(server), Some(id)) = (cluster.server(leader), id) else { return Ok(()) };
     let election = Duration::from_millis(cluster.plan().options.election_ms);
-    let moved =
-        tokio::time::timeout(election * 2, server.move_leader(&Caller::anonymous(), id)).await;
+    let moved = tokio::time::timeout(
+        election * 2,
+        server.maintenance.transfer_leadership(&Caller::anonymous(), id),
+    )
+    .await;
     cluster.event_log().line(format_args!("m{leader} hands over to m{target}: {moved:?}"));
     match moved {
         Ok(Ok(())) => Ok(()),

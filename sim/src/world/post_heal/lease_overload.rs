@@ -10,7 +10,8 @@ use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::OVERLOAD_NODE;
 use crate::world::harness::waiting::wait_for_leader;
 use detcd_proto::etcdserverpb::LeaseRevokeRequest;
-use detcd_server::service::handle::{Caller, Handle};
+use detcd_server::handle::Handle;
+use detcd_server::service::permissions::Caller;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -66,7 +67,7 @@ async fn run_out(cluster: Cluster, core: Vec<usize>) -> Option<()> {
 async fn flood(server: Handle, until: Instant) {
     while Instant::now() < until {
         let request = LeaseRevokeRequest { id: NO_LEASE };
-        let _refused = server.lease_revoke(&Caller::anonymous(), request).await;
+        let _refused = server.lease.revoke(&Caller::anonymous(), request).await;
         tokio::time::sleep(Duration::from_micros(100)).await;
     }
 }

@@ -7,7 +7,7 @@ use crate::options::Mode;
 use crate::random::SimRng;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
-use detcd_server::service::handle::Caller;
+use detcd_server::service::permissions::Caller;
 use std::time::Duration;
 
 /// Lets the leader hand over just after a follower has ended, if the plan has leadership transfers.
@@ -42,7 +42,11 @@ pub async fn check(cluster: &Cluster, core: &[usize]) -> Option<RollingStop> {
         }
         // The leader has just been elected, and has not heard from everyone.
         1 => {
-            let _moved = cluster.server(leader)?.move_leader(&Caller::anonymous(), 0).await;
+            let _moved = cluster
+                .server(leader)?
+                .maintenance
+                .transfer_leadership(&Caller::anonymous(), 0)
+                .await;
             let until = cluster.event_log().now() + limit(&plan.options);
             let step = Duration::from_millis(1);
             wait_until(cluster, until, step, || agreed_leader(cluster, core)).await;
@@ -78,7 +82,11 @@ async fn hand_over(cluster: &Cluster, leader: usize, gone: usize) -> Option<Roll
     let server = cluster.server(leader)?;
     let at = event_log.now();
     let limit = Duration::from_millis(election_ms * 2);
-    let moved = tokio::time::timeout(limit, server.move_leader(&Caller::anonymous(), 0)).await;
+    let moved = tokio::time::timeout(
+        limit,
+        server.maintenance.transfer_leadership(&Caller::anonymous(), 0),
+    )
+    .await;
     let took = event_log.now() - at;
     event_log
         .line(format_args!("m{gone} has ended, and m{leader} hands over: {moved:?} in {took} ns"));

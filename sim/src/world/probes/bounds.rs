@@ -5,7 +5,7 @@ use crate::fault::Fault;
 use crate::plan::Plan;
 use crate::world::actors::backups;
 use crate::world::harness::cluster::Cluster;
-use detcd_server::service::load::Load;
+use detcd_server::handle::Load;
 use std::time::Duration;
 
 /// The time between two samples.
@@ -64,7 +64,7 @@ pub async fn settle(cluster: &Cluster, core: &[usize]) {
 }
 
 fn sample(cluster: &Cluster, member: usize) -> Option<Sample> {
-    let load = cluster.server(member)?.load();
+    let load = cluster.server(member)?.internals.load();
     let at = cluster.event_log().now();
     Some(Sample { at, member, load, tasks: cluster.tasks(member) })
 }

@@ -35,15 +35,16 @@ pub async fn watch(cluster: Cluster) {
 
 fn check(cluster: &Cluster, member: usize) -> Result<(), Violation> {
     let Some(server) = cluster.server(member) else { return Ok(()) };
-    let shared = server.shared();
-    let state = shared.state();
+    let state = server.state.read();
     let left = state.store.records(Revision::default()).filter_map(|record| match &record.value {
         Value::Cold(location) => {
             Some(OnDisk { revision: record.revision.main, file: location.file })
         }
         Value::Resident(_) => None,
     });
-    values::check(cluster.event_log().now(), member, left, |file| shared.files.get(file).is_some())
+    values::check(cluster.event_log().now(), member, left, |file| {
+        server.internals.files.get(file).is_some()
+    })
 }
 
 /// A key of the workload whose newest value is only in a data file.
@@ -76,13 +77,13 @@ pub async fn cold_within(cluster: &Cluster, member: usize, within: Duration) -> 
 
 fn data_files(cluster: &Cluster, member: usize) -> Vec<u64> {
     let server = cluster.server(member);
-    let metas = server.map(|server| server.shared().files.metas()).unwrap_or_default();
+    let metas = server.map(|server| server.internals.files.metas()).unwrap_or_default();
     metas.iter().map(|file| file.id).collect()
 }
 
 fn cold(cluster: &Cluster, member: usize) -> Vec<Cold> {
     let Some(server) = cluster.server(member) else { return Vec::new() };
-    let state = server.shared().state();
+    let state = server.state.read();
     let mut newest = BTreeMap::new();
     for record in
         state.store.records(Revision::default()).filter(|record| record.key.starts_with(b"k"))

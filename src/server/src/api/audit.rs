@@ -9,8 +9,10 @@ pub mod rules;
 /// The keys, users and members that each request touches.
 pub mod subject;
 
+use crate::handle::{Handle, wire};
+use crate::member::replicated::State;
 use crate::metrics::{CODES, Metrics};
-use crate::service::handle::Handle;
+use crate::service::consensus::Consensus;
 use bytes::Bytes;
 use detcd_env::clock::{Clock, Mono};
 use detcd_env::line_file::LineFile;
@@ -65,12 +67,13 @@ pub struct Audit {
     file: LineFile,
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
+    state: Arc<State>,
+    consensus: Arc<Consensus>,
 }
 
 impl Audit {
     pub fn new(rules: Rules, file: LineFile, handle: &Handle) -> Arc<Audit> {
-        let (clock, metrics) = (handle.shared().env.clock.clone(), handle.metrics().clone());
-        Arc::new(Audit { rules, file, clock, metrics })
+        Arc::new(wire!(Audit from handle: clock, metrics, state, consensus; rules, file))
     }
 
     /// Begins the record of a call, such as `etcdserverpb.KV/Put`.
@@ -128,19 +131,19 @@ impl Record {
 
     /// Names the caller, and adds what only the state tells: the keys that are attached to the
     /// lease in the request.
-    pub async fn complete(&mut self, who: &Identity, handle: &Handle) {
+    pub async fn complete(&mut self, who: &Identity) {
         self.by(who);
-        let shared = handle.shared();
-        let is_unknown = |name: &Arc<str>| shared.state().auth.fingerprint_of(name).is_none();
+        let state = &self.audit.state;
+        let is_unknown = |name: &Arc<str>| state.read().auth.fingerprint_of(name).is_none();
         self.is_unknown_user = self.user.as_ref().is_some_and(is_unknown);
         let Some((id, written)) = self.subject.lease else { return };
-        if !self.audit.rules.are_about_keys() || shared.state().auth.is_user(who).is_err() {
+        if !self.audit.rules.are_about_keys() || state.read().auth.is_user(who).is_err() {
             return;
         }
         // Keys may have been attached through another member. If this fails, so does the call.
-        drop(handle.linearizable_barrier().await);
+        drop(self.audit.consensus.linearizable_barrier().await);
         let keys = |key: &Bytes| Keys { key: key.clone(), range_end: Bytes::new(), written };
-        self.subject.keys.extend(shared.state().lessor.keys(id).map(keys));
+        self.subject.keys.extend(state.read().lessor.keys(id).map(keys));
     }
 
     /// Ends the record of a call that was answered, or refused with this status.

@@ -1,8 +1,10 @@
 //! The Auth service: users, roles, permissions and tokens.
 
 use crate::api::interceptor::Interceptor;
+use crate::handle::Handle;
 use crate::metrics::Call;
-use crate::service::handle::{Caller, Handle};
+use crate::service::permissions::Caller;
+use crate::service::users::AuthService;
 use base64::Engine;
 use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb as api;
@@ -10,6 +12,7 @@ use detcd_proto::etcdserverpb::auth_server::Auth;
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
 use detcd_state::auth::users::AuthStore;
+use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 const SERVICE: &str = "etcdserverpb.Auth";
@@ -29,35 +32,36 @@ macro_rules! auth_service {
             $($read:ident: $read_call:literal, $asked:ident => $reply:ident, $work:ident;)*
         }
     ) => {
-        pub struct AuthService {
-            interceptor: Interceptor,
+        pub struct AuthApi {
+            interceptor: Arc<Interceptor>,
+            service: Arc<AuthService>,
             $($name: Call,)*
             $($read: Call,)*
         }
 
-        impl AuthService {
-            pub fn new(interceptor: Interceptor) -> AuthService {
-                AuthService {
+        impl AuthApi {
+            pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> AuthApi {
+                AuthApi {
                     $($name: interceptor.call(SERVICE, $call),)*
                     $($read: interceptor.call(SERVICE, $read_call),)*
+                    service: handle.auth.clone(),
                     interceptor,
                 }
             }
         }
 
         #[tonic::async_trait]
-        impl Auth for AuthService {
+        impl Auth for AuthApi {
             $(async fn $name(
                 &self,
                 request: Request<api::$request>,
             ) -> Result<Response<api::$response>, Status> {
-                let handle = &self.interceptor.handle;
                 let work = async move |caller: Caller, request| {
-                    handle.check_voter()?;
+                    self.interceptor.status.check_voter()?;
                     // Before a password is hashed, which takes long.
-                    handle.check_admin(&caller).await?;
-                    let op = $check(handle, request).await?;
-                    let header = handle.change_auth(&caller, op).await?;
+                    self.service.permissions.check_admin(&caller).await?;
+                    let op = $check(&self.service, request).await?;
+                    let header = self.service.change_auth(&caller, op).await?;
                     Ok(api::$response { header: Some(header) })
                 };
                 self.interceptor.unary(&self.$name, request, work).await
@@ -67,10 +71,9 @@ macro_rules! auth_service {
                 &self,
                 request: Request<api::$asked>,
             ) -> Result<Response<api::$reply>, Status> {
-                let handle = &self.interceptor.handle;
                 let work = async move |caller: Caller, request| {
-                    handle.check_voter()?;
-                    $work(handle, caller, request).await
+                    self.interceptor.status.check_voter()?;
+                    $work(&self.service, caller, request).await
                 };
                 self.interceptor.unary(&self.$read, request, work).await
             })*
@@ -109,73 +112,76 @@ auth_service! {
 
 // --- the requests as the log has them ---
 
-async fn enable(_: &Handle, request: api::AuthEnableRequest) -> Result<Op, Error> {
+async fn enable(_: &AuthService, request: api::AuthEnableRequest) -> Result<Op, Error> {
     Ok(Op::AuthEnable(request))
 }
 
-async fn disable(_: &Handle, request: api::AuthDisableRequest) -> Result<Op, Error> {
+async fn disable(_: &AuthService, request: api::AuthDisableRequest) -> Result<Op, Error> {
     Ok(Op::AuthDisable(request))
 }
 
 /// The log gets the hash of the password alone.
-async fn add_user(handle: &Handle, request: api::AuthUserAddRequest) -> Result<Op, Error> {
+async fn add_user(auth: &AuthService, request: api::AuthUserAddRequest) -> Result<Op, Error> {
     let api::AuthUserAddRequest { name, password, options, hashed_password } = request;
     check_name(&name)?;
     let hashed_password = match options {
         Some(options) if options.no_password => String::new(),
         // etcd drops this hash, and gives the user the empty password.
         _ if password.is_empty() && !hashed_password.is_empty() => decode_hash(&hashed_password)?,
-        _ => handle.hash_password(password).await?,
+        _ => auth.hash_password(password).await?,
     };
     let password = String::new();
     Ok(Op::AuthUserAdd(api::AuthUserAddRequest { name, password, options, hashed_password }))
 }
 
-async fn delete_user(_: &Handle, request: api::AuthUserDeleteRequest) -> Result<Op, Error> {
+async fn delete_user(_: &AuthService, request: api::AuthUserDeleteRequest) -> Result<Op, Error> {
     Ok(Op::AuthUserDelete(request))
 }
 
 async fn change_password(
-    handle: &Handle,
+    auth: &AuthService,
     request: api::AuthUserChangePasswordRequest,
 ) -> Result<Op, Error> {
     let api::AuthUserChangePasswordRequest { name, password, hashed_password } = request;
     // With neither, the hash is empty, and no password fits it (etcd, `selectPassword`).
     let hashed_password = match password.is_empty() {
         true => decode_hash(&hashed_password)?,
-        false => handle.hash_password(password).await?,
+        false => auth.hash_password(password).await?,
     };
     let password = String::new();
     let request = api::AuthUserChangePasswordRequest { name, password, hashed_password };
     Ok(Op::AuthUserChangePassword(request))
 }
 
-async fn grant_role(_: &Handle, request: api::AuthUserGrantRoleRequest) -> Result<Op, Error> {
+async fn grant_role(_: &AuthService, request: api::AuthUserGrantRoleRequest) -> Result<Op, Error> {
     Ok(Op::AuthUserGrantRole(request))
 }
 
-async fn revoke_role(_: &Handle, request: api::AuthUserRevokeRoleRequest) -> Result<Op, Error> {
+async fn revoke_role(
+    _: &AuthService,
+    request: api::AuthUserRevokeRoleRequest,
+) -> Result<Op, Error> {
     Ok(Op::AuthUserRevokeRole(request))
 }
 
-async fn add_role(_: &Handle, request: api::AuthRoleAddRequest) -> Result<Op, Error> {
+async fn add_role(_: &AuthService, request: api::AuthRoleAddRequest) -> Result<Op, Error> {
     check_name(&request.name)?;
     Ok(Op::AuthRoleAdd(request))
 }
 
-async fn delete_role(_: &Handle, request: api::AuthRoleDeleteRequest) -> Result<Op, Error> {
+async fn delete_role(_: &AuthService, request: api::AuthRoleDeleteRequest) -> Result<Op, Error> {
     Ok(Op::AuthRoleDelete(request))
 }
 
 async fn grant_permission(
-    _: &Handle,
+    _: &AuthService,
     request: api::AuthRoleGrantPermissionRequest,
 ) -> Result<Op, Error> {
     Ok(Op::AuthRoleGrantPermission(request))
 }
 
 async fn revoke_permission(
-    _: &Handle,
+    _: &AuthService,
     request: api::AuthRoleRevokePermissionRequest,
 ) -> Result<Op, Error> {
     Ok(Op::AuthRoleRevokePermission(request))
@@ -197,57 +203,57 @@ fn check_name(name: &str) -> Result<(), Error> {
 // --- the calls that only read ---
 
 async fn status(
-    handle: &Handle,
+    auth: &AuthService,
     caller: Caller,
     _: api::AuthStatusRequest,
 ) -> Result<api::AuthStatusResponse, Error> {
-    handle.check(&caller, |authorizer| authorizer.check(&Needs::Nothing)).await?;
-    let read = |auth: &AuthStore| Ok((auth.is_enabled(), auth.revision()));
-    let (enabled, auth_revision) = handle.read_auth(read).await?;
-    Ok(api::AuthStatusResponse { header: Some(handle.header()), enabled, auth_revision })
+    auth.permissions.check(&caller, |authorizer| authorizer.check(&Needs::Nothing)).await?;
+    let read = |store: &AuthStore| Ok((store.is_enabled(), store.revision()));
+    let (enabled, auth_revision) = auth.read_auth(read).await?;
+    Ok(api::AuthStatusResponse { header: Some(auth.status.header()), enabled, auth_revision })
 }
 
 async fn authenticate(
-    handle: &Handle,
+    auth: &AuthService,
     _: Caller,
     request: api::AuthenticateRequest,
 ) -> Result<api::AuthenticateResponse, Error> {
-    let token = handle.authenticate(&request.name, request.password).await?;
-    Ok(api::AuthenticateResponse { header: Some(handle.header()), token })
+    let token = auth.authenticate(&request.name, request.password).await?;
+    Ok(api::AuthenticateResponse { header: Some(auth.status.header()), token })
 }
 
 async fn user(
-    handle: &Handle,
+    auth: &AuthService,
     caller: Caller,
     request: api::AuthUserGetRequest,
 ) -> Result<api::AuthUserGetResponse, Error> {
-    let roles = handle.read_auth(|auth| auth.roles_of(&caller.who, &request.name)).await?;
-    Ok(api::AuthUserGetResponse { header: Some(handle.header()), roles })
+    let roles = auth.read_auth(|store| store.roles_of(&caller.who, &request.name)).await?;
+    Ok(api::AuthUserGetResponse { header: Some(auth.status.header()), roles })
 }
 
 async fn users(
-    handle: &Handle,
+    auth: &AuthService,
     caller: Caller,
     _: api::AuthUserListRequest,
 ) -> Result<api::AuthUserListResponse, Error> {
-    let users = handle.read_auth(|auth| auth.is_admin(&caller.who).map(|()| auth.users()));
-    Ok(api::AuthUserListResponse { users: users.await?, header: Some(handle.header()) })
+    let users = auth.read_auth(|store| store.is_admin(&caller.who).map(|()| store.users()));
+    Ok(api::AuthUserListResponse { users: users.await?, header: Some(auth.status.header()) })
 }
 
 async fn role(
-    handle: &Handle,
+    auth: &AuthService,
     caller: Caller,
     request: api::AuthRoleGetRequest,
 ) -> Result<api::AuthRoleGetResponse, Error> {
-    let read = handle.read_auth(|auth| auth.permissions_of(&caller.who, &request.role));
-    Ok(api::AuthRoleGetResponse { perm: read.await?, header: Some(handle.header()) })
+    let read = auth.read_auth(|store| store.permissions_of(&caller.who, &request.role));
+    Ok(api::AuthRoleGetResponse { perm: read.await?, header: Some(auth.status.header()) })
 }
 
 async fn roles(
-    handle: &Handle,
+    auth: &AuthService,
     caller: Caller,
     _: api::AuthRoleListRequest,
 ) -> Result<api::AuthRoleListResponse, Error> {
-    let roles = handle.read_auth(|auth| auth.is_admin(&caller.who).map(|()| auth.roles()));
-    Ok(api::AuthRoleListResponse { roles: roles.await?, header: Some(handle.header()) })
+    let roles = auth.read_auth(|store| store.is_admin(&caller.who).map(|()| store.roles()));
+    Ok(api::AuthRoleListResponse { roles: roles.await?, header: Some(auth.status.header()) })
 }

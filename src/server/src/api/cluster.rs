@@ -1,8 +1,10 @@
 //! The Cluster service: lists, adds, removes, updates and promotes members.
 
 use crate::api::interceptor::Interceptor;
+use crate::handle::Handle;
 use crate::metrics::Call;
-use crate::service::handle::Caller;
+use crate::service::permissions::Caller;
+use crate::service::reconfigure::ClusterService;
 use detcd_config::url::Url;
 use detcd_proto::detcd::raft;
 use detcd_proto::error::Error;
@@ -12,10 +14,12 @@ use detcd_proto::etcdserverpb::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
+use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-pub struct ClusterService {
-    interceptor: Interceptor,
+pub struct ClusterApi {
+    interceptor: Arc<Interceptor>,
+    service: Arc<ClusterService>,
     list: Call,
     add: Call,
     remove: Call,
@@ -23,15 +27,16 @@ pub struct ClusterService {
     promote: Call,
 }
 
-impl ClusterService {
-    pub fn new(interceptor: Interceptor) -> ClusterService {
+impl ClusterApi {
+    pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> ClusterApi {
         let call = |name| interceptor.call("etcdserverpb.Cluster", name);
-        ClusterService {
+        ClusterApi {
             list: call("MemberList"),
             add: call("MemberAdd"),
             remove: call("MemberRemove"),
             update: call("MemberUpdate"),
             promote: call("MemberPromote"),
+            service: handle.cluster.clone(),
             interceptor,
         }
     }
@@ -56,15 +61,14 @@ fn check_urls(urls: &[String]) -> Result<Vec<String>, Error> {
 }
 
 #[tonic::async_trait]
-impl Cluster for ClusterService {
+impl Cluster for ClusterApi {
     async fn member_list(
         &self,
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         let work = |caller: Caller, request: MemberListRequest| async move {
-            self.interceptor.handle.check_voter()?;
-            let (header, members) =
-                self.interceptor.handle.members(&caller, request.linearizable).await?;
+            self.interceptor.status.check_voter()?;
+            let (header, members) = self.service.list(&caller, request.linearizable).await?;
             let members = members.iter().map(shown).collect();
             Ok(MemberListResponse { header: Some(header), members })
         };
@@ -76,11 +80,10 @@ impl Cluster for ClusterService {
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
         let work = |caller: Caller, request: MemberAddRequest| async move {
-            let handle = &self.interceptor.handle;
             let urls = check_urls(&request.peer_ur_ls)?;
-            let (member, members) = handle.member_add(&caller, urls, request.is_learner).await?;
+            let (member, members) = self.service.add(&caller, urls, request.is_learner).await?;
             let members = members.iter().map(shown).collect();
-            let header = Some(handle.cluster_header());
+            let header = Some(self.interceptor.status.header_at(0));
             Ok(MemberAddResponse { header, member: Some(shown(&member)), members })
         };
         self.interceptor.unary(&self.add, request, work).await
@@ -91,10 +94,9 @@ impl Cluster for ClusterService {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let work = |caller: Caller, request: MemberRemoveRequest| async move {
-            let handle = &self.interceptor.handle;
-            let members = handle.member_remove(&caller, request.id).await?;
+            let members = self.service.remove(&caller, request.id).await?;
             let members = members.iter().map(shown).collect();
-            Ok(MemberRemoveResponse { header: Some(handle.cluster_header()), members })
+            Ok(MemberRemoveResponse { header: Some(self.interceptor.status.header_at(0)), members })
         };
         self.interceptor.unary(&self.remove, request, work).await
     }
@@ -104,15 +106,14 @@ impl Cluster for ClusterService {
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let work = |caller: Caller, request: MemberUpdateRequest| async move {
-            let handle = &self.interceptor.handle;
-            handle.check_admin(&caller).await?;
+            self.service.permissions.check_admin(&caller).await?;
             // etcd first checks whether the member exists.
-            let is_known = || handle.shared().state().members.get(request.id).is_some();
+            let is_known = || self.service.state.read().members.get(request.id).is_some();
             let urls = check_urls(&request.peer_ur_ls)
                 .map_err(|bad| if is_known() { bad } else { Error::MemberNotFound })?;
-            let members = handle.member_update(&caller, request.id, urls).await?;
+            let members = self.service.update(&caller, request.id, urls).await?;
             let members = members.iter().map(shown).collect();
-            Ok(MemberUpdateResponse { header: Some(handle.cluster_header()), members })
+            Ok(MemberUpdateResponse { header: Some(self.interceptor.status.header_at(0)), members })
         };
         self.interceptor.unary(&self.update, request, work).await
     }
@@ -122,10 +123,12 @@ impl Cluster for ClusterService {
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         let work = |caller: Caller, request: MemberPromoteRequest| async move {
-            let handle = &self.interceptor.handle;
-            let members = handle.member_promote(&caller, request.id).await?;
+            let members = self.service.promote(&caller, request.id).await?;
             let members = members.iter().map(shown).collect();
-            Ok(MemberPromoteResponse { header: Some(handle.cluster_header()), members })
+            Ok(MemberPromoteResponse {
+                header: Some(self.interceptor.status.header_at(0)),
+                members,
+            })
         };
         self.interceptor.unary(&self.promote, request, work).await
     }

@@ -1,25 +1,26 @@
 //! The gRPC health service: whether this server accepts requests.
 
 use crate::api::interceptor::Interceptor;
+use crate::member::lifecycle::Lifecycle;
 use crate::member::state::Calls;
 use crate::metrics::Call;
-use crate::service::handle::Handle;
 use detcd_proto::health::health_check_response::ServingStatus;
 use detcd_proto::health::health_server::Health;
 use detcd_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use futures::stream::{self, BoxStream, StreamExt};
+use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-pub struct HealthService {
-    interceptor: Interceptor,
+pub struct HealthApi {
+    interceptor: Arc<Interceptor>,
     check: Call,
     watch: Call,
 }
 
-impl HealthService {
-    pub fn new(interceptor: Interceptor) -> HealthService {
+impl HealthApi {
+    pub fn new(interceptor: Arc<Interceptor>) -> HealthApi {
         let call = |name| interceptor.call("grpc.health.v1.Health", name);
-        HealthService { check: call("Check"), watch: call("Watch"), interceptor }
+        HealthApi { check: call("Check"), watch: call("Watch"), interceptor }
     }
 }
 
@@ -32,25 +33,24 @@ fn to_response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status as i32 }
 }
 
-fn status_of(handle: &Handle) -> ServingStatus {
-    match handle.shared().member_state().rules().calls {
+fn status_of(lifecycle: &Lifecycle) -> ServingStatus {
+    match lifecycle.member_state().rules().calls {
         Calls::Served => ServingStatus::Serving,
         Calls::Delayed | Calls::Drained | Calls::Refused => ServingStatus::NotServing,
     }
 }
 
 #[tonic::async_trait]
-impl Health for HealthService {
+impl Health for HealthApi {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        let handle = &self.interceptor.handle;
         let work = async move |_, request| {
             if !is_known(&request) {
                 return Err(Status::not_found("unknown service"));
             }
-            Ok(to_response(status_of(handle)))
+            Ok(to_response(status_of(&self.interceptor.lifecycle)))
         };
         self.interceptor.unary_status(&self.check, request, work).await
     }
@@ -65,15 +65,15 @@ impl Health for HealthService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         self.watch.begin();
         self.watch.end(0);
-        let handle = self.interceptor.handle.clone();
+        let lifecycle = self.interceptor.lifecycle.clone();
         if !is_known(request.get_ref()) {
             let unknown = stream::iter([Ok(to_response(ServingStatus::ServiceUnknown))]);
-            let closing = async move { handle.shared().closing().await };
+            let closing = async move { lifecycle.closing().await };
             return Ok(Response::new(unknown.chain(stream::pending().take_until(closing)).boxed()));
         }
-        let first = to_response(status_of(&handle));
+        let first = to_response(status_of(&lifecycle));
         let stopped = stream::once(async move {
-            handle.shared().closing().await;
+            lifecycle.closing().await;
             Ok(to_response(ServingStatus::NotServing))
         });
         Ok(Response::new(stream::iter([Ok(first)]).chain(stopped).boxed()))

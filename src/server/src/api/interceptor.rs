@@ -3,9 +3,14 @@
 use crate::api::audit::subject::Audited;
 use crate::api::audit::{Audit, Origin, Record};
 use crate::api::metadata::Metadata;
-use crate::metrics::Call;
-use crate::service::handle::{Caller, Handle};
-use detcd_env::clock::Mono;
+use crate::handle::{Handle, wire};
+use crate::member::lifecycle::Lifecycle;
+use crate::member::settings::Settings;
+use crate::member::status::RaftStatus;
+use crate::metrics::{Call, Metrics};
+use crate::service::permissions::Caller;
+use crate::service::users::AuthService;
+use detcd_env::clock::{Clock, Mono};
 use detcd_env::rate_limiter::RateLimiter;
 use detcd_proto::error::Error;
 use detcd_proto::status::to_status;
@@ -25,12 +30,16 @@ pub const LARGE_RESPONSE_BYTES: usize = 1 << 20;
 pub struct LargeResponse;
 
 /// The entry to one server, shared by its services.
-#[derive(Clone)]
 pub struct Interceptor {
-    pub handle: Handle,
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub auth: Arc<AuthService>,
     audit: Option<Arc<Audit>>,
     /// After an outage, thousands of slow requests may end together.
-    slow: Arc<RateLimiter>,
+    slow: RateLimiter,
 }
 
 /// A unary call whose metadata was read.
@@ -44,18 +53,15 @@ pub struct Begun {
 }
 
 impl Interceptor {
-    pub fn new(handle: Handle) -> Interceptor {
-        Interceptor { handle, audit: None, slow: Arc::default() }
-    }
-
-    /// Records calls in this log.
-    pub fn with_audit(self, audit: Option<Arc<Audit>>) -> Interceptor {
-        Interceptor { audit, ..self }
+    /// Calls are recorded in `audit`, if there is one.
+    pub fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Arc<Interceptor> {
+        Arc::new(wire!(Interceptor from handle: clock, settings, metrics, status, lifecycle, auth;
+            audit, slow: RateLimiter::default()))
     }
 
     /// The counters of a call. Each service looks them up once.
     pub fn call(&self, service: &str, name: &str) -> Call {
-        self.handle.metrics().call(service, name)
+        self.metrics.call(service, name)
     }
 
     /// Begins the record of a call, if there is an audit log.
@@ -98,8 +104,8 @@ impl Interceptor {
         proof: &Proof,
     ) -> Result<Caller, Status> {
         let require_leader = self.count(kind, &Metadata::of(metadata))?;
-        self.handle.await_token(proof).await;
-        Ok(Caller { who: self.handle.identify(proof), require_leader })
+        self.auth.await_token(proof).await;
+        Ok(Caller { who: self.auth.identify(proof), require_leader })
     }
 
     /// Opens a stream with `open`, and records who has asked for it and whether it is refused.
@@ -113,7 +119,7 @@ impl Interceptor {
         let (proof, (metadata, _, message)) = (proof(&request), request.into_parts());
         let admitted = self.admit("stream", &metadata, &proof).await;
         if let (Some(record), Ok(caller)) = (&mut record, &admitted) {
-            record.complete(&caller.who, &self.handle).await;
+            record.complete(&caller.who).await;
         }
         let opened = match admitted {
             Ok(caller) => open(caller, message).await,
@@ -131,11 +137,11 @@ impl Interceptor {
         let invalid =
             || Status::new(Code::InvalidArgument, "etcdserver: invalid client api version");
         let version = metadata.version().ok_or_else(invalid)?;
-        let counter = &self.handle.metrics().client_requests_total;
+        let counter = &self.metrics.client_requests_total;
         counter.with_label_values(&[kind, version]).inc();
-        self.handle.shared().check_serving().map_err(to_status)?;
+        self.lifecycle.check_serving().map_err(to_status)?;
         let require_leader = metadata.requires_leader();
-        if require_leader && !self.handle.has_leader() {
+        if require_leader && !self.status.has_leader() {
             return Err(to_status(Error::NoLeader));
         }
         Ok(require_leader)
@@ -192,7 +198,7 @@ impl Interceptor {
         message: &(impl Message + Audited),
     ) -> Begun {
         call.begin();
-        let (asked_bytes, at) = (message.encoded_len(), self.handle.shared().env.clock.now());
+        let (asked_bytes, at) = (message.encoded_len(), self.clock.now());
         call.received(asked_bytes);
         Begun {
             at,
@@ -206,10 +212,10 @@ impl Interceptor {
     /// The second step: finds out who the caller is.
     pub async fn caller(&self, begun: &mut Begun) -> Result<Caller, Status> {
         let require_leader = begun.require_leader.clone()?;
-        self.handle.await_token(&begun.proof).await;
-        let who = self.handle.identify(&begun.proof);
+        self.auth.await_token(&begun.proof).await;
+        let who = self.auth.identify(&begun.proof);
         if let Some(record) = &mut begun.record {
-            Box::pin(record.complete(&who, &self.handle)).await;
+            Box::pin(record.complete(&who)).await;
         }
         Ok(Caller { who, require_leader })
     }
@@ -224,9 +230,9 @@ impl Interceptor {
         if let Some(record) = begun.record {
             record.end(response.err());
         }
-        let (shared, bytes) = (self.handle.shared(), response.map_or(0, Message::encoded_len));
-        let now = shared.env.clock.now();
-        if now - begun.at > shared.limits.slow_request
+        let bytes = response.map_or(0, Message::encoded_len);
+        let now = self.clock.now();
+        if now - begun.at > self.settings.limits.slow_request
             && let Some(others) = self.slow.allows(now)
         {
             // The text is etcd's.

@@ -2,8 +2,10 @@
 
 use crate::api::audit::subject::Audited;
 use crate::api::interceptor::Interceptor;
+use crate::handle::Handle;
 use crate::metrics::Call;
-use crate::service::handle::{Caller, Handle};
+use crate::service::kv::KvService;
+use crate::service::permissions::Caller;
 use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::kv_server::Kv;
 use detcd_proto::etcdserverpb::{
@@ -17,6 +19,7 @@ use detcd_state::apply::admission::{self, StreamLimit};
 use detcd_state::mvcc::range::RangeCursor;
 use futures::stream::{self, BoxStream, StreamExt};
 use prost::Message;
+use std::sync::Arc;
 use tonic::{Code, Request, Response, Status};
 
 /// Keys in the first chunk of a stream. It is small, so that the first keys arrive soon.
@@ -24,8 +27,9 @@ const FIRST_CHUNK_KEYS: usize = 10;
 /// The most keys in one chunk, so that a chunk does not delay writes for long.
 const CHUNK_KEYS_MAX: usize = 10_000;
 
-pub struct KvService {
-    pub interceptor: Interceptor,
+pub struct KvApi {
+    pub interceptor: Arc<Interceptor>,
+    pub service: Arc<KvService>,
     range: Call,
     range_stream: Call,
     put: Call,
@@ -34,16 +38,17 @@ pub struct KvService {
     compact: Call,
 }
 
-impl KvService {
-    pub fn new(interceptor: Interceptor) -> KvService {
+impl KvApi {
+    pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> KvApi {
         let call = |name| interceptor.call("etcdserverpb.KV", name);
-        KvService {
+        KvApi {
             range: call("Range"),
             range_stream: call("RangeStream"),
             put: call("Put"),
             delete_range: call("DeleteRange"),
             txn: call("Txn"),
             compact: call("Compact"),
+            service: handle.kv.clone(),
             interceptor,
         }
     }
@@ -52,8 +57,7 @@ impl KvService {
         &self,
         request: Request<T>,
     ) -> Result<Response<T::Response>, Status> {
-        let handle = &self.interceptor.handle;
-        let work = |caller, request: T| async move { request.serve(handle, &caller).await };
+        let work = |caller, request: T| async move { request.serve(&self.service, &caller).await };
         self.interceptor.unary(T::counters(self), request, work).await
     }
 
@@ -71,15 +75,15 @@ impl KvService {
                 },
             ));
         }
-        let handle = self.interceptor.handle.clone();
         if request.count_only {
             // A stream with a single answer, which holds only the number of keys.
-            let count = handle.range(&caller, request).await.map_err(to_status)?;
+            let count = self.service.range(&caller, request).await.map_err(to_status)?;
             return Ok(stream::iter([to_response(count)]).boxed());
         }
-        let (cursor, header) = handle.open_range(&caller, &request).await.map_err(to_status)?;
+        let (cursor, header) =
+            self.service.open_range(&caller, &request).await.map_err(to_status)?;
         Ok(Chunks {
-            handle,
+            service: self.service.clone(),
             caller,
             request,
             cursor,
@@ -97,10 +101,10 @@ impl KvService {
 pub trait Frequent: Message + Default + Audited {
     type Response: Message + 'static;
 
-    fn counters(kv: &KvService) -> &Call;
+    fn counters(kv: &KvApi) -> &Call;
     fn serve(
         self,
-        handle: &Handle,
+        service: &KvService,
         caller: &Caller,
     ) -> impl Future<Output = Result<Self::Response, Error>> + Send;
 }
@@ -108,52 +112,52 @@ pub trait Frequent: Message + Default + Audited {
 impl Frequent for RangeRequest {
     type Response = RangeResponse;
 
-    fn counters(kv: &KvService) -> &Call {
+    fn counters(kv: &KvApi) -> &Call {
         &kv.range
     }
 
-    async fn serve(self, handle: &Handle, caller: &Caller) -> Result<RangeResponse, Error> {
+    async fn serve(self, service: &KvService, caller: &Caller) -> Result<RangeResponse, Error> {
         admission::check_range(&self)?;
-        handle.range(caller, self).await
+        service.range(caller, self).await
     }
 }
 
 impl Frequent for PutRequest {
     type Response = PutResponse;
 
-    fn counters(kv: &KvService) -> &Call {
+    fn counters(kv: &KvApi) -> &Call {
         &kv.put
     }
 
     fn serve(
         self,
-        handle: &Handle,
+        service: &KvService,
         caller: &Caller,
     ) -> impl Future<Output = Result<PutResponse, Error>> {
-        handle.put(caller, self)
+        service.put(caller, self)
     }
 }
 
 impl Frequent for TxnRequest {
     type Response = TxnResponse;
 
-    fn counters(kv: &KvService) -> &Call {
+    fn counters(kv: &KvApi) -> &Call {
         &kv.txn
     }
 
     fn serve(
         self,
-        handle: &Handle,
+        service: &KvService,
         caller: &Caller,
     ) -> impl Future<Output = Result<TxnResponse, Error>> {
-        handle.txn(caller, self)
+        service.txn(caller, self)
     }
 }
 
 /// A range that is sent to a client in chunks, at one revision. Together the chunks contain the
 /// same as the answer to a Range call.
 struct Chunks {
-    handle: Handle,
+    service: Arc<KvService>,
     caller: Caller,
     request: RangeRequest,
     cursor: RangeCursor,
@@ -183,9 +187,9 @@ impl Chunks {
         loop {
             // Other tasks run before the state is locked again.
             detcd_env::yield_now().await;
-            let bytes = self.handle.limits().max_request_bytes;
+            let bytes = self.service.settings.limits.max_request_bytes;
             let (caller, cursor) = (&self.caller, &mut self.cursor);
-            let chunk = self.handle.next_chunk(caller, &self.request, cursor, self.keys, bytes);
+            let chunk = self.service.next_chunk(caller, &self.request, cursor, self.keys, bytes);
             match chunk.await {
                 Ok(Some(chunk)) => {
                     self.keys = (self.keys * 2).min(CHUNK_KEYS_MAX);
@@ -227,7 +231,7 @@ fn to_response(response: RangeResponse) -> Result<RangeStreamResponse, Status> {
 }
 
 #[tonic::async_trait]
-impl Kv for KvService {
+impl Kv for KvApi {
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
 
     async fn range(
@@ -259,8 +263,7 @@ impl Kv for KvService {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let handle = &self.interceptor.handle;
-        let work = async move |caller, request| handle.delete_range(&caller, request).await;
+        let work = async move |caller, request| self.service.delete_range(&caller, request).await;
         self.interceptor.unary(&self.delete_range, request, work).await
     }
 
@@ -272,9 +275,8 @@ impl Kv for KvService {
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        let handle = &self.interceptor.handle;
         let work = |caller: Caller, request: CompactionRequest| async move {
-            handle.compact(&caller, request).await
+            self.service.compact(&caller, request).await
         };
         self.interceptor.unary(&self.compact, request, work).await
     }

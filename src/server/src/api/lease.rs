@@ -2,8 +2,11 @@
 
 use crate::api::audit::Origin;
 use crate::api::interceptor::{Interceptor, proof, split};
+use crate::handle::Handle;
+use crate::member::lifecycle::Lifecycle;
 use crate::metrics::Call;
-use crate::service::handle::{Caller, Handle};
+use crate::service::keep_alive::LeaseService;
+use crate::service::permissions::Caller;
 use detcd_proto::etcdserverpb::lease_server::Lease;
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -21,8 +24,9 @@ use tonic::{Request, Response, Status, Streaming};
 /// the requests.
 const ALIVES_UNDER_WAY: usize = 256;
 
-pub struct LeaseService {
-    interceptor: Interceptor,
+pub struct LeaseApi {
+    interceptor: Arc<Interceptor>,
+    service: Arc<LeaseService>,
     grant: Call,
     revoke: Call,
     keep_alive: Call,
@@ -30,28 +34,28 @@ pub struct LeaseService {
     leases: Call,
 }
 
-impl LeaseService {
-    pub fn new(interceptor: Interceptor) -> LeaseService {
+impl LeaseApi {
+    pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> LeaseApi {
         let call = |name| interceptor.call("etcdserverpb.Lease", name);
-        LeaseService {
+        LeaseApi {
             grant: call("LeaseGrant"),
             revoke: call("LeaseRevoke"),
             keep_alive: call("LeaseKeepAlive"),
             time_to_live: call("LeaseTimeToLive"),
             leases: call("LeaseLeases"),
+            service: handle.lease.clone(),
             interceptor,
         }
     }
 }
 
 #[tonic::async_trait]
-impl Lease for LeaseService {
+impl Lease for LeaseApi {
     async fn lease_grant(
         &self,
         request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
-        let handle = &self.interceptor.handle;
-        let work = async move |caller, request| handle.lease_grant(&caller, request).await;
+        let work = async move |caller, request| self.service.grant(&caller, request).await;
         self.interceptor.unary(&self.grant, request, work).await
     }
 
@@ -59,8 +63,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let handle = &self.interceptor.handle;
-        let work = async move |caller, request| handle.lease_revoke(&caller, request).await;
+        let work = async move |caller, request| self.service.revoke(&caller, request).await;
         self.interceptor.unary(&self.revoke, request, work).await
     }
 
@@ -75,14 +78,19 @@ impl Lease for LeaseService {
         let (head, requests) = split(request);
         let caller =
             self.interceptor.open_stream(&call, head, |caller, ()| async { Ok(caller) }).await?;
-        let stream = Arc::new(KeepAlives { interceptor, call, caller, proof, origin });
-        let handle = self.interceptor.handle.clone();
-        let stopping = handle.clone();
+        let stream = Arc::new(KeepAliveStream {
+            interceptor,
+            service: self.service.clone(),
+            call,
+            caller,
+            proof,
+            origin,
+        });
         let ended = Ended(self.keep_alive.clone());
         ended.0.begin();
-        let failures = &handle.metrics().server_stream_failures_total;
+        let failures = &self.interceptor.metrics.server_stream_failures_total;
         let failures = failures.with_label_values(&["receive", "lease-keepalive"]);
-        let responses = until_closing(requests, stopping)
+        let responses = until_closing(requests, self.interceptor.lifecycle.clone())
             .map(move |request| keep_alive(stream.clone(), request))
             .buffered(ALIVES_UNDER_WAY)
             .inspect(move |response| match response {
@@ -100,8 +108,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let handle = &self.interceptor.handle;
-        let work = async move |caller, request| handle.lease_time_to_live(&caller, request).await;
+        let work = async move |caller, request| self.service.time_to_live(&caller, request).await;
         self.interceptor.unary(&self.time_to_live, request, work).await
     }
 
@@ -109,8 +116,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let handle = &self.interceptor.handle;
-        let work = async move |caller, _| handle.lease_leases(&caller).await;
+        let work = async move |caller, _| self.service.list(&caller).await;
         self.interceptor.unary(&self.leases, request, work).await
     }
 }
@@ -118,9 +124,9 @@ impl Lease for LeaseService {
 /// The requests of a stream, and an error in place of the rest once the member goes out of service.
 fn until_closing(
     requests: Streaming<LeaseKeepAliveRequest>,
-    handle: Handle,
+    lifecycle: Arc<Lifecycle>,
 ) -> impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> {
-    let closing = Box::pin(async move { handle.shared().closing().await });
+    let closing = Box::pin(async move { lifecycle.closing().await });
     stream::unfold(Some((requests, closing)), |open| async {
         let (mut requests, mut closing) = open?;
         tokio::select! {
@@ -141,8 +147,9 @@ impl Drop for Ended {
 }
 
 /// What the keep-alives of one stream share.
-struct KeepAlives {
-    interceptor: Interceptor,
+struct KeepAliveStream {
+    service: Arc<LeaseService>,
+    interceptor: Arc<Interceptor>,
     call: Call,
     caller: Caller,
     proof: Proof,
@@ -152,14 +159,14 @@ struct KeepAlives {
 /// Answers one keep-alive. As in etcd, the header is taken before the renewal, so its revision is
 /// never later than the state that the answer describes.
 async fn keep_alive(
-    stream: Arc<KeepAlives>,
+    stream: Arc<KeepAliveStream>,
     request: Result<LeaseKeepAliveRequest, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
-    let (request, handle) = (request?, &stream.interceptor.handle);
-    let (id, header) = (request.id, Some(handle.header()));
+    let request = request?;
+    let (id, header) = (request.id, Some(stream.interceptor.status.header()));
     // The stream may be older than the newest permissions.
-    let caller = Caller { who: handle.identify(&stream.proof), ..stream.caller };
-    let renewed = handle.lease_renew(&caller, id).await.map_err(to_status);
+    let caller = Caller { who: stream.interceptor.auth.identify(&stream.proof), ..stream.caller };
+    let renewed = stream.service.renew(&caller, id).await.map_err(to_status);
     // Renewals are too frequent to be recorded, unless they fail.
     if let Err(refusal) = &renewed
         && let Some(mut record) =

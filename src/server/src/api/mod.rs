@@ -1,7 +1,7 @@
 //! The gRPC services of the client port, one file per service.
 //!
-//! Each call first passes `front`, which reads its metadata and counts it. The handle of the
-//! server then checks the request and does the work. `status` turns errors into etcd's codes and
+//! Each call first passes `front`, which reads its metadata and counts it. Its service then
+//! checks the request and does the work. `status` turns errors into etcd's codes and
 //! texts. The simulator serves these services with `serve_clients`, and the real server with
 //! `http/`.
 
@@ -18,17 +18,17 @@ pub mod maintenance;
 pub mod metadata;
 pub mod watch;
 
-use crate::api::auth::AuthService;
-use crate::api::cluster::ClusterService;
-use crate::api::election::ElectionService;
-use crate::api::health::HealthService;
+use crate::api::auth::AuthApi;
+use crate::api::cluster::ClusterApi;
+use crate::api::election::ElectionApi;
+use crate::api::health::HealthApi;
 use crate::api::interceptor::Interceptor;
-use crate::api::kv::KvService;
-use crate::api::lease::LeaseService;
-use crate::api::lock::LockService;
-use crate::api::maintenance::MaintenanceService;
-use crate::api::watch::WatchService;
-use crate::service::handle::Handle;
+use crate::api::kv::KvApi;
+use crate::api::lease::LeaseApi;
+use crate::api::lock::LockApi;
+use crate::api::maintenance::MaintenanceApi;
+use crate::api::watch::WatchApi;
+use crate::handle::Handle;
 use detcd_proto::etcdserverpb::auth_server::AuthServer;
 use detcd_proto::etcdserverpb::cluster_server::ClusterServer;
 use detcd_proto::etcdserverpb::kv_server::KvServer;
@@ -46,7 +46,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// The longest message that the client port accepts.
 pub fn max_message_bytes(handle: &Handle) -> usize {
-    handle.limits().max_request_bytes + MESSAGE_OVERHEAD_BYTES
+    handle.settings.limits.max_request_bytes + MESSAGE_OVERHEAD_BYTES
 }
 
 /// Serves only gRPC on the client port, until `shutdown` completes.
@@ -59,17 +59,17 @@ pub async fn serve_clients(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
     let bytes = max_message_bytes(&handle);
-    let interceptor = Interceptor::new(handle);
+    let interceptor = Interceptor::new(&handle, None);
     // The types of these services differ between the two builds, so none is named here.
-    let kv = KvServer::new(KvService::new(interceptor.clone()));
-    let cluster = ClusterServer::new(ClusterService::new(interceptor.clone()));
-    let maintenance = MaintenanceServer::new(MaintenanceService::new(interceptor.clone()));
-    let auth = AuthServer::new(AuthService::new(interceptor.clone()));
-    let watch = WatchServer::new(WatchService::new(interceptor.clone()));
-    let lease = LeaseServer::new(LeaseService::new(interceptor.clone()));
-    let lock = LockServer::new(LockService::new(interceptor.clone()));
-    let election = ElectionServer::new(ElectionService::new(interceptor.clone()));
-    let health = HealthServer::new(HealthService::new(interceptor));
+    let kv = KvServer::new(KvApi::new(interceptor.clone(), &handle));
+    let cluster = ClusterServer::new(ClusterApi::new(interceptor.clone(), &handle));
+    let maintenance = MaintenanceServer::new(MaintenanceApi::new(interceptor.clone(), &handle));
+    let auth = AuthServer::new(AuthApi::new(interceptor.clone(), &handle));
+    let watch = WatchServer::new(WatchApi::new(interceptor.clone(), &handle));
+    let lease = LeaseServer::new(LeaseApi::new(interceptor.clone(), &handle));
+    let lock = LockServer::new(LockApi::new(interceptor.clone(), &handle));
+    let election = ElectionServer::new(ElectionApi::new(interceptor.clone(), &handle));
+    let health = HealthServer::new(HealthApi::new(interceptor));
     tonic::transport::Server::builder()
         .add_service(kv.max_decoding_message_size(bytes))
         .add_service(cluster.max_decoding_message_size(bytes))

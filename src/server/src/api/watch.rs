@@ -2,9 +2,10 @@
 
 use crate::api::audit::Origin;
 use crate::api::interceptor::{Interceptor, proof, split};
+use crate::handle::Handle;
 use crate::metrics::Call;
-use crate::service::handle::Caller;
-use crate::service::watch_stream::WatchSession;
+use crate::service::permissions::Caller;
+use crate::service::watch_stream::{WatchService, WatchSession};
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::watch_server::Watch;
 use detcd_proto::etcdserverpb::{WatchRequest, WatchResponse};
@@ -14,23 +15,25 @@ use futures::Stream;
 use prometheus::IntCounter;
 use prost::Message;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-pub struct WatchService {
-    interceptor: Interceptor,
+pub struct WatchApi {
+    interceptor: Arc<Interceptor>,
+    service: Arc<WatchService>,
     watch: Call,
 }
 
-impl WatchService {
-    pub fn new(interceptor: Interceptor) -> WatchService {
+impl WatchApi {
+    pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> WatchApi {
         let watch = interceptor.call("etcdserverpb.Watch", "Watch");
-        WatchService { interceptor, watch }
+        WatchApi { service: handle.watch.clone(), interceptor, watch }
     }
 }
 
 #[tonic::async_trait]
-impl Watch for WatchService {
+impl Watch for WatchApi {
     type WatchStream = Responses;
 
     async fn watch(
@@ -41,12 +44,12 @@ impl Watch for WatchService {
             (self.interceptor.clone(), proof(&request), Origin::of(&request));
         let (head, requests) = split(request);
         let open = |caller: Caller, ()| async move {
-            self.interceptor.handle.watch(caller.require_leader).map_err(to_status)
+            self.service.open(caller.require_leader).map_err(to_status)
         };
         let session = self.interceptor.open_stream(&self.watch, head, open).await?;
         self.watch.begin();
         let requests = Some(requests);
-        let failures = &self.interceptor.handle.metrics().server_stream_failures_total;
+        let failures = &self.interceptor.metrics.server_stream_failures_total;
         let failures = failures.with_label_values(&["receive", "watch"]);
         let call = self.watch.clone();
         // Unless the stream ends otherwise.
@@ -67,7 +70,7 @@ impl Watch for WatchService {
 /// The responses of one stream. Requests are read only when a response is polled. So a single task
 /// does both, and the server stops reading requests from a client that does not read responses.
 pub struct Responses {
-    interceptor: Interceptor,
+    interceptor: Arc<Interceptor>,
     /// Each new watcher is judged by what the client is permitted then.
     proof: Proof,
     origin: Origin,
@@ -101,7 +104,7 @@ impl Responses {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let record = self.interceptor.record(&self.call, &create, || self.origin.clone());
-                let who = self.interceptor.handle.identify(&self.proof);
+                let who = self.interceptor.auth.identify(&self.proof);
                 let refusal = self.session.create(&who, &create).map(to_status);
                 if let Some(mut record) = record {
                     record.by(&who);

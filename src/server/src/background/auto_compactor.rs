@@ -4,12 +4,19 @@
 //! Every member records revisions, so that a new leader knows the past ones. Only the leader
 //! compacts.
 
-use crate::service::handle::{Caller, Handle};
+use crate::member::lifecycle::Lifecycle;
+use crate::member::replicated::State;
+use crate::member::status::RaftStatus;
+use crate::service::kv::KvService;
+use crate::service::permissions::Caller;
 use detcd_config::settings::AutoCompaction;
+use detcd_env::clock::Clock;
 use detcd_env::recorder;
+use detcd_env::recorder::Recorder;
 use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::CompactionRequest;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest interval between compactions, also if the period is longer.
@@ -70,60 +77,70 @@ impl Periodic {
     }
 }
 
-/// Compacts as the setting says, while this member leads; runs until the server stops.
-pub async fn run(handle: Handle, setting: AutoCompaction) {
-    match setting {
-        AutoCompaction::Off => {}
-        AutoCompaction::Periodic(period) => by_period(handle, period).await,
-        AutoCompaction::Revisions(kept) => by_revisions(handle, kept).await,
-    }
+/// The task that requests compactions.
+pub struct AutoCompactor {
+    pub clock: Arc<dyn Clock>,
+    pub recorder: Arc<dyn Recorder>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub kv: Arc<KvService>,
 }
 
-async fn by_period(handle: Handle, period: Duration) {
-    let shared = handle.shared().clone();
-    let now = || shared.env.clock.now().since_start();
-    let mut periodic = Periodic::new(period, now());
-    while shared.stop_reason().is_none() {
-        let revision = shared.state().store.revision();
-        periodic.note(revision);
-        shared.env.clock.sleep(periodic.pause).await;
-        if let Some(revision) = periodic.due(now())
-            && compact(&handle, revision).await
-        {
-            periodic.compacted(revision, now());
+impl AutoCompactor {
+    /// Compacts as the setting says, while this member leads; runs until the server stops.
+    pub async fn run(self, setting: AutoCompaction) {
+        match setting {
+            AutoCompaction::Off => {}
+            AutoCompaction::Periodic(period) => self.by_period(period).await,
+            AutoCompaction::Revisions(kept) => self.by_revisions(kept).await,
         }
     }
-}
 
-async fn by_revisions(handle: Handle, kept: i64) {
-    let shared = handle.shared().clone();
-    let mut last = 0;
-    while shared.stop_reason().is_none() {
-        shared.env.clock.sleep(REVISION_INTERVAL).await;
-        let revision = shared.state().store.revision().saturating_sub(kept);
-        if revision > 0 && revision != last && compact(&handle, revision).await {
-            last = revision;
+    async fn by_period(&self, period: Duration) {
+        let now = || self.clock.now().since_start();
+        let mut periodic = Periodic::new(period, now());
+        while self.lifecycle.stop_reason().is_none() {
+            let revision = self.state.revision();
+            periodic.note(revision);
+            self.clock.sleep(periodic.pause).await;
+            if let Some(revision) = periodic.due(now())
+                && self.compact(revision).await
+            {
+                periodic.compacted(revision, now());
+            }
         }
     }
-}
 
-/// Returns whether everything up to `revision` is compacted. A member that is not the leader does
-/// nothing. A failed compaction is tried again the next time.
-async fn compact(handle: &Handle, revision: i64) -> bool {
-    if !handle.view().is_leader {
-        return false;
-    }
-    handle.shared().env.recorder.record(&recorder::Event::AutoCompaction { revision });
-    let request = CompactionRequest { revision, physical: false };
-    match handle.compact(&Caller::server(), request).await {
-        Ok(_) => {
-            tracing::info!(revision, "compacted automatically");
-            true
+    async fn by_revisions(&self, kept: i64) {
+        let mut last = 0;
+        while self.lifecycle.stop_reason().is_none() {
+            self.clock.sleep(REVISION_INTERVAL).await;
+            let revision = self.state.revision().saturating_sub(kept);
+            if revision > 0 && revision != last && self.compact(revision).await {
+                last = revision;
+            }
         }
-        Err(Error::Compacted) => true,
-        Err(error) => {
-            tracing::warn!(%error, revision, "automatic compaction failed; trying again");
-            false
+    }
+
+    /// Returns whether everything up to `revision` is compacted. A member that is not the leader
+    /// does nothing. A failed compaction is tried again the next time.
+    async fn compact(&self, revision: i64) -> bool {
+        if !self.status.view().is_leader {
+            return false;
+        }
+        self.recorder.record(&recorder::Event::AutoCompaction { revision });
+        let request = CompactionRequest { revision, physical: false };
+        match self.kv.compact(&Caller::server(), request).await {
+            Ok(_) => {
+                tracing::info!(revision, "compacted automatically");
+                true
+            }
+            Err(Error::Compacted) => true,
+            Err(error) => {
+                tracing::warn!(%error, revision, "automatic compaction failed; trying again");
+                false
+            }
         }
     }
 }

@@ -2,119 +2,146 @@
 //! the alarms of removed members, and transfers leadership when the disk is full.
 
 use crate::member::event::Event;
-use crate::member::shared::Shared;
-use crate::service::handle::{Caller, Handle};
+use crate::member::lifecycle::Lifecycle;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
+use crate::member::space::Space;
+use crate::member::status::RaftStatus;
+use crate::metrics::Metrics;
+use crate::service::permissions::Caller;
+use crate::service::proposer::Proposer;
+use detcd_env::clock::Clock;
 use detcd_env::recorder;
+use detcd_env::recorder::Recorder;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use detcd_state::apply::request::Op;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 /// The longest time between two checks of the quota and the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks the quota and the disk in a loop; runs until the server stops.
-pub async fn run(handle: Handle) {
-    let shared = handle.shared();
-    let mut known_full = false;
-    loop {
-        shared.space.look_at_disk();
-        let full = shared.space.is_disk_full();
-        if full != known_full {
-            known_full = full;
-            shared.metrics.disk_full.set(i64::from(full));
-            shared.env.recorder.record(&recorder::Event::DiskFull { full });
-            if full {
-                hand_over(shared).await;
+/// The task that acts on the quota and the disk.
+pub struct SpaceDriver {
+    pub clock: Arc<dyn Clock>,
+    pub recorder: Arc<dyn Recorder>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub inbox: mpsc::Sender<Event>,
+    pub space: Arc<Space>,
+    pub proposer: Arc<Proposer>,
+}
+
+impl SpaceDriver {
+    /// Checks the quota and the disk in a loop; runs until the server stops.
+    pub async fn run(self) {
+        let mut known_full = false;
+        loop {
+            self.space.look_at_disk();
+            let full = self.space.is_disk_full();
+            if full != known_full {
+                known_full = full;
+                self.metrics.disk_full.set(i64::from(full));
+                self.recorder.record(&recorder::Event::DiskFull { full });
+                if full {
+                    self.hand_over().await;
+                }
+            }
+            self.keep_alarm().await;
+            self.clear_alarms_of_removed().await;
+            tokio::select! {
+                biased;
+                () = self.space.changed() => {}
+                () = self.clock.sleep(CHECK_INTERVAL.min(self.settings.election_timeout)) => {}
+            }
+            if self.lifecycle.stop_reason().is_some() {
+                return;
             }
         }
-        keep_alarm(&handle).await;
-        clear_alarms_of_removed(&handle).await;
-        tokio::select! {
-            biased;
-            () = shared.space.changed() => {}
-            () = shared.env.clock.sleep(CHECK_INTERVAL.min(shared.election_timeout)) => {}
+    }
+
+    /// Transfers leadership to a member whose disk may have space. This is tried once each time
+    /// that the disk becomes full.
+    async fn hand_over(&self) {
+        if self.status.view().is_leader {
+            let (done, _unheard) = oneshot::channel();
+            // Without the consensus task the server is stopping.
+            let _stopping = self.inbox.send(Event::TransferLeader { target: 0, done }).await;
         }
-        if shared.stop_reason().is_some() {
+    }
+
+    /// Raises this member's alarm if it is due, and disarms it once there is room again.
+    async fn keep_alarm(&self) {
+        let action = {
+            let state = self.state.read();
+            let raised = state.alarms.is_raised_by(self.settings.member_id, AlarmType::Nospace);
+            self.space.alarm_action(state.store.live_bytes(), raised)
+        };
+        let Some(action) = action else { return };
+        let is_permitted =
+            action != AlarmAction::Activate || self.lifecycle.member_state().rules().raises_alarms;
+        if !self.status.has_leader() || !is_permitted {
             return;
         }
-    }
-}
-
-/// Transfers leadership to a member whose disk may have space. This is tried once each time that
-/// the disk becomes full.
-async fn hand_over(shared: &Shared) {
-    if shared.view().is_leader {
-        let (done, _unheard) = oneshot::channel();
-        // Without the consensus task the server is stopping.
-        let _stopping = shared.inbox.send(Event::TransferLeader { target: 0, done }).await;
-    }
-}
-
-/// Raises this member's alarm if it is due, and disarms it once there is room again.
-async fn keep_alarm(handle: &Handle) {
-    let shared = handle.shared();
-    let action = {
-        let state = shared.state();
-        let raised = state.alarms.is_raised_by(shared.member_id, AlarmType::Nospace);
-        shared.space.alarm_action(state.store.live_bytes(), raised)
-    };
-    let Some(action) = action else { return };
-    let is_permitted =
-        action != AlarmAction::Activate || shared.member_state().rules().raises_alarms;
-    if !handle.has_leader() || !is_permitted {
-        return;
-    }
-    let request = AlarmRequest {
-        action: action.into(),
-        member_id: shared.member_id,
-        alarm: AlarmType::Nospace.into(),
-    };
-    match handle.propose(&Caller::server(), Op::Alarm(request)).await {
-        Ok(_) => {
-            shared.space.alarm_changed();
-            let raised = action == AlarmAction::Activate;
-            match raised {
-                true => tracing::warn!("the quota is exceeded: raised the alarm NOSPACE"),
-                false => tracing::warn!("there is room below the quota: cleared the alarm NOSPACE"),
-            }
-            shared.env.recorder.record(&recorder::Event::OwnAlarm { raised });
-        }
-        // The next check tries again.
-        Err(error) => {
-            tracing::warn!(%error, ?action, "cannot change the alarm NOSPACE now; trying again")
-        }
-    }
-}
-
-/// Disarms the NOSPACE alarms of removed members, because they block writes on all members and no
-/// other member would disarm them. The leader proposes this. Applying a removal must not disarm
-/// them: members of an earlier release apply the same entry and would keep the alarms.
-async fn clear_alarms_of_removed(handle: &Handle) {
-    if !handle.view().is_leader {
-        return;
-    }
-    let gone: Vec<u64> = {
-        let state = handle.shared().state();
-        let raised = state.alarms.list(AlarmType::Nospace).into_iter().map(|alarm| alarm.member_id);
-        raised.filter(|member| state.members.is_removed(*member)).collect()
-    };
-    for member_id in gone {
         let request = AlarmRequest {
-            action: AlarmAction::Deactivate.into(),
-            member_id,
+            action: action.into(),
+            member_id: self.settings.member_id,
             alarm: AlarmType::Nospace.into(),
         };
-        let name = || handle.shared().named(member_id);
-        match handle.propose(&Caller::server(), Op::Alarm(request)).await {
+        match self.proposer.propose(&Caller::server(), Op::Alarm(request)).await {
             Ok(_) => {
-                tracing::warn!(member = name(), "cleared the alarm NOSPACE of a removed member")
+                self.space.alarm_changed();
+                let raised = action == AlarmAction::Activate;
+                match raised {
+                    true => tracing::warn!("the quota is exceeded: raised the alarm NOSPACE"),
+                    false => {
+                        tracing::warn!("there is room below the quota: cleared the alarm NOSPACE")
+                    }
+                }
+                self.recorder.record(&recorder::Event::OwnAlarm { raised });
             }
             // The next check tries again.
             Err(error) => {
-                let text = "cannot clear the alarm NOSPACE of a removed member now; trying again";
-                tracing::warn!(%error, member = name(), "{text}");
+                tracing::warn!(%error, ?action, "cannot change the alarm NOSPACE now; trying again")
+            }
+        }
+    }
+
+    /// Disarms the NOSPACE alarms of removed members, because they block writes on all members and
+    /// no other member would disarm them. The leader proposes this. Applying a removal must not
+    /// disarm them: members of an earlier release apply the same entry and would keep the alarms.
+    async fn clear_alarms_of_removed(&self) {
+        if !self.status.view().is_leader {
+            return;
+        }
+        let gone: Vec<u64> = {
+            let state = self.state.read();
+            let raised =
+                state.alarms.list(AlarmType::Nospace).into_iter().map(|alarm| alarm.member_id);
+            raised.filter(|member| state.members.is_removed(*member)).collect()
+        };
+        for member_id in gone {
+            let request = AlarmRequest {
+                action: AlarmAction::Deactivate.into(),
+                member_id,
+                alarm: AlarmType::Nospace.into(),
+            };
+            let name = || self.state.named(member_id);
+            match self.proposer.propose(&Caller::server(), Op::Alarm(request)).await {
+                Ok(_) => {
+                    tracing::warn!(member = name(), "cleared the alarm NOSPACE of a removed member")
+                }
+                // The next check tries again.
+                Err(error) => {
+                    let text =
+                        "cannot clear the alarm NOSPACE of a removed member now; trying again";
+                    tracing::warn!(%error, member = name(), "{text}");
+                }
             }
         }
     }

@@ -15,18 +15,22 @@
 //! One that is still joining knows no voters, and compares nothing.
 
 use crate::member::event::Event;
-use crate::member::shared::Shared;
-use crate::service::handle::Handle;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::quarantine::Quarantine;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
+use crate::member::status::RaftStatus;
+use crate::service::consensus::Consensus;
+use crate::service::proposer::Proposer;
 use crate::transport::streams::{NO_STATE, Peers};
+use detcd_env::clock::Clock;
 use detcd_env::recorder::Integrity;
-use detcd_env::yield_now;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{InfoRequest, StateHashRequest};
 use detcd_raft::message::{Index, NodeId};
 use detcd_state::apply::request::Op;
-use detcd_state::mvcc::revision::Revision;
 use detcd_state::mvcc::store::STATE_HASH_VERSION;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,8 +47,6 @@ const ROUNDS_MAX: u32 = 3;
 const ANYBODY: NodeId = 0;
 /// How many attempts to get a state pass between two checks whether any member has a usable one.
 const LOST_TURNS: usize = 20;
-/// Records checked in one step, while the state is locked.
-const STEP_RECORDS: usize = 512;
 
 /// A request to rebuild this member from the state of the member `from`.
 #[derive(Clone, Copy, Debug)]
@@ -100,36 +102,13 @@ struct Comparison {
     own: u64,
     responses: BTreeMap<NodeId, u64>,
     rounds: u32,
-    /// The value of `Shared::swaps` for the state that the question is about.
+    /// The value of `State::swaps` for the state that the question is about.
     swaps: u64,
 }
 
-/// Compares states until the server stops.
-pub async fn run(handle: Handle, rebuilds: mpsc::Sender<Rebuild>) {
-    let (shared, peers) = (handle.shared().clone(), handle.peers().clone());
-    let mut checker = StateChecker {
-        handle,
-        shared,
-        peers,
-        rebuilds,
-        clients: BTreeMap::new(),
-        comparison: None,
-        asked_at: 0,
-        sound_at: 0,
-        turns: 0,
-    };
-    while checker.shared.stop_reason().is_none() {
-        checker.round().await;
-        let pause = if checker.shared.is_trusted() { INTERVAL } else { INTERVAL / 4 };
-        checker.shared.env.clock.sleep(pause).await;
-    }
-}
-
-struct StateChecker {
-    handle: Handle,
-    shared: Arc<Shared>,
-    peers: Arc<Peers>,
-    rebuilds: mpsc::Sender<Rebuild>,
+/// How the comparisons stand.
+#[derive(Default)]
+pub struct Progress {
     clients: BTreeMap<NodeId, PeerClient<Channel>>,
     comparison: Option<Comparison>,
     /// The index of the last question, answered or not. The next one is chosen from there: members
@@ -141,55 +120,80 @@ struct StateChecker {
     turns: usize,
 }
 
+/// The task that compares states.
+pub struct StateChecker {
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub quarantine: Arc<Quarantine>,
+    pub inbox: mpsc::Sender<Event>,
+    pub peers: Arc<Peers>,
+    pub consensus: Arc<Consensus>,
+    pub proposer: Arc<Proposer>,
+    pub rebuilds: mpsc::Sender<Rebuild>,
+    pub progress: Progress,
+}
+
 impl StateChecker {
+    /// Compares states until the server stops.
+    pub async fn run(mut self) {
+        while self.lifecycle.stop_reason().is_none() {
+            self.round().await;
+            let pause = if self.lifecycle.is_trusted() { INTERVAL } else { INTERVAL / 4 };
+            self.clock.sleep(pause).await;
+        }
+    }
+
     /// Asks the question of the last round, so that all members have reached its index.
     async fn round(&mut self) {
-        if self.shared.state().is_lost() {
+        if self.state.read().is_lost() {
             return self.replace_lost().await;
         }
-        let voters = self.shared.known().map(|known| known.voters());
+        let voters = self.state.known().map(|known| known.voters());
         let Some(voters) = voters else { return };
-        if let Some(mut comparison) = self.comparison.take()
-            && comparison.swaps == self.shared.swaps.get()
+        if let Some(mut comparison) = self.progress.comparison.take()
+            && comparison.swaps == self.state.swaps()
         {
-            self.asked_at = comparison.index;
+            self.progress.asked_at = comparison.index;
             self.ask(&voters, &mut comparison).await;
-            let is_corrupt = self.shared.state().store.is_corrupt();
+            let is_corrupt = self.state.read().store.is_corrupt();
             let own = (!is_corrupt).then_some(comparison.own);
-            let me = self.shared.member_id;
+            let me = self.settings.member_id;
             // The state may have been replaced meanwhile; then the answers are about the old one.
-            if comparison.swaps == self.shared.swaps.get() {
+            if comparison.swaps == self.state.swaps() {
                 let verdict = verdict_of(&voters, me, own, &comparison.responses);
                 comparison.rounds += 1;
                 // A member that is not trusted tries every new index: others may forget this one.
-                let may_wait = comparison.rounds < ROUNDS_MAX && self.shared.is_trusted();
+                let may_wait = comparison.rounds < ROUNDS_MAX && self.lifecycle.is_trusted();
                 if verdict == Verdict::Open && may_wait {
-                    self.comparison = Some(comparison);
+                    self.progress.comparison = Some(comparison);
                 } else {
                     self.settle(verdict, comparison.index, &voters).await;
                 }
             }
         }
-        if self.comparison.is_none() {
-            self.comparison = self.choose();
+        if self.progress.comparison.is_none() {
+            self.progress.comparison = self.choose();
         }
     }
 
     /// Requests a state for a member that has none. Any other member's state will do, and it is
     /// compared once it is installed. The leader is known to be reachable, so it is asked first.
     async fn replace_lost(&mut self) {
-        let (me, leader) = (self.shared.member_id, self.shared.view().leader);
+        let (me, leader) = (self.settings.member_id, self.status.view().leader);
         let mut others: Vec<NodeId> =
-            self.shared.state().members.iter().map(|member| member.id).collect();
+            self.state.read().members.iter().map(|member| member.id).collect();
         others.retain(|id| *id != me);
-        let from = match self.turns.is_multiple_of(2) && others.contains(&leader) {
+        let from = match self.progress.turns.is_multiple_of(2) && others.contains(&leader) {
             true => leader,
-            false => others[self.turns / 2 % others.len()],
+            false => others[self.progress.turns / 2 % others.len()],
         };
-        self.turns += 1;
+        self.progress.turns += 1;
         self.heal(from).await;
-        if self.turns.is_multiple_of(LOST_TURNS) && self.is_beyond_help(&others).await {
-            let index = self.shared.state().applied().index;
+        if self.progress.turns.is_multiple_of(LOST_TURNS) && self.is_beyond_help(&others).await {
+            let index = self.state.read().applied().index;
             tracing::error!(
                 index,
                 "no state reaches the entry with which this log begins: start the missing members, \
@@ -201,14 +205,14 @@ impl StateChecker {
     /// Whether all other members say that they have no state, or one that is too old for this
     /// member's log to continue. Their states may still advance.
     async fn is_beyond_help(&self, others: &[NodeId]) -> bool {
-        let index = self.shared.state().applied().index;
+        let index = self.state.read().applied().index;
         let responses = others.iter().map(|other| async {
             let mut client = self.peers.client(*other)?;
             let request = InfoRequest { header: Some(self.peers.header(*other)) };
             tokio::select! {
                 biased;
                 response = client.info(request) => Some(response),
-                () = self.shared.env.clock.sleep(self.shared.election_timeout) => None,
+                () = self.clock.sleep(self.settings.election_timeout) => None,
             }
         });
         futures::future::join_all(responses).await.into_iter().all(|response| match response {
@@ -220,31 +224,33 @@ impl StateChecker {
 
     /// The next question; `None` if nothing has changed since the last successful comparison.
     fn choose(&self) -> Option<Comparison> {
-        let swaps = self.shared.swaps.get();
-        let hashes = self.shared.hashes();
-        let index = hashes.agreed_index(self.asked_at)?;
+        let swaps = self.state.swaps();
+        let hashes = self.state.hashes();
+        let index = hashes.agreed_index(self.progress.asked_at)?;
         let own = hashes.at(index)?;
-        let is_known = index == self.sound_at && self.shared.is_trusted();
+        let is_known = index == self.progress.sound_at && self.lifecycle.is_trusted();
         (!is_known).then(|| Comparison { index, own, responses: BTreeMap::new(), rounds: 0, swaps })
     }
 
     /// Asks all voters that have not answered yet, in parallel.
     async fn ask(&mut self, voters: &[NodeId], comparison: &mut Comparison) {
         let known: BTreeSet<NodeId> = voters.iter().copied().collect();
-        self.clients.retain(|id, _| known.contains(id));
+        self.progress.clients.retain(|id, _| known.contains(id));
         let mut asked = Vec::new();
         for id in known {
-            if id == self.shared.member_id || comparison.responses.contains_key(&id) {
+            if id == self.settings.member_id || comparison.responses.contains_key(&id) {
                 continue;
             }
-            let client = self.clients.remove(&id).or_else(|| self.peers.client(id));
+            let client = self.progress.clients.remove(&id).or_else(|| self.peers.client(id));
             let Some(client) = client else { continue };
-            asked.push(ask(self.shared.clone(), &self.peers, id, client, comparison.index));
+            asked.push((id, client));
         }
+        let asked =
+            asked.into_iter().map(|(id, client)| self.ask_one(id, client, comparison.index));
         for (id, answered) in futures::future::join_all(asked).await {
             // A member that does not answer may have a new address, so its connection is dropped.
             let Some((client, hash)) = answered else { continue };
-            self.clients.insert(id, client);
+            self.progress.clients.insert(id, client);
             if let Some(hash) = hash {
                 comparison.responses.insert(id, hash);
             }
@@ -254,27 +260,27 @@ impl StateChecker {
     async fn settle(&mut self, verdict: Verdict, index: Index, voters: &[NodeId]) {
         match verdict {
             Verdict::Sound => {
-                self.sound_at = index;
-                self.shared.set_integrity(Integrity::Trusted);
+                self.progress.sound_at = index;
+                self.quarantine.set_integrity(Integrity::Trusted);
             }
             Verdict::Corrupt(healthy) => {
                 tracing::error!(index, "the state of this member differs from that of a majority");
-                self.sound_at = 0;
-                self.shared.set_integrity(Integrity::Quarantined);
-                let from = healthy[self.turns % healthy.len()];
-                self.turns += 1;
+                self.progress.sound_at = 0;
+                self.quarantine.set_integrity(Integrity::Quarantined);
+                let from = healthy[self.progress.turns % healthy.len()];
+                self.progress.turns += 1;
                 self.heal(from).await;
             }
             Verdict::NoMajority => {
                 tracing::error!(index, "the states of the members differ, and no majority agrees");
-                if may_accuse(&self.handle, voters).await {
-                    raise_alarm(&self.handle).await;
+                if self.may_accuse(voters).await {
+                    self.raise_alarm().await;
                 }
             }
-            Verdict::Open if self.shared.integrity() == Integrity::Quarantined => {
+            Verdict::Open if self.lifecycle.is_quarantined() => {
                 // The members that have not answered may lag and need a checkpoint from their
                 // leader, but a damaged leader sends none.
-                if self.shared.view().is_leader {
+                if self.status.view().is_leader {
                     self.hand_over(ANYBODY).await;
                 }
             }
@@ -285,7 +291,7 @@ impl StateChecker {
     /// Starts the repair of this member. A leader transfers leadership first. Any other member is
     /// rebuilt from the member `from`, which has the right state.
     async fn heal(&self, from: NodeId) {
-        if self.shared.view().is_leader {
+        if self.status.view().is_leader {
             self.hand_over(from).await;
         } else {
             // One request may wait. If there is one already, the next verdict repeats this one.
@@ -296,108 +302,57 @@ impl StateChecker {
     async fn hand_over(&self, target: NodeId) {
         let (done, _unheard) = oneshot::channel();
         // If the consensus task has ended, the server is stopping.
-        let _stopping = self.shared.inbox.send(Event::TransferLeader { target, done }).await;
+        let _stopping = self.inbox.send(Event::TransferLeader { target, done }).await;
     }
-}
 
-/// Asks a member for its state hash at an index. Returns no hash if the member does not know it,
-/// and no client if the member does not answer.
-async fn ask(
-    shared: Arc<Shared>,
-    peers: &Peers,
-    id: NodeId,
-    mut client: PeerClient<Channel>,
-    index: Index,
-) -> (NodeId, Option<(PeerClient<Channel>, Option<u64>)>) {
-    let request = StateHashRequest { header: Some(peers.header(id)), index };
-    let answered = tokio::select! {
-        biased;
-        response = client.state_hash(request) => response.ok().map(|response| response.into_inner()),
-        () = shared.env.clock.sleep(shared.election_timeout) => None,
-    };
-    let Some(response) = answered else { return (id, None) };
-    // Hashes of another version can't be compared.
-    let is_comparable = response.index == index && response.version == STATE_HASH_VERSION;
-    (id, Some((client, is_comparable.then_some(response.hash))))
-}
+    /// Asks a member for its state hash at an index. Returns no hash if the member does not know
+    /// it, and no client if the member does not answer.
+    async fn ask_one(
+        &self,
+        id: NodeId,
+        mut client: PeerClient<Channel>,
+        index: Index,
+    ) -> (NodeId, Option<(PeerClient<Channel>, Option<u64>)>) {
+        let request = StateHashRequest { header: Some(self.peers.header(id)), index };
+        let answered = tokio::select! {
+            biased;
+            hash = client.state_hash(request) => hash.ok().map(|hash| hash.into_inner()),
+            () = self.clock.sleep(self.settings.election_timeout) => None,
+        };
+        let Some(response) = answered else { return (id, None) };
+        // Hashes of another version can't be compared.
+        let is_comparable = response.index == index && response.version == STATE_HASH_VERSION;
+        (id, Some((client, is_comparable.then_some(response.hash))))
+    }
 
-/// Whether this member may raise an alarm because `voters` disagree. They must be the present
-/// voters: a member that lags may know only some of them.
-async fn may_accuse(handle: &Handle, voters: &[NodeId]) -> bool {
-    let shared = handle.shared();
-    let is_current = tokio::select! {
-        biased;
-        read = handle.linearizable_barrier() => read.is_ok(),
-        () = shared.env.clock.sleep(shared.election_timeout) => false,
-    };
-    is_current
-        && shared.member_state().rules().raises_alarms
-        && shared.known().is_some_and(|known| known.voters() == voters)
-}
+    /// Whether this member may raise an alarm because `voters` disagree. They must be the present
+    /// voters: a member that lags may know only some of them.
+    async fn may_accuse(&self, voters: &[NodeId]) -> bool {
+        let is_current = tokio::select! {
+            biased;
+            read = self.consensus.linearizable_barrier() => read.is_ok(),
+            () = self.clock.sleep(self.settings.election_timeout) => false,
+        };
+        is_current
+            && self.lifecycle.member_state().rules().raises_alarms
+            && self.state.known().is_some_and(|known| known.voters() == voters)
+    }
 
-/// Raises the alarm CORRUPT for the whole cluster, with member id 0, as in etcd.
-async fn raise_alarm(handle: &Handle) {
-    if handle.shared().state().alarms.is_raised(AlarmType::Corrupt) || !handle.has_leader() {
-        return;
-    }
-    let request = AlarmRequest {
-        action: AlarmAction::Activate.into(),
-        member_id: 0,
-        alarm: AlarmType::Corrupt.into(),
-    };
-    if let Err(error) = handle.propose_own(Op::Alarm(request)).await {
-        // The next comparison tries again.
-        tracing::warn!(%error, "cannot raise the CORRUPT alarm now; trying again");
-    }
-}
-
-/// Checks every value in memory against its digest, once per interval; runs until the server stops.
-/// Values on disk are checked whenever they are read.
-pub async fn recheck(shared: Arc<Shared>, interval: Duration) {
-    if interval.is_zero() {
-        return;
-    }
-    while shared.stop_reason().is_none() {
-        shared.env.clock.sleep(interval).await;
-        recheck_once(&shared).await;
-    }
-}
-
-/// Checks all records once. Damage that is found also changes the state hash.
-pub async fn recheck_once(shared: &Shared) {
-    let swaps = shared.swaps.get();
-    let mut next = Some(Revision::default());
-    let mut corruption = 0_u64;
-    while let Some(from) = next {
-        {
-            let state = shared.state();
-            if shared.swaps.get() != swaps {
-                return;
-            }
-            let step = state.store.recheck(from, STEP_RECORDS);
-            corruption = corruption.wrapping_add(step.corruption);
-            next = step.next;
-        }
-        yield_now().await;
-    }
-    {
-        let mut state = shared.state_mut();
-        if shared.swaps.get() != swaps {
+    /// Raises the alarm CORRUPT for the whole cluster, with member id 0, as in etcd.
+    async fn raise_alarm(&self) {
+        if self.state.read().alarms.is_raised(AlarmType::Corrupt) || !self.status.has_leader() {
             return;
         }
-        state.store.set_corruption(corruption);
-        if corruption == 0 {
-            return;
-        }
-        // The hashes noted so far are not those of the damaged data in memory.
-        let mut hashes = shared.hashes();
-        hashes.clear();
-        if !state.is_within_entry() {
-            hashes.note(state.applied().index, state.state_hash());
+        let request = AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id: 0,
+            alarm: AlarmType::Corrupt.into(),
+        };
+        if let Err(error) = self.proposer.propose_own(Op::Alarm(request)).await {
+            // The next comparison tries again.
+            tracing::warn!(%error, "cannot raise the CORRUPT alarm now; trying again");
         }
     }
-    tracing::error!("a value in the memory of this member has changed by itself");
-    shared.set_integrity(Integrity::Quarantined);
 }
 
 #[cfg(test)]

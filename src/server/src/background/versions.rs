@@ -1,5 +1,4 @@
-//! The cluster version, which is the lowest version of all members, and the downgrade by an
-//! operator.
+//! The cluster version, which is the lowest version of all members.
 //!
 //! The members ask each other for their versions (`prober`). The leader proposes the cluster
 //! version that follows (etcd, `etcdserver/version/monitor.go`).
@@ -8,48 +7,23 @@
 //! read. A new cluster begins with the level of its members (`publish`). After an upgrade the level
 //! rises by itself, but late: until then, members can go back to their earlier version.
 
-use crate::service::handle::{Caller, Handle};
-use crate::service::maintenance::storage_version;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
+use crate::member::status::RaftStatus;
+use crate::service::maintenance::Version;
+use crate::service::permissions::Caller;
+use crate::service::proposer::Proposer;
+use crate::transport::streams::Peers;
+use detcd_env::clock::Clock;
 use detcd_proto::ETCD_VERSION;
-use detcd_proto::error::{Error, Result};
-use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
-use detcd_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
-use detcd_proto::raftpb::{ClusterVersion, Downgrade};
+use detcd_proto::raftpb::ClusterVersion;
 use detcd_state::apply::request::Op;
-use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the leader checks whether the cluster version must change.
 const INTERVAL: Duration = Duration::from_secs(4);
-
-/// A version without its patch number, which may differ between members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Version {
-    major: u64,
-    minor: u64,
-}
-
-impl Version {
-    /// Parses `3.6` or `3.6.5`.
-    fn parse(text: &str) -> Option<Version> {
-        let numbers: Option<Vec<u64>> = text.split('.').map(|part| part.parse().ok()).collect();
-        match numbers?[..] {
-            [major, minor] | [major, minor, _] => Some(Version { major, minor }),
-            _ => None,
-        }
-    }
-
-    /// The only version to which a cluster with this version can be downgraded.
-    fn one_lower(self) -> Option<Version> {
-        self.minor.checked_sub(1).map(|minor| Version { minor, ..self })
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.major, self.minor)
-    }
-}
 
 /// The cluster version that should be set: the target of a downgrade, or else the lowest version of
 /// the members once all are known.
@@ -61,119 +35,87 @@ fn wanted(current: Version, target: Option<Version>, versions: &[Option<Version>
     known.and_then(|known| known.into_iter().min()).unwrap_or(current).max(current)
 }
 
-/// Updates the cluster version and the level while this member leads; runs until the server stops.
-/// The level rises when all members have been upgraded for `rollback_time`.
-pub async fn run(handle: Handle, rollback_time: Duration) {
-    let shared = handle.shared().clone();
-    // Since when this member has led with all members upgraded and the cluster at the old level.
-    let mut upgraded_since = None;
-    while shared.stop_reason().is_none() {
-        shared.env.clock.sleep(INTERVAL).await;
-        if !handle.view().is_leader {
-            upgraded_since = None;
-            continue;
-        }
-        let now = shared.env.clock.now();
-        upgraded_since = upgraded_since.or(Some(now)).filter(|_| is_upgraded(&handle));
-        if upgraded_since.is_some_and(|since| now - since >= rollback_time) {
-            // The next check tries again.
-            let _again = handle.await_feature_version(shared.feature_version).await;
-        }
-        let (current, wanted) = {
-            let state = shared.state();
-            let version = |id| match id == shared.member_id {
-                true => Version::parse(ETCD_VERSION),
-                false => {
-                    handle.peers().version(id).and_then(|(version, _)| Version::parse(&version))
-                }
-            };
-            let versions: Vec<_> = state.members.iter().map(|member| version(member.id)).collect();
-            let target = state.members.downgrade_target().and_then(Version::parse);
-            // There is no cluster version yet; `publish` sets the first one.
-            let Some(current) = Version::parse(state.members.cluster_version()) else { continue };
-            (current, wanted(current, target, &versions))
-        };
-        if wanted != current {
-            tracing::info!(%current, %wanted, "changing the cluster version");
-            let op = Op::ClusterVersion(ClusterVersion {
-                version: format!("{wanted}.0"),
-                feature_version: 0,
-            });
-            // The next check tries again.
-            let _again = handle.propose(&Caller::server(), op).await;
-        }
-    }
+/// The task that raises the cluster version and the level.
+pub struct VersionMonitor {
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub peers: Arc<Peers>,
+    pub proposer: Arc<Proposer>,
 }
 
-/// Whether every member knows this member's level, and the cluster does not use it yet.
-fn is_upgraded(handle: &Handle) -> bool {
-    let (shared, state) = (handle.shared(), handle.shared().state());
-    let knows = |id| {
-        handle
-            .peers()
-            .version(id)
-            .is_some_and(|(_, feature_version)| feature_version >= shared.feature_version)
-    };
-    state.members.feature_version() < shared.feature_version
-        && state.members.iter().all(|member| member.id == shared.member_id || knows(member.id))
-}
-
-impl Handle {
-    /// The storage version in etcd's sense.
-    pub fn storage_version(&self) -> String {
-        storage_version(&self.shared().state().members).to_string()
-    }
-
-    /// Validates, starts or cancels a downgrade of the cluster.
-    pub async fn downgrade(
-        &self,
-        caller: &Caller,
-        request: &DowngradeRequest,
-    ) -> Result<DowngradeResponse> {
-        self.check_admin(caller).await?;
-        let action = DowngradeAction::try_from(request.action)
-            .map_err(|_| Error::UnknownEnum("downgrade action"))?;
-        let target = match action {
-            DowngradeAction::Cancel => None,
-            DowngradeAction::Validate | DowngradeAction::Enable => {
-                let target = Version::parse(&request.version);
-                Some(target.ok_or(Error::WrongDowngradeFormat)?)
+impl VersionMonitor {
+    /// Updates the cluster version and the level while this member leads; runs until the server
+    /// stops. The level rises when all members have been upgraded for `rollback_time`.
+    pub async fn run(self, rollback_time: Duration) {
+        // Since when this member has led with all members upgraded and the cluster at the old
+        // level.
+        let mut upgraded_since = None;
+        while self.lifecycle.stop_reason().is_none() {
+            self.clock.sleep(INTERVAL).await;
+            if !self.status.view().is_leader {
+                upgraded_since = None;
+                continue;
             }
-        };
-        self.linearizable_barrier().await?;
-        let (current, is_under_way) = {
-            let state = self.shared().state();
-            let current = Version::parse(state.members.cluster_version());
-            let is_under_way = state.members.downgrade_target().is_some();
-            (current.ok_or(Error::NoClusterVersion)?, is_under_way)
-        };
-        check(current, target, is_under_way)?;
-        if action != DowngradeAction::Validate {
-            let downgrade = Downgrade {
-                enabled: target.is_some(),
-                target_version: target.map(|target| format!("{target}.0")).unwrap_or_default(),
+            let now = self.clock.now();
+            upgraded_since = upgraded_since.or(Some(now)).filter(|_| self.is_upgraded());
+            if upgraded_since.is_some_and(|since| now - since >= rollback_time) {
+                // The next check tries again.
+                let _again =
+                    self.proposer.await_feature_version(self.settings.feature_version).await;
+            }
+            let (current, wanted) = {
+                let state = self.state.read();
+                let version = |id| match id == self.settings.member_id {
+                    true => Version::parse(ETCD_VERSION),
+                    false => {
+                        self.peers.version(id).and_then(|(version, _)| Version::parse(&version))
+                    }
+                };
+                let versions: Vec<_> =
+                    state.members.iter().map(|member| version(member.id)).collect();
+                let target = state.members.downgrade_target().and_then(Version::parse);
+                // There is no cluster version yet; `publish` sets the first one.
+                let Some(current) = Version::parse(state.members.cluster_version()) else {
+                    continue;
+                };
+                (current, wanted(current, target, &versions))
             };
-            self.propose(caller, Op::Downgrade(downgrade)).await?;
+            if wanted != current {
+                tracing::info!(%current, %wanted, "changing the cluster version");
+                let op = Op::ClusterVersion(ClusterVersion {
+                    version: format!("{wanted}.0"),
+                    feature_version: 0,
+                });
+                // The next check tries again.
+                let _again = self.proposer.propose(&Caller::server(), op).await;
+            }
         }
-        let header = Some(self.header());
-        Ok(DowngradeResponse { header, version: current.to_string() })
     }
-}
 
-/// Whether a downgrade to `target` can start, or can be cancelled if `target` is `None`.
-fn check(current: Version, target: Option<Version>, is_under_way: bool) -> Result<()> {
-    match target {
-        None if !is_under_way => Err(Error::NoInflightDowngrade),
-        None => Ok(()),
-        Some(target) if current.one_lower() != Some(target) => Err(Error::InvalidDowngradeTarget),
-        Some(_) if is_under_way => Err(Error::DowngradeInProcess),
-        Some(_) => Ok(()),
+    /// Whether every member knows this member's level, and the cluster does not use it yet.
+    fn is_upgraded(&self) -> bool {
+        let state = self.state.read();
+        let knows = |id| {
+            self.peers.version(id).is_some_and(|(_, feature_version)| {
+                feature_version >= self.settings.feature_version
+            })
+        };
+        state.members.feature_version() < self.settings.feature_version
+            && state
+                .members
+                .iter()
+                .all(|member| member.id == self.settings.member_id || knows(member.id))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::maintenance::check_downgrade;
+    use detcd_proto::error::Error;
 
     fn version(text: &str) -> Version {
         Version::parse(text).expect("a version")
@@ -202,13 +144,16 @@ mod tests {
     #[test]
     fn a_downgrade_goes_one_minor_down_and_one_at_a_time() {
         let now = version("3.6");
-        assert_eq!(check(now, Some(version("3.5")), false), Ok(()));
-        assert_eq!(check(now, Some(version("3.5")), true), Err(Error::DowngradeInProcess));
+        assert_eq!(check_downgrade(now, Some(version("3.5")), false), Ok(()));
+        assert_eq!(
+            check_downgrade(now, Some(version("3.5")), true),
+            Err(Error::DowngradeInProcess)
+        );
         for far in ["3.4", "3.6", "3.7", "2.5"] {
-            let checked = check(now, Some(version(far)), true);
+            let checked = check_downgrade(now, Some(version(far)), true);
             assert_eq!(checked, Err(Error::InvalidDowngradeTarget), "{far}");
         }
-        assert_eq!(check(now, None, true), Ok(()));
-        assert_eq!(check(now, None, false), Err(Error::NoInflightDowngrade));
+        assert_eq!(check_downgrade(now, None, true), Ok(()));
+        assert_eq!(check_downgrade(now, None, false), Err(Error::NoInflightDowngrade));
     }
 }

@@ -5,8 +5,7 @@
 use super::checkpointer::Checkpointer;
 use super::installer;
 use crate::background::state_check::Rebuild;
-use crate::member::shared::{Shared, StopReason};
-use detcd_env::recorder::Integrity;
+use crate::member::lifecycle::{Lifecycle, StopReason};
 use detcd_raft::ready::SnapshotOffer;
 use detcd_storage::error::StorageError;
 use tokio::sync::mpsc;
@@ -17,7 +16,7 @@ pub async fn run(
     mut offers: mpsc::Receiver<SnapshotOffer>,
     mut rebuilds: mpsc::Receiver<Rebuild>,
 ) {
-    let shared = owner.shared.clone();
+    let handles = owner.handles.clone();
     loop {
         tokio::select! {
             biased;
@@ -25,7 +24,7 @@ pub async fn run(
                 let Some(offer) = offer else { return };
                 let installed = installer::install(&mut owner, offer).await;
                 forget(&mut offers);
-                if !survives(&shared, installed) {
+                if !survives(&handles.lifecycle, installed) {
                     return;
                 }
             }
@@ -33,32 +32,31 @@ pub async fn run(
                 let Some(rebuild) = rebuild else { return };
                 let rebuilt = installer::rebuild(&mut owner, rebuild).await;
                 forget(&mut offers);
-                if !survives(&shared, rebuilt) {
+                if !survives(&handles.lifecycle, rebuilt) {
                     return;
                 }
             }
-            () = shared.checkpoints.woken() => {}
+            () = handles.checkpoints.woken() => {}
         }
         loop {
             // A state that is known to be damaged gets no checkpoint, whatever the reason. Neither
             // does an empty state: a member that fetches a checkpoint takes index 0 to mean that
             // there is none.
-            let is_sound =
-                shared.integrity() != Integrity::Quarantined && shared.view().applied > 0;
-            let done = if is_sound && shared.files.corruption.wants_checkpoint() {
+            let is_sound = !handles.lifecycle.is_quarantined() && handles.status.view().applied > 0;
+            let done = if is_sound && handles.files.corruption.wants_checkpoint() {
                 owner.repair().await
-            } else if shared.is_checkpoint_due() {
+            } else if owner.is_due() {
                 owner.checkpoint().await
             } else {
                 break;
             };
             let failed = done.is_err();
-            if !survives(&shared, done) {
+            if !survives(&handles.lifecycle, done) {
                 return;
             }
             if failed {
                 // Nothing has changed on the disk. Later there may be space, or fewer open files.
-                shared.env.clock.sleep(shared.election_timeout).await;
+                handles.clock.sleep(handles.settings.election_timeout).await;
             }
         }
     }
@@ -71,7 +69,7 @@ fn forget(offers: &mut mpsc::Receiver<SnapshotOffer>) {
 }
 
 /// Whether to continue. A permanent failure stops the server.
-fn survives(shared: &Shared, done: Result<(), StorageError>) -> bool {
+fn survives(lifecycle: &Lifecycle, done: Result<(), StorageError>) -> bool {
     match done {
         Ok(()) => true,
         Err(error) if error.may_pass() => {
@@ -79,7 +77,7 @@ fn survives(shared: &Shared, done: Result<(), StorageError>) -> bool {
             true
         }
         Err(error) => {
-            shared.stop(StopReason::Disk(error.to_string()));
+            lifecycle.stop(StopReason::Disk(error.to_string()));
             false
         }
     }

@@ -8,23 +8,30 @@
 //! One task owns the directory of runs, so that checkpoints, rewrites and installs of a leader's
 //! snapshot never run at the same time.
 
-use crate::background::state_check;
 use crate::data_files::hint_file;
 use crate::data_files::load::positions;
-use crate::data_files::table::to_revision;
+use crate::data_files::table::{DataFileTable, to_revision};
+use crate::member::checkpointing::Checkpointing;
 use crate::member::event::Event;
-use crate::member::shared::Shared;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::quarantine::Quarantine;
+use crate::member::removal::Removal;
+use crate::member::replicated::{Records, State, WriteGuard, Writer};
+use crate::member::settings::Settings;
+use crate::member::space::Space;
+use crate::member::status::RaftStatus;
+use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
-use detcd_env::clock::Mono;
+use detcd_env::clock::{Clock, Mono};
 use detcd_env::disk::Disk;
 use detcd_env::pace::{BURST, Pace};
+use detcd_env::recorder::Recorder;
 use detcd_env::{recorder, yield_now};
 use detcd_raft::message::Index;
 use detcd_state::apply::operations::COMPRESSED_CHECKPOINTS;
 use detcd_state::apply::snapshot::Image;
 use detcd_state::mvcc::record::{Location, Record, Value};
 use detcd_state::mvcc::revision::Revision;
-use detcd_state::mvcc::store::Store;
 use detcd_storage::checkpoint::{NextNumbers, clean_up, next_rewrite};
 use detcd_storage::data_file::{DataFile, DataFileMeta, Format};
 use detcd_storage::data_file_writer::{DataFileWriter, rewrite};
@@ -38,6 +45,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 /// Records read from the store in one step, while the state is locked.
 const CHUNK_RECORDS: usize = 256;
@@ -63,10 +71,29 @@ enum Written {
     Corruption,
 }
 
+/// What checkpoints, repairs and installs read and report to.
+pub struct CheckpointHandles {
+    pub clock: Arc<dyn Clock>,
+    pub disk: Arc<dyn Disk>,
+    pub recorder: Arc<dyn Recorder>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub records: Writer<Records>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub quarantine: Arc<Quarantine>,
+    pub inbox: mpsc::Sender<Event>,
+    pub space: Arc<Space>,
+    pub removal: Arc<Removal>,
+    pub checkpoints: Arc<Checkpointing>,
+    pub files: Arc<DataFileTable>,
+    pub peers: Arc<Peers>,
+}
+
 /// Takes checkpoints, and owns the directory of runs.
 pub struct Checkpointer {
-    pub(super) shared: Arc<Shared>,
-    pub(super) peers: Arc<Peers>,
+    pub(super) handles: Arc<CheckpointHandles>,
     pub(super) dir: PathBuf,
     pub(super) next: NextNumbers,
     /// The newest checkpoint: its last entry, and the revision up to which the runs hold the
@@ -87,17 +114,16 @@ pub struct Checkpointer {
 }
 
 impl Checkpointer {
-    pub fn new(shared: Arc<Shared>, peers: Arc<Peers>, next: NextNumbers) -> Checkpointer {
+    pub fn new(handles: Arc<CheckpointHandles>, next: NextNumbers) -> Checkpointer {
         let (index, revision) = {
-            let (state, newest) = (shared.state(), shared.checkpoints.newest());
+            let (state, newest) = (handles.state.read(), handles.checkpoints.newest());
             (newest, if newest == 0 { 0 } else { state.store.revision() })
         };
-        let (dir, evicted) = (shared.checkpoints.checkpoint_dir.clone(), Revision::default());
-        let (begun, burst) = ((shared.env.clock.now(), 0), BURST);
+        let (dir, evicted) = (handles.checkpoints.checkpoint_dir.clone(), Revision::default());
+        let (begun, burst) = ((handles.clock.now(), 0), BURST);
         let rewritten = false;
         Checkpointer {
-            shared,
-            peers,
+            handles,
             dir,
             next,
             index,
@@ -110,9 +136,14 @@ impl Checkpointer {
         }
     }
 
+    /// Whether to take a checkpoint now. A state that is known to be damaged gets none.
+    pub fn is_due(&self) -> bool {
+        !self.handles.lifecycle.is_quarantined() && self.handles.checkpoints.is_due()
+    }
+
     /// Takes a checkpoint, and a second one if runs were rewritten after it.
     pub async fn checkpoint(&mut self) -> Result<(), StorageError> {
-        let is_frequent = self.shared.env.clock.now() - self.begun.0 < SOON;
+        let is_frequent = self.handles.clock.now() - self.begun.0 < SOON;
         self.choose_burst();
         self.take().await?;
         let evicted = self.evict().await;
@@ -122,7 +153,7 @@ impl Checkpointer {
         }
         for done in 0.. {
             let Some(range) = self.next_rewrite() else { break };
-            if done >= REWRITES_IN_A_ROW && self.shared.is_checkpoint_due() {
+            if done >= REWRITES_IN_A_ROW && self.is_due() {
                 return Ok(());
             }
             let rewritten = self.rewrite(range).await;
@@ -144,9 +175,9 @@ impl Checkpointer {
 
     /// Adapts background work to the write rate since the last checkpoint.
     fn choose_burst(&mut self) {
-        let (now, bytes) = (self.shared.env.clock.now(), self.shared.checkpoints.applied_bytes());
+        let (now, bytes) = (self.handles.clock.now(), self.handles.checkpoints.applied_bytes());
         let (then, bytes_then) = std::mem::replace(&mut self.begun, (now, bytes));
-        let share = (bytes - bytes_then) as f64 / self.shared.checkpoints.options.log_bytes as f64;
+        let share = (bytes - bytes_then) as f64 / self.handles.checkpoints.options.log_bytes as f64;
         self.burst =
             if share > (now - then).div_duration_f64(SOON) { HURRIED_BURST } else { BURST };
     }
@@ -154,26 +185,26 @@ impl Checkpointer {
     /// Whether rewrites should wait until the compacted records are removed. Otherwise they copy
     /// records that are about to die. They never wait beyond the next compaction.
     fn awaits_removal(&mut self) -> bool {
-        let compacted = self.shared.state().store.compact_revision();
-        if self.shared.removal.is_done(compacted) {
+        let compacted = self.handles.state.read().store.compact_revision();
+        if self.handles.removal.is_done(compacted) {
             self.awaited = None;
             return false;
         }
-        let is_urgent = self.burst != BURST || self.shared.space.is_disk_full();
+        let is_urgent = self.burst != BURST || self.handles.space.is_disk_full();
         *self.awaited.get_or_insert(compacted) == compacted && !is_urgent
     }
 
     /// The next runs to rewrite. A damaged run must be repaired first.
     fn next_rewrite(&self) -> Option<Range<usize>> {
-        let metas = self.shared.files.metas();
-        let is_corrupt = |meta: &DataFileMeta| self.shared.files.corruption.is_corrupt(meta.id);
+        let metas = self.handles.files.metas();
+        let is_corrupt = |meta: &DataFileMeta| self.handles.files.corruption.is_corrupt(meta.id);
         next_rewrite(&metas).filter(|range| !metas[range.clone()].iter().any(is_corrupt))
     }
 
     /// The oldest run that was written before this cluster could compress, or was restored from a
     /// backup. Only one is rewritten after each checkpoint, because it may be long.
     fn next_to_compress(&self) -> Option<usize> {
-        let (files, format) = (&self.shared.files, self.format());
+        let (files, format) = (&self.handles.files, self.format());
         let is_older =
             |meta: &DataFileMeta| files.get(meta.id).is_some_and(|file| file.format() != format);
         let is_next = |meta: &DataFileMeta| is_older(meta) && !files.corruption.is_corrupt(meta.id);
@@ -182,32 +213,34 @@ impl Checkpointer {
 
     /// How runs are written. Other members may ask for them, so all must be able to read them.
     pub(super) fn format(&self) -> Format {
-        match self.shared.state().members.feature_version() >= COMPRESSED_CHECKPOINTS {
+        match self.handles.state.read().members.feature_version() >= COMPRESSED_CHECKPOINTS {
             true => Format::Compressed,
             false => Format::Plain,
         }
     }
 
     pub(super) async fn take(&mut self) -> Result<(), StorageError> {
-        let started = self.shared.env.clock.now();
+        let started = self.handles.clock.now();
         let (image, state_hash, pin, bytes) = {
-            let state = self.shared.state_between_entries().await;
-            let bytes = self.shared.checkpoints.applied_bytes();
-            if let Some(own) = state.members.iter().position(|m| m.id == self.shared.member_id) {
-                self.shared.checkpoints.set_turn(own, state.members.iter().count());
+            let state = self.handles.state.between_entries().await;
+            let bytes = self.handles.checkpoints.applied_bytes();
+            if let Some(own) =
+                state.members.iter().position(|m| m.id == self.handles.settings.member_id)
+            {
+                self.handles.checkpoints.set_turn(own, state.members.iter().count());
             }
-            (state.image(), state.state_hash(), self.shared.removal.pin(), bytes)
+            (state.image(), state.state_hash(), self.handles.removal.pin(), bytes)
         };
         if image.revision > self.revision {
             match self.write_file(&image).await? {
-                Written::DataFile(file) => self.shared.files.append(file),
+                Written::DataFile(file) => self.handles.files.append(file),
                 Written::Nothing => {}
                 Written::Corruption => {
                     drop(pin);
                     // The unfinished file has a temporary name and does no harm. All records are
                     // checked before anything else, because a checkpoint of a damaged state is
                     // useless.
-                    state_check::recheck_once(&self.shared).await;
+                    self.handles.quarantine.recheck_once().await;
                     return Ok(());
                 }
             }
@@ -215,20 +248,20 @@ impl Checkpointer {
         // This is set even if storing the manifest fails: the next manifest names the new run.
         self.revision = image.revision;
         drop(pin);
-        let manifest = Manifest { files: self.shared.files.metas(), ..self.manifest(&image) };
+        let manifest = Manifest { files: self.handles.files.metas(), ..self.manifest(&image) };
         self.store(&manifest).await?;
-        let took = self.shared.env.clock.now() - started;
+        let took = self.handles.clock.now() - started;
         let (index, revision) = (manifest.applied_index, manifest.revision);
-        self.shared.metrics.snap_save_total_duration_seconds.observe(took.as_secs_f64());
+        self.handles.metrics.snap_save_total_duration_seconds.observe(took.as_secs_f64());
         tracing::debug!(index, revision, ?took, "took a checkpoint");
         let files = manifest.files.len();
         let event = recorder::Event::Checkpointed { index, revision, state_hash, files, took };
-        self.shared.env.recorder.record(&event);
+        self.handles.recorder.record(&event);
         self.stored(&manifest, bytes).await
     }
 
     pub(super) fn disk(&self) -> Arc<dyn Disk> {
-        self.shared.env.disk.clone()
+        self.handles.disk.clone()
     }
 
     fn writer(&self, id: u64, format: Format) -> Result<DataFileWriter, StorageError> {
@@ -239,16 +272,16 @@ impl Checkpointer {
 
     /// The pace for background work, which no client waits for.
     fn pace(&self) -> Pace {
-        Pace::with_bursts(self.shared.env.clock.clone(), self.burst)
+        Pace::with_bursts(self.handles.clock.clone(), self.burst)
     }
 
     /// Makes a manifest durable.
     pub(super) async fn store(&self, manifest: &Manifest) -> Result<(), StorageError> {
-        let begun = self.shared.env.clock.now();
+        let begun = self.handles.clock.now();
         manifest.store(&*self.disk(), &self.dir).await?;
-        let took = (self.shared.env.clock.now() - begun).as_secs_f64();
-        self.shared.metrics.backend_commit_duration_seconds.observe(took);
-        self.shared.metrics.snap_fsync_duration_seconds.observe(took);
+        let took = (self.handles.clock.now() - begun).as_secs_f64();
+        self.handles.metrics.backend_commit_duration_seconds.observe(took);
+        self.handles.metrics.snap_fsync_duration_seconds.observe(took);
         Ok(())
     }
 
@@ -262,8 +295,8 @@ impl Checkpointer {
         self.next.manifest += 1;
         Manifest {
             sequence: self.next.manifest - 1,
-            cluster_id: self.shared.cluster_id,
-            member_id: self.shared.member_id,
+            cluster_id: self.handles.settings.cluster_id,
+            member_id: self.handles.settings.member_id,
             installed: false,
             applied_index: image.applied.index,
             applied_term: image.applied.term,
@@ -282,13 +315,12 @@ impl Checkpointer {
         let (id, format) = (self.next_file(), self.format());
         if format == Format::Compressed {
             let (index, feature_version) = (image.applied.index, COMPRESSED_CHECKPOINTS);
-            self.shared
-                .env
+            self.handles
                 .recorder
                 .record(&recorder::Event::NeedsFeatureVersion { index, feature_version });
         }
         let (mut writer, mut pace) = (self.writer(id, format)?, self.pace());
-        let mut buried = self.shared.files.buried(image.revision).into_iter().peekable();
+        let mut buried = self.handles.files.buried(image.revision).into_iter().peekable();
         while let Some(from) = next {
             let Some(step) = self.records(from, image) else { return Ok(Written::Corruption) };
             let records;
@@ -305,22 +337,22 @@ impl Checkpointer {
         for (revision, key) in buried {
             writer.push(&tombstone(revision, key)).await?;
         }
-        let begun = self.shared.env.clock.now();
+        let begun = self.handles.clock.now();
         if writer.finish().await?.is_none() {
             return Ok(Written::Nothing);
         }
-        let took = (self.shared.env.clock.now() - begun).as_secs_f64();
-        self.shared.metrics.snap_db_fsync_duration_seconds.observe(took);
+        let took = (self.handles.clock.now() - begun).as_secs_f64();
+        self.handles.metrics.snap_db_fsync_duration_seconds.observe(took);
         let file = DataFile::open(&*self.disk(), &self.dir, id).await;
-        self.shared.files.open(file.map_err(StorageError::of_new_file)?);
+        self.handles.files.open(file.map_err(StorageError::of_new_file)?);
         Ok(Written::DataFile(id))
     }
 
     /// Whether the checkpoint of this image may pause for clients. It should end before the next
     /// member's turn, and before many new values have gathered in memory.
     fn has_time(&self, image: &Image) -> bool {
-        let since = self.shared.view().applied.saturating_sub(image.applied.index);
-        self.burst == BURST && since < self.shared.checkpoints.options.entries / 4
+        let since = self.handles.status.view().applied.saturating_sub(image.applied.index);
+        self.burst == BURST && since < self.handles.checkpoints.options.entries / 4
     }
 
     /// Some records of the image, from a revision on, and the revision at which to continue. They
@@ -328,9 +360,9 @@ impl Checkpointer {
     /// deleted key. Returns `None` if one of the records has changed in memory since it was written
     /// there.
     fn records(&self, from: Revision, image: &Image) -> Option<(Vec<Record>, Option<Revision>)> {
-        let state = self.shared.state();
+        let state = self.handles.state.read();
         let (up_to, compacted) = (image.revision, image.compact_revision);
-        let (records, next) = if self.shared.files.metas().is_empty() {
+        let (records, next) = if self.handles.files.metas().is_empty() {
             state.store.records_at(from, up_to, compacted, CHUNK_RECORDS)
         } else {
             state.store.records_behind(from, up_to, compacted, CHUNK_RECORDS)
@@ -347,33 +379,33 @@ impl Checkpointer {
         bytes: u64,
     ) -> Result<(), StorageError> {
         (self.index, self.revision) = (manifest.applied_index, manifest.revision);
-        self.shared.checkpoints.taken(self.index, bytes);
-        self.shared.files.corruption.manifest_written();
-        self.shared.files.close_others();
-        let in_use = self.peers.transfers.files();
+        self.handles.checkpoints.taken(self.index, bytes);
+        self.handles.files.corruption.manifest_written();
+        self.handles.files.close_others();
+        let in_use = self.handles.peers.transfers.files();
         let cleaned = clean_up(&*self.disk(), &self.dir, &in_use).await?;
         let (index, releasable) = (self.index, cleaned.releasable);
         // If there is no receiver, the server is stopping.
-        let _stopping = self.shared.inbox.send(Event::Checkpointed { index, releasable }).await;
+        let _stopping = self.handles.inbox.send(Event::Checkpointed { index, releasable }).await;
         Ok(())
     }
 
     /// Evicts the oldest values from memory until the rest fits the budget.
     async fn evict(&mut self) -> Result<(), StorageError> {
-        let budget = self.shared.checkpoints.options.resident_bytes;
-        while self.shared.state().store.resident_bytes() > budget {
+        let budget = self.handles.checkpoints.options.resident_bytes;
+        while self.handles.state.read().store.resident_bytes() > budget {
             // Runs without a value in memory are not read. After a start, that may be all.
             let Some(from) = self.first_resident().await else { break };
-            let metas = self.shared.files.metas();
+            let metas = self.handles.files.metas();
             let position = metas.partition_point(|meta| to_revision(meta.last) < from);
             let Some(meta) = metas.get(position) else { break };
             self.evicted = to_revision(meta.last);
             let mut last = from;
-            let evict = |store: &mut Store, revision, location| {
-                if store.resident_bytes() <= budget {
+            let evict = |records: &mut WriteGuard<Records>, revision, location| {
+                if records.store.resident_bytes() <= budget {
                     return ControlFlow::Break(());
                 }
-                store.relocate(revision, location);
+                records.relocate(revision, location);
                 last = revision;
                 ControlFlow::Continue(())
             };
@@ -389,7 +421,7 @@ impl Checkpointer {
         let (mut next, mut pace) = (Some(self.evicted), self.pace());
         while let Some(from) = next {
             let first;
-            (first, next) = self.shared.state().store.find_resident(from, LOOK_RECORDS);
+            (first, next) = self.handles.state.read().store.find_resident(from, LOOK_RECORDS);
             if first.is_some() {
                 return first;
             }
@@ -400,20 +432,20 @@ impl Checkpointer {
 
     /// Merges neighbouring runs into one, and leaves out dead records.
     async fn rewrite(&mut self, range: Range<usize>) -> Result<(), StorageError> {
-        let metas: Vec<DataFileMeta> = self.shared.files.metas()[range.clone()].to_vec();
+        let metas: Vec<DataFileMeta> = self.handles.files.metas()[range.clone()].to_vec();
         let open =
-            |meta: &DataFileMeta| self.shared.files.get(meta.id).expect("it is of the state");
+            |meta: &DataFileMeta| self.handles.files.get(meta.id).expect("it is of the state");
         let old: Vec<Arc<DataFile>> = metas.iter().map(open).collect();
         let old: Vec<&DataFile> = old.iter().map(|file| &**file).collect();
         let (id, format) = (self.next_file(), self.format());
         let is_oldest = range.start == 0;
-        let shared = self.shared.clone();
+        let handles = self.handles.clone();
         // Keeps the records that the store may still read. A tombstone also hides older versions of
         // its key in older runs, so it can go only if there is no older run.
         let keep = |record: &stored::Record| {
             let must_hide = record.tombstone && !is_oldest;
             let revision = Revision::new(record.main, record.sub);
-            must_hide || shared.state().store.knows(revision)
+            must_hide || handles.state.read().store.knows(revision)
         };
         let hints = match metas[..] {
             [only] if only.live_bytes < only.bytes / SPARSE => {
@@ -427,28 +459,28 @@ impl Checkpointer {
             None => rewrite(writer, &old, keep, &mut pace).await?,
         };
         if written.is_some() {
-            self.shared.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
+            self.handles.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
             self.moved(id).await?;
         }
-        self.shared.files.replace(range, written.map(|meta| meta.id));
+        self.handles.files.replace(range, written.map(|meta| meta.id));
         self.rewritten = true;
         let bytes = metas.iter().map(|meta| meta.bytes).sum();
         let kept = written.map_or(0, |meta| meta.bytes);
         let event = recorder::Event::Rewritten { files: metas.len(), bytes, kept };
-        self.shared.env.recorder.record(&event);
+        self.handles.recorder.record(&event);
         Ok(())
     }
 
     /// Tells the store that the values which are not in memory are now in this run. If the run
     /// can't be read to its end, only some values have moved, and the run is kept open for them.
     pub(super) async fn moved(&self, id: u64) -> Result<(), StorageError> {
-        let moved = |store: &mut Store, revision, location| {
-            store.moved(revision, location);
+        let moved = |records: &mut WriteGuard<Records>, revision, location| {
+            records.moved(revision, location);
             ControlFlow::Continue(())
         };
         let done = self.move_values(id, Revision::default(), moved).await;
         if done.is_err() {
-            self.shared.files.hold(id);
+            self.handles.files.hold(id);
         }
         done.map(|_to_the_end| ())
     }
@@ -459,15 +491,15 @@ impl Checkpointer {
         &self,
         id: u64,
         from: Revision,
-        mut take: impl FnMut(&mut Store, Revision, Location) -> ControlFlow<()>,
+        mut take: impl FnMut(&mut WriteGuard<Records>, Revision, Location) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, StorageError> {
-        let file = self.shared.files.get(id).expect("it was just opened");
+        let file = self.handles.files.get(id).expect("it was just opened");
         let mut parts = pin!(positions(&file, RecordRevision { main: from.main, sub: from.sub }));
         let mut pace = self.pace();
         while let Some(part) = parts.next().await {
             for records in part?.chunks(CHUNK_RECORDS) {
                 let taken = {
-                    let store = &mut self.shared.state_mut().store;
+                    let store = &mut self.handles.records.write();
                     records.iter().try_for_each(|(revision, location)| {
                         location.map_or(ControlFlow::Continue(()), |at| take(store, *revision, at))
                     })

@@ -1,41 +1,56 @@
-//! Writes the outlines of new runs, and removes those of runs that are gone. No checkpoint waits
+//! Writes the outlines of new files, and removes those of runs that are gone. No checkpoint waits
 //! for this, and a failure only makes the next start slower.
 
 use crate::data_files::hint_file;
-use crate::member::shared::Shared;
+use crate::data_files::table::DataFileTable;
+use crate::member::checkpointing::Checkpointing;
+use crate::member::space::Space;
+use detcd_env::clock::Clock;
+use detcd_env::disk::Disk;
 use detcd_env::pace::Pace;
 use detcd_storage::data_file::DataFileMeta;
 use detcd_storage::error::StorageError;
 use std::sync::Arc;
 
-/// Runs until the server stops.
-pub async fn run(shared: Arc<Shared>) {
-    loop {
-        let checkpoint = shared.checkpoints.newest();
-        if let Err(error) = update(&shared).await {
-            tracing::warn!(%error, "cannot write an outline; the next start will take longer");
-        }
-        shared.checkpoints.after(checkpoint).await;
-    }
+/// The task that writes outlines.
+pub struct HintWriter {
+    pub clock: Arc<dyn Clock>,
+    pub disk: Arc<dyn Disk>,
+    pub space: Arc<Space>,
+    pub checkpoints: Arc<Checkpointing>,
+    pub files: Arc<DataFileTable>,
 }
 
-async fn update(shared: &Shared) -> Result<(), StorageError> {
-    let (disk, dir) = (&shared.env.disk, &*shared.checkpoints.checkpoint_dir);
-    let failed = |error| StorageError::io(dir, "managing the outlines in", error);
-    let present = hint_file::list(&**disk, dir).map_err(failed)?;
-    let files = shared.files.metas();
-    for id in present.difference(&files.iter().map(|file| file.id).collect()) {
-        hint_file::remove(&**disk, dir, *id).await.map_err(failed)?;
-    }
-    let mut pace = Pace::new(shared.env.clock.clone());
-    let least = shared.checkpoints.options.hint_file_bytes;
-    let is_worth_it = |file: &&DataFileMeta| file.bytes >= file.records * least;
-    for meta in files.iter().filter(|file| !present.contains(&file.id)).filter(is_worth_it) {
-        // A run that is missing was rewritten meanwhile.
-        let Some(file) = shared.files.get(meta.id) else { continue };
-        if !shared.files.corruption.is_corrupt(meta.id) && !shared.space.is_disk_full() {
-            hint_file::write(disk, dir, &file, &mut pace).await?;
+impl HintWriter {
+    /// Runs until the server stops.
+    pub async fn run(self) {
+        loop {
+            let checkpoint = self.checkpoints.newest();
+            if let Err(error) = self.update().await {
+                tracing::warn!(%error, "cannot write an outline; the next start will take longer");
+            }
+            self.checkpoints.after(checkpoint).await;
         }
     }
-    Ok(())
+
+    async fn update(&self) -> Result<(), StorageError> {
+        let (disk, dir) = (&self.disk, &*self.checkpoints.checkpoint_dir);
+        let failed = |error| StorageError::io(dir, "managing the outlines in", error);
+        let present = hint_file::list(&**disk, dir).map_err(failed)?;
+        let files = self.files.metas();
+        for id in present.difference(&files.iter().map(|file| file.id).collect()) {
+            hint_file::remove(&**disk, dir, *id).await.map_err(failed)?;
+        }
+        let mut pace = Pace::new(self.clock.clone());
+        let least = self.checkpoints.options.hint_file_bytes;
+        let is_worth_it = |file: &&DataFileMeta| file.bytes >= file.records * least;
+        for meta in files.iter().filter(|file| !present.contains(&file.id)).filter(is_worth_it) {
+            // A run that is missing was rewritten meanwhile.
+            let Some(file) = self.files.get(meta.id) else { continue };
+            if !self.files.corruption.is_corrupt(meta.id) && !self.space.is_disk_full() {
+                hint_file::write(disk, dir, &file, &mut pace).await?;
+            }
+        }
+        Ok(())
+    }
 }

@@ -13,14 +13,13 @@
 //! Each run is loaded into the new state as soon as it has arrived. So the sender sees progress
 //! until nearly the end, and it keeps its log only for a receiver that makes progress.
 
-use super::checkpointer::Checkpointer;
+use super::checkpointer::{CheckpointHandles, Checkpointer};
 use crate::background::state_check::Rebuild;
 use crate::data_files::restore::Loader;
 use crate::member::event::{Event, Swap};
-use crate::member::shared::Shared;
 use crate::metrics::hex;
 use bytes::{Buf, Bytes, BytesMut};
-use detcd_env::recorder::{self, Integrity, Transfer as Step};
+use detcd_env::recorder::{self, Transfer as Step};
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
 use detcd_raft::message::{Index, NodeId};
 use detcd_raft::ready::SnapshotOffer;
@@ -68,16 +67,16 @@ impl From<StorageError> for Broken {
 /// # Errors
 /// When this member's disk fails.
 pub async fn install(owner: &mut Checkpointer, offer: SnapshotOffer) -> Result<(), StorageError> {
-    let applied = owner.shared.view().applied;
+    let applied = owner.handles.status.view().applied;
     if offer.index <= applied {
         return Ok(());
     }
-    let shared = owner.shared.clone();
-    shared.env.recorder.record(&recorder::Event::Transfer(Step::Accepted));
-    shared.env.recorder.record(&recorder::Event::Transfer(Step::Begun));
+    let handles = owner.handles.clone();
+    handles.recorder.record(&recorder::Event::Transfer(Step::Accepted));
+    handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let source = Source { from: offer.from, index: offer.index, index_min: 0 };
     let done = install_from(owner, source).await;
-    shared.env.recorder.record(&recorder::Event::Transfer(Step::Ended));
+    handles.recorder.record(&recorder::Event::Transfer(Step::Ended));
     done
 }
 
@@ -87,7 +86,7 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
     };
     let index = received.applied().index;
     let (reply, allowed) = oneshot::channel();
-    let asked = owner.shared.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
+    let asked = owner.handles.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
     if !asked || allowed.await != Ok(true) {
         // The log caught up first, or the server is stopping. The next cleanup deletes the runs.
         return Ok(());
@@ -104,22 +103,22 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
 /// # Errors
 /// When this member's disk fails.
 pub async fn rebuild(owner: &mut Checkpointer, wish: Rebuild) -> Result<(), StorageError> {
-    let shared = owner.shared.clone();
-    if shared.integrity() != Integrity::Quarantined {
+    let handles = owner.handles.clone();
+    if !handles.lifecycle.is_quarantined() {
         return Ok(());
     }
     let (reply, held) = oneshot::channel();
     // If the consensus task has ended, the server is stopping.
-    let _stopping = shared.inbox.send(Event::HoldApply { reply }).await;
+    let _stopping = handles.inbox.send(Event::HoldApply { reply }).await;
     let Ok(Some(index_min)) = held.await else { return Ok(()) };
-    let from = || shared.named(wish.from);
+    let from = || handles.state.named(wish.from);
     tracing::info!(from = from(), index_min, "rebuilding the state from another member");
     let source = Source { from: wish.from, index: index_min, index_min };
-    shared.env.recorder.record(&recorder::Event::Transfer(Step::Begun));
+    handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = rebuild_from(owner, source).await;
-    shared.env.recorder.record(&recorder::Event::Transfer(Step::Ended));
+    handles.recorder.record(&recorder::Event::Transfer(Step::Ended));
     if !matches!(done, Ok(true)) {
-        let _stopping = shared.inbox.send(Event::AbortInstall).await;
+        let _stopping = handles.inbox.send(Event::AbortInstall).await;
     }
     done.map(|_| ())
 }
@@ -153,9 +152,9 @@ async fn receive(
     attempts: u32,
 ) -> Result<Option<(StateMachine, Vec<DataFileMeta>)>, StorageError> {
     let mut transfer = Transfer::default();
-    let (shared, from) = (owner.shared.clone(), hex(source.from));
-    let (metrics, from) = (&shared.metrics, [from.as_str()]);
-    let begun = shared.env.clock.now();
+    let (handles, from) = (owner.handles.clone(), hex(source.from));
+    let (metrics, from) = (&handles.metrics, [from.as_str()]);
+    let begun = handles.clock.now();
     let (mut left, mut furthest) = (attempts, 0);
     while left > 0 {
         let inflight = metrics.snapshot_receive_inflights_total.with_label_values(&from);
@@ -166,13 +165,13 @@ async fn receive(
         furthest = furthest.max(transfer.received);
         match fetched {
             Ok(()) => {
-                let took = (shared.env.clock.now() - begun).as_secs_f64();
+                let took = (handles.clock.now() - begun).as_secs_f64();
                 let durations = &metrics.snapshot_receive_total_duration_seconds;
                 durations.with_label_values(&from).observe(took);
                 metrics.snap_db_save_total_duration_seconds.observe(took);
                 metrics.snapshot_receive_success.with_label_values(&from).inc();
                 let metas = transfer.files.iter().map(|file| *file.meta()).collect();
-                return Ok(into_state(transfer, &shared).map(|state| (state, metas)));
+                return Ok(into_state(transfer, &handles).map(|state| (state, metas)));
             }
             Err(Broken::Storage(error)) => return Err(error),
             Err(broken @ (Broken::Transfer(_) | Broken::Sender(_))) => {
@@ -185,9 +184,9 @@ async fn receive(
                     Broken::Storage(_) => unreachable!("matched above"),
                 };
                 metrics.snapshot_receive_failures.with_label_values(&from).inc();
-                let from = || shared.named(source.from);
+                let from = || handles.state.named(source.from);
                 tracing::info!(reason, from = from(), "a snapshot was interrupted; trying again");
-                owner.shared.env.clock.sleep(owner.shared.election_timeout / 4).await;
+                owner.handles.clock.sleep(owner.handles.settings.election_timeout / 4).await;
             }
         }
     }
@@ -249,8 +248,8 @@ impl Transfer {
             let manifest = head.split_to(end - 8);
             let manifest = Manifest::decode(&manifest, &owner.dir.join("received"))?;
             let bytes = manifest.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
-            let budget = owner.shared.checkpoints.options.resident_bytes;
-            self.loader = Some(Loader::new(&owner.shared.files, bytes, budget));
+            let budget = owner.handles.checkpoints.options.resident_bytes;
+            self.loader = Some(Loader::new(&owner.handles.files, bytes, budget));
             self.manifest = Some(manifest);
             *data = head;
         }
@@ -283,28 +282,29 @@ async fn fetch(
         tonic::Code::DataLoss => Broken::Sender(status.to_string()),
         _ => Broken::Transfer(status.to_string()),
     };
-    let client = owner.peers.client(source.from);
+    let client = owner.handles.peers.client(source.from);
     let mut client = client.ok_or_else(|| Broken::Transfer("no address".to_string()))?;
     let begun = transfer.manifest.as_ref().map(|manifest| manifest.applied_index);
     let broke_at = begun.map_or(0, |_| transfer.received);
     let request = FetchSnapshotRequest {
-        header: Some(owner.peers.header(source.from)),
+        header: Some(owner.handles.peers.header(source.from)),
         index: begun.unwrap_or(source.index),
         index_min: source.index_min,
         offset: broke_at,
     };
     // The sender first takes a new checkpoint, if none reaches the required index.
-    let timeout = owner.shared.request_timeout() + owner.shared.election_timeout;
+    let timeout =
+        owner.handles.settings.request_timeout() + owner.handles.settings.election_timeout;
     let opened = tokio::select! {
         biased;
         opened = client.fetch_snapshot(request) => opened.map_err(interrupted)?,
-        () = owner.shared.env.clock.sleep(timeout) => {
+        () = owner.handles.clock.sleep(timeout) => {
             return Err(Broken::Transfer("the sender does not answer".to_string()));
         }
     };
     let mut stream = opened.into_inner();
     loop {
-        let timeout = owner.shared.env.clock.sleep(4 * owner.shared.election_timeout);
+        let timeout = owner.handles.clock.sleep(4 * owner.handles.settings.election_timeout);
         let piece = tokio::select! {
             biased;
             piece = stream.message() => piece.map_err(interrupted)?,
@@ -319,7 +319,7 @@ async fn fetch(
         if offset == 0 && transfer.received > 0 {
             *transfer = Transfer::default();
         } else if offset > 0 && offset == broke_at {
-            owner.shared.env.recorder.record(&recorder::Event::Transfer(Step::Resumed));
+            owner.handles.recorder.record(&recorder::Event::Transfer(Step::Resumed));
         }
         if offset != transfer.received {
             let have = transfer.received;
@@ -342,13 +342,13 @@ async fn fetch(
 
 /// Opens the runs of a whole transfer, and returns its state. `None` if the sender's copy is
 /// damaged.
-fn into_state(transfer: Transfer, shared: &Shared) -> Option<StateMachine> {
+fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMachine> {
     let (received, loader) = transfer.manifest.zip(transfer.loader).expect("it is whole");
-    transfer.files.into_iter().for_each(|file| shared.files.open(file));
+    transfer.files.into_iter().for_each(|file| handles.files.open(file));
     let Manifest { revision, compact_revision, .. } = received;
     let store = loader.finish(Restored { revision, compact_revision });
     let applied = Position { index: received.applied_index, term: received.applied_term };
-    let min_ttl = shared.lease_ttl_secs_min;
+    let min_ttl = handles.settings.lease_ttl_secs_min;
     let state = match StateMachine::from_image(store, applied, &received.sections, min_ttl) {
         Ok(state) => state,
         Err(bad) => {
@@ -369,10 +369,10 @@ async fn swap(
     state: StateMachine,
     metas: Vec<DataFileMeta>,
 ) -> Result<(), StorageError> {
-    let shared = owner.shared.clone();
-    shared.metrics.snapshot_apply_in_progress_total.inc();
+    let handles = owner.handles.clone();
+    handles.metrics.snapshot_apply_in_progress_total.inc();
     let swapped = put_in_place(owner, state, metas).await;
-    shared.metrics.snapshot_apply_in_progress_total.dec();
+    handles.metrics.snapshot_apply_in_progress_total.dec();
     swapped
 }
 
@@ -381,22 +381,22 @@ async fn put_in_place(
     state: StateMachine,
     metas: Vec<DataFileMeta>,
 ) -> Result<(), StorageError> {
-    let shared = owner.shared.clone();
+    let handles = owner.handles.clone();
     let (image, index) = (state.image(), state.applied().index);
     let mut manifest = owner.manifest(&image);
     (manifest.installed, manifest.files) = (true, metas.clone());
     if let Err(error) = owner.store(&manifest).await {
-        let _stopping = shared.inbox.send(Event::AbortInstall).await;
+        let _stopping = handles.inbox.send(Event::AbortInstall).await;
         return Err(error);
     }
     let (done, swapped) = oneshot::channel();
     let swap = Swap { state, files: metas, done };
-    let sent = shared.inbox.send(Event::Install(Box::new(swap))).await.is_ok();
+    let sent = handles.inbox.send(Event::Install(Box::new(swap))).await.is_ok();
     if !sent || swapped.await.is_err() {
         return Ok(());
     }
     tracing::info!(index, revision = image.revision, "snapshot installed");
-    let bytes = shared.checkpoints.applied_bytes();
+    let bytes = handles.checkpoints.applied_bytes();
     owner.evicted = Revision::default();
     owner.stored(&manifest, bytes).await
 }

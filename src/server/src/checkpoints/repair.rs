@@ -17,13 +17,20 @@
 //! member gives up its whole state and takes another member's, as in `lost_state`.
 
 use super::checkpointer::Checkpointer;
-use crate::data_files::table::to_position;
-use crate::member::readable::when_fetched;
-use crate::member::shared::{Shared, StopReason};
+use crate::data_files::table::{DataFileTable, to_position};
+use crate::member::checkpointing::Checkpointing;
+use crate::member::lifecycle::{Lifecycle, StopReason};
+use crate::member::quarantine::Quarantine;
+use crate::member::replicated::{Repairs, State, Writer};
+use crate::member::settings::Settings;
+use crate::member::status::RaftStatus;
+use crate::member::watchers::Watchers;
+use crate::metrics::Metrics;
 use crate::startup::lost_state::alone;
 use crate::transport::streams::Peers;
 use bytes::Bytes;
-use detcd_env::recorder::{self, Integrity};
+use detcd_env::clock::Clock;
+use detcd_env::recorder::{self, Integrity, Recorder};
 use detcd_env::yield_now;
 use detcd_proto::raftpb::{FetchValuesRequest, FetchedValue, RecordRevision};
 use detcd_raft::message::NodeId;
@@ -46,59 +53,178 @@ const RESPONSE_BYTES: usize = 1 << 20;
 /// A compaction revision before all records, so that every record in memory is included.
 const NOTHING_COMPACTED: i64 = -1;
 
-/// Fetches values that can't be read here; runs until the server stops.
-pub async fn run(shared: Arc<Shared>, peers: Arc<Peers>) {
-    let corruption = &shared.files.corruption;
-    let mut pause = shared.election_timeout;
-    // The entry that apply waited for when a value was last found to be gone on all other members.
-    let mut gone_at = None;
-    loop {
-        let corrupt = corruption.wait().await;
-        for file in corruption.take_unreported() {
-            tracing::error!(file = data_file::file_name(file), "a data file is damaged");
-            shared.env.recorder.record(&recorder::Event::Corrupt { file });
-        }
-        let mut left = 0;
-        let mut gone = None;
-        for file in corrupt {
-            let missing = heal(&shared, &peers, file).await;
-            left += missing.values;
-            gone = gone.or(missing.gone);
-        }
-        corruption.end_round();
-        shared.watchers.wake();
-        shared.checkpoints.wake();
-        if left == 0 {
-            pause = shared.election_timeout;
-            continue;
-        }
-        tracing::error!(
-            values = left,
-            "damaged values could not be fetched from any member yet; trying again"
-        );
-        // Apply had the whole previous pause to continue with the values of the last round.
-        let waiting = corruption.waiting_entry().filter(|_| gone.is_some());
-        if let Some(error) = gone.filter(|_| waiting.is_some() && waiting == gone_at) {
-            give_up(&shared, error);
-        }
-        gone_at = waiting;
-        shared.env.clock.sleep(pause).await;
-        pause = (2 * pause).min(PAUSE_MAX_ELECTIONS * shared.election_timeout);
-    }
+/// The task that fetches lost values from other members.
+pub struct Repairer {
+    pub clock: Arc<dyn Clock>,
+    pub recorder: Arc<dyn Recorder>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub repairs: Writer<Repairs>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub quarantine: Arc<Quarantine>,
+    pub watchers: Arc<Watchers>,
+    pub checkpoints: Arc<Checkpointing>,
+    pub files: Arc<DataFileTable>,
+    pub peers: Arc<Peers>,
 }
 
-/// Apply waits for a value that no member has, so this member gives up its state.
-fn give_up(shared: &Shared, corruption: StorageError) {
-    let me = shared.member_id;
-    if !shared.state().members.iter().any(|member| member.id != me) {
-        shared.stop(StopReason::Disk(alone(corruption).to_string()));
-        return;
+impl Repairer {
+    /// Fetches values that can't be read here; runs until the server stops.
+    pub async fn run(self) {
+        let corruption = &self.files.corruption;
+        let mut pause = self.settings.election_timeout;
+        // The entry that apply waited for when a value was last found to be gone on all other
+        // members.
+        let mut gone_at = None;
+        loop {
+            let corrupt = corruption.wait().await;
+            for file in corruption.take_unreported() {
+                tracing::error!(file = data_file::file_name(file), "a data file is damaged");
+                self.recorder.record(&recorder::Event::Corrupt { file });
+            }
+            let mut left = 0;
+            let mut gone = None;
+            for file in corrupt {
+                let missing = self.heal(file).await;
+                left += missing.values;
+                gone = gone.or(missing.gone);
+            }
+            corruption.end_round();
+            self.watchers.wake();
+            self.checkpoints.wake();
+            if left == 0 {
+                pause = self.settings.election_timeout;
+                continue;
+            }
+            tracing::error!(
+                values = left,
+                "damaged values could not be fetched from any member yet; trying again"
+            );
+            // Apply had the whole previous pause to continue with the values of the last round.
+            let waiting = corruption.waiting_entry().filter(|_| gone.is_some());
+            if let Some(error) = gone.filter(|_| waiting.is_some() && waiting == gone_at) {
+                self.give_up(error);
+            }
+            gone_at = waiting;
+            self.clock.sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX_ELECTIONS * self.settings.election_timeout);
+        }
     }
-    let index = shared.view().applied;
-    let what = "no member has a damaged value any more: the whole state will come from another one";
-    tracing::error!(index, %corruption, "{what}");
-    shared.state_mut().lose();
-    shared.set_integrity(Integrity::Quarantined);
+
+    /// Apply waits for a value that no member has, so this member gives up its state.
+    fn give_up(&self, corruption: StorageError) {
+        let me = self.settings.member_id;
+        if !self.state.read().members.iter().any(|member| member.id != me) {
+            self.lifecycle.stop(StopReason::Disk(alone(corruption).to_string()));
+            return;
+        }
+        let index = self.status.view().applied;
+        let what =
+            "no member has a damaged value any more: the whole state will come from another one";
+        tracing::error!(index, %corruption, "{what}");
+        self.repairs.write().lose();
+        self.quarantine.set_integrity(Integrity::Quarantined);
+    }
+
+    /// Fetches the unreadable values of one run, and returns what is still missing.
+    async fn heal(&self, id: u64) -> Missing {
+        let Some(file) = self.files.get(id) else {
+            self.files.corruption.forget(id);
+            return Missing { values: 0, gone: None };
+        };
+        let (mut wanted, error) = self.unreadable(&file).await;
+        let missing = wanted.len();
+        let me = self.settings.member_id;
+        let mut others: Vec<NodeId> =
+            self.state.read().members.iter().map(|member| member.id).collect();
+        others.retain(|id| *id != me);
+        for other in &others {
+            if !wanted.is_empty() {
+                wanted = self.fetch(*other, wanted).await;
+            }
+        }
+        let values = missing - wanted.len();
+        self.metrics.repaired_values_total.inc_by(values as u64);
+        if values > 0 {
+            tracing::warn!(
+                file = data_file::file_name(id),
+                values,
+                "fetched damaged values from others"
+            );
+            self.recorder.record(&recorder::Event::ValuesRepaired { file: id, values });
+        }
+        if wanted.is_empty() {
+            self.files.corruption.healed(id);
+        }
+        let is_gone = wanted.iter().any(|value| value.gone == others.len());
+        Missing { values: wanted.len(), gone: error.filter(|_| is_gone) }
+    }
+
+    /// The values of a run that can't be read, and the first error.
+    async fn unreadable(&self, file: &DataFile) -> (Vec<Wanted>, Option<StorageError>) {
+        let DataFileMeta { id, first, last, .. } = *file.meta();
+        let mut next = Some(Revision::new(first.main, first.sub));
+        let mut wanted = Vec::new();
+        let mut why = None;
+        let mut near = Near::default();
+        while let Some(from) = next {
+            let records;
+            (records, next) = self.state.read().store.records_at(
+                from,
+                last.main,
+                NOTHING_COMPACTED,
+                CHUNK_RECORDS,
+            );
+            for record in &records {
+                if let Value::Cold(location) = record.value
+                    && location.file == id
+                    && let Err(error) = file.value_near(to_position(location), &mut near).await
+                {
+                    wanted.push(Wanted { revision: record.revision, gone: 0 });
+                    why.get_or_insert(error);
+                }
+            }
+            yield_now().await;
+        }
+        (wanted, why)
+    }
+
+    /// Asks a member for values, and accepts those that match their digest. Returns the others.
+    async fn fetch(&self, from: NodeId, mut wanted: Vec<Wanted>) -> Vec<Wanted> {
+        let Some(mut client) = self.peers.client(from) else { return wanted };
+        let mut missing = Vec::new();
+        while !wanted.is_empty() {
+            let asked = &wanted[..wanted.len().min(ASKED_MAX)];
+            let revision = |Wanted { revision, .. }: &Wanted| RecordRevision {
+                main: revision.main,
+                sub: revision.sub,
+            };
+            let revisions = asked.iter().map(revision).collect();
+            let request = FetchValuesRequest { header: Some(self.peers.header(from)), revisions };
+            let response = tokio::select! {
+                biased;
+                response = client.fetch_values(request) => response,
+                () = self.clock.sleep(2 * self.settings.election_timeout) => break,
+            };
+            let Ok(response) = response else { break };
+            let values = response.into_inner().values;
+            if values.is_empty() {
+                break;
+            }
+            let answered = values.len().min(asked.len());
+            let mut state = self.repairs.write();
+            for (value, fetched) in wanted.drain(..answered).zip(&values) {
+                if !fetched.found || !state.heal(value.revision, &fetched.value) {
+                    let gone = value.gone + usize::from(fetched.gone);
+                    missing.push(Wanted { gone, ..value });
+                }
+            }
+        }
+        missing.append(&mut wanted);
+        missing
+    }
 }
 
 /// The values that could not be fetched.
@@ -115,112 +241,18 @@ struct Wanted {
     gone: usize,
 }
 
-/// Fetches the unreadable values of one run, and returns what is still missing.
-async fn heal(shared: &Arc<Shared>, peers: &Arc<Peers>, id: u64) -> Missing {
-    let Some(file) = shared.files.get(id) else {
-        shared.files.corruption.forget(id);
-        return Missing { values: 0, gone: None };
-    };
-    let (mut wanted, error) = unreadable(shared, &file).await;
-    let missing = wanted.len();
-    let me = shared.member_id;
-    let mut others: Vec<NodeId> = shared.state().members.iter().map(|member| member.id).collect();
-    others.retain(|id| *id != me);
-    for other in &others {
-        if !wanted.is_empty() {
-            wanted = fetch(shared, peers, *other, wanted).await;
-        }
-    }
-    let values = missing - wanted.len();
-    shared.metrics.repaired_values_total.inc_by(values as u64);
-    if values > 0 {
-        tracing::warn!(
-            file = data_file::file_name(id),
-            values,
-            "fetched damaged values from others"
-        );
-        shared.env.recorder.record(&recorder::Event::ValuesRepaired { file: id, values });
-    }
-    if wanted.is_empty() {
-        shared.files.corruption.healed(id);
-    }
-    let is_gone = wanted.iter().any(|value| value.gone == others.len());
-    Missing { values: wanted.len(), gone: error.filter(|_| is_gone) }
-}
-
-/// The values of a run that can't be read, and the first error.
-async fn unreadable(shared: &Arc<Shared>, file: &DataFile) -> (Vec<Wanted>, Option<StorageError>) {
-    let DataFileMeta { id, first, last, .. } = *file.meta();
-    let mut next = Some(Revision::new(first.main, first.sub));
-    let mut wanted = Vec::new();
-    let mut why = None;
-    let mut near = Near::default();
-    while let Some(from) = next {
-        let records;
-        (records, next) =
-            shared.state().store.records_at(from, last.main, NOTHING_COMPACTED, CHUNK_RECORDS);
-        for record in &records {
-            if let Value::Cold(location) = record.value
-                && location.file == id
-                && let Err(error) = file.value_near(to_position(location), &mut near).await
-            {
-                wanted.push(Wanted { revision: record.revision, gone: 0 });
-                why.get_or_insert(error);
-            }
-        }
-        yield_now().await;
-    }
-    (wanted, why)
-}
-
-/// Asks a member for values, and accepts those that match their digest. Returns the others.
-async fn fetch(
-    shared: &Arc<Shared>,
-    peers: &Arc<Peers>,
-    from: NodeId,
-    mut wanted: Vec<Wanted>,
-) -> Vec<Wanted> {
-    let Some(mut client) = peers.client(from) else { return wanted };
-    let mut missing = Vec::new();
-    while !wanted.is_empty() {
-        let asked = &wanted[..wanted.len().min(ASKED_MAX)];
-        let revision = |Wanted { revision, .. }: &Wanted| RecordRevision {
-            main: revision.main,
-            sub: revision.sub,
-        };
-        let revisions = asked.iter().map(revision).collect();
-        let request = FetchValuesRequest { header: Some(peers.header(from)), revisions };
-        let response = tokio::select! {
-            biased;
-            response = client.fetch_values(request) => response,
-            () = shared.env.clock.sleep(2 * shared.election_timeout) => break,
-        };
-        let Ok(response) = response else { break };
-        let values = response.into_inner().values;
-        if values.is_empty() {
-            break;
-        }
-        let answered = values.len().min(asked.len());
-        let mut state = shared.state_mut();
-        for (value, fetched) in wanted.drain(..answered).zip(&values) {
-            if !fetched.found || !state.store.heal(value.revision, &fetched.value) {
-                let gone = value.gone + usize::from(fetched.gone);
-                missing.push(Wanted { gone, ..value });
-            }
-        }
-    }
-    missing.append(&mut wanted);
-    missing
-}
-
 /// The answer to another member that asks for values, up to the size limit.
-pub async fn values(shared: &Shared, revisions: &[RecordRevision]) -> Vec<FetchedValue> {
+pub async fn values(
+    state: &State,
+    files: &DataFileTable,
+    revisions: &[RecordRevision],
+) -> Vec<FetchedValue> {
     let mut values = Vec::new();
     let mut bytes = 0;
     for revision in revisions {
         let at = Revision::new(revision.main, revision.sub);
-        let known = when_fetched(shared, || shared.state().store.value_of(at)).await;
-        let gone = known.is_none() && revision.main <= shared.state().store.revision();
+        let known = files.when_fetched(|| state.read().store.value_of(at)).await;
+        let gone = known.is_none() && revision.main <= state.revision();
         let value = known.and_then(Result::ok);
         bytes += value.as_ref().map_or(0, Bytes::len);
         let found = value.is_some();
@@ -238,10 +270,10 @@ impl Checkpointer {
     /// # Errors
     /// When the disk fails for another reason than damage.
     pub async fn repair(&mut self) -> Result<(), StorageError> {
-        let shared = self.shared.clone();
-        let corruption = &shared.files.corruption;
+        let handles = self.handles.clone();
+        let corruption = &handles.files.corruption;
         while let Some(id) = corruption.next_healed() {
-            let position = self.shared.files.metas().iter().position(|meta| meta.id == id);
+            let position = self.handles.files.metas().iter().position(|meta| meta.id == id);
             if let Some(position) = position {
                 let rebuilt = self.rebuild(position).await;
                 if !self.is_whole(rebuilt)? {
@@ -251,7 +283,7 @@ impl Checkpointer {
                     return Ok(());
                 }
                 tracing::warn!(file = data_file::file_name(id), "a damaged data file was replaced");
-                self.shared.env.recorder.record(&recorder::Event::FileRepaired { file: id });
+                self.handles.recorder.record(&recorder::Event::FileRepaired { file: id });
             }
             corruption.forget(id);
         }
@@ -267,7 +299,7 @@ impl Checkpointer {
                 let Some(id) = name.as_deref().and_then(data_file::parse_name) else {
                     return Err(StorageError::Corrupt { path, offset, what });
                 };
-                self.shared.files.corruption.report(id);
+                self.handles.files.corruption.report(id);
                 Ok(false)
             }
             Err(error) => Err(error),
@@ -276,7 +308,7 @@ impl Checkpointer {
 
     /// Replaces this run and all older ones by a new run with the records that memory knows.
     async fn rebuild(&mut self, position: usize) -> Result<(), StorageError> {
-        let up_to = self.shared.files.metas()[position].last.main;
+        let up_to = self.handles.files.metas()[position].last.main;
         let id = self.next_file();
         let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format())?;
         let mut next = Some(Revision::default());
@@ -284,13 +316,13 @@ impl Checkpointer {
         // Without the pin, a compaction could remove a record from memory before the new run is
         // written, while a reader still needs it.
         let pin = {
-            let _state = self.shared.state();
-            self.shared.removal.pin()
+            let _state = self.handles.state.read();
+            self.handles.removal.pin()
         };
         while let Some(from) = next {
             let records;
             (records, next) = {
-                let state = self.shared.state();
+                let state = self.handles.state.read();
                 state.store.records_at(from, up_to, NOTHING_COMPACTED, CHUNK_RECORDS)
             };
             for record in records {
@@ -301,11 +333,11 @@ impl Checkpointer {
         }
         let written = writer.finish().await?;
         if written.is_some() {
-            self.shared.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
+            self.handles.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
             self.moved(id).await?;
         }
         drop(pin);
-        self.shared.files.replace(0..position + 1, written.map(|meta| meta.id));
+        self.handles.files.replace(0..position + 1, written.map(|meta| meta.id));
         // The fetched values are in memory, and some are older than `evicted`.
         self.evicted = Revision::default();
         Ok(())
@@ -317,7 +349,7 @@ impl Checkpointer {
             Value::Cold(location) => *location,
         };
         let file =
-            self.shared.files.get(location.file).expect("a cold value stands in an open run");
+            self.handles.files.get(location.file).expect("a cold value stands in an open run");
         file.value_near(to_position(location), near).await
     }
 }

@@ -5,14 +5,17 @@
 //! the receiver names the checkpoint and the number of bytes that it has. While a checkpoint is
 //! being sent, its files and the log after it are kept (`peers/transfers.rs`).
 
+use crate::data_files::table::DataFileTable;
+use crate::member::checkpointing::Checkpointing;
 use crate::member::event::Event;
-use crate::member::shared::Shared;
-use crate::member::throttle::{Pause, Throttle};
-use crate::metrics::hex;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::settings::Settings;
+use crate::member::throttle::{Pause, Throttle, Throttler};
+use crate::metrics::{Metrics, hex};
 use crate::transport::streams::Peers;
 use bytes::{BufMut, Bytes, BytesMut};
-use detcd_env::clock::Mono;
-use detcd_env::recorder::Integrity;
+use detcd_env::clock::{Clock, Mono};
+use detcd_env::disk::Disk;
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
 use detcd_raft::message::{Index, NodeId};
 use detcd_storage::checkpoint::Checkpoint;
@@ -21,12 +24,82 @@ use detcd_storage::error::StorageError;
 use detcd_storage::manifest::Manifest;
 use std::io;
 use std::sync::Arc;
+use tokio::sync::mpsc;
 use tonic::Status;
+
+/// The checkpoints of this member, as other members can fetch them.
+pub struct Snapshots {
+    pub clock: Arc<dyn Clock>,
+    pub disk: Arc<dyn Disk>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub inbox: mpsc::Sender<Event>,
+    pub checkpoints: Arc<Checkpointing>,
+    pub files: Arc<DataFileTable>,
+    pub throttler: Arc<Throttler>,
+    pub peers: Arc<Peers>,
+}
+
+impl Snapshots {
+    /// Waits for a checkpoint that includes the entry `index`; one is taken if necessary.
+    ///
+    /// # Errors
+    /// When this member's state is known to be damaged, or has not reached `index` within the
+    /// request timeout.
+    #[allow(clippy::result_large_err, reason = "a status is what the transport takes")]
+    pub async fn await_checkpoint(&self, index: Index) -> Result<(), Status> {
+        if self.lifecycle.is_quarantined() {
+            return Err(Status::unavailable("the state of this member is damaged"));
+        }
+        tokio::select! {
+            biased;
+            () = self.checkpoints.wait_for(index) => Ok(()),
+            () = self.clock.sleep(self.settings.request_timeout()) => {
+                Err(Status::unavailable(format!("there is no checkpoint at {index} yet")))
+            }
+        }
+    }
+
+    /// The newest undamaged checkpoint.
+    async fn newest(&self) -> Result<Option<Checkpoint>, StorageError> {
+        let (disk, dir) = (&*self.disk, &*self.checkpoints.checkpoint_dir);
+        let mut corrupt = None;
+        for sequence in Manifest::sequences(disk, dir)? {
+            match Checkpoint::open(disk, dir, sequence).await {
+                Ok(found) => return Ok(Some(found)),
+                Err(error @ StorageError::Corrupt { .. }) => {
+                    self.report(&error);
+                    corrupt.get_or_insert(error);
+                }
+                // This checkpoint was deleted after the file names were read, because a newer one
+                // has replaced it.
+                Err(StorageError::Io { source, .. })
+                    if source.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        corrupt.map_or(Ok(None), Err)
+    }
+
+    /// Reports damage for repair. Otherwise the next receiver of this checkpoint would get the same
+    /// error.
+    fn report(&self, error: &StorageError) {
+        let StorageError::Corrupt { path, .. } = error else { return };
+        let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
+        match name.as_deref().and_then(data_file::parse_name) {
+            Some(file) => self.files.corruption.report(file),
+            None => {
+                self.files.corruption.report_manifest();
+                self.checkpoints.wake();
+            }
+        }
+    }
+}
 
 /// The transfer of a checkpoint to one member.
 pub struct Outgoing {
-    shared: Arc<Shared>,
-    peers: Arc<Peers>,
+    source: Arc<Snapshots>,
     to: NodeId,
     /// The number of this stream in `Transfers`, which holds the checkpoint. The stream itself must
     /// not hold it: a stream that is never read is not dropped in time, and would keep the files
@@ -48,18 +121,18 @@ impl Outgoing {
     /// `NotFound` before the first checkpoint, `DataLoss` when all checkpoints are damaged,
     /// `Internal` when they can't be read.
     pub async fn open(
-        shared: &Arc<Shared>,
-        peers: &Arc<Peers>,
+        source: &Arc<Snapshots>,
         to: NodeId,
         request: &FetchSnapshotRequest,
     ) -> Result<Outgoing, Status> {
-        let begun = peers.transfers.begun(to, request.index).filter(|_| request.offset > 0);
+        let begun = source.peers.transfers.begun(to, request.index).filter(|_| request.offset > 0);
         // A different checkpoint must be sent from its start.
         let offset = if begun.is_some() { request.offset } else { 0 };
         let checkpoint = match begun {
             Some(begun) => begun,
             None => Arc::new(
-                newest(shared)
+                source
+                    .newest()
                     .await
                     .map_err(|error| refusal(&error))?
                     .ok_or_else(|| Status::not_found("there is no checkpoint yet"))?,
@@ -72,13 +145,13 @@ impl Outgoing {
         let files: u64 = checkpoint.manifest.files.iter().map(|file| file.bytes).sum();
         let total = head.len() as u64 + files;
         let offset = offset.min(total);
-        let (shared, peers, head) = (shared.clone(), peers.clone(), head.freeze());
-        let begun = shared.env.clock.now();
+        let (source, head) = (source.clone(), head.freeze());
+        let begun = source.clock.now();
         let stream =
-            peers.transfers.enter(to, checkpoint, begun, shared.checkpoints.applied_bytes());
-        shared.metrics.snapshot_send_inflights_total.with_label_values(&[&hex(to)]).inc();
-        let (throttle, ended) = (Throttle::new(&shared, Pause::Full), false);
-        Ok(Outgoing { shared, peers, to, stream, head, offset, total, ended, begun, throttle })
+            source.peers.transfers.enter(to, checkpoint, begun, source.checkpoints.applied_bytes());
+        source.metrics.snapshot_send_inflights_total.with_label_values(&[&hex(to)]).inc();
+        let (throttle, ended) = (Throttle::new(&source.throttler, Pause::Full), false);
+        Ok(Outgoing { source, to, stream, head, offset, total, ended, begun, throttle })
     }
 
     /// The next piece; `None` at the end.
@@ -86,8 +159,8 @@ impl Outgoing {
         if self.ended {
             return None;
         }
-        let now = self.shared.env.clock.now();
-        let taken = self.peers.transfers.take(self.to, self.stream, self.offset, now);
+        let now = self.source.clock.now();
+        let taken = self.source.peers.transfers.take(self.to, self.stream, self.offset, now);
         let Some(checkpoint) = taken else {
             self.ended = true;
             return Some(Err(Status::aborted("this transfer was given up: begin anew")));
@@ -95,24 +168,24 @@ impl Outgoing {
         // An empty piece marks the end of the transfer.
         self.ended = self.offset == self.total;
         if self.ended {
-            self.peers.transfers.finish(self.to, self.stream);
+            self.source.peers.transfers.finish(self.to, self.stream);
         }
         let data = match self.read(&checkpoint).await {
             Ok(data) => data,
             Err(error) => {
                 self.ended = true;
-                report(&self.shared, &error);
+                self.source.report(&error);
                 return Some(Err(refusal(&error)));
             }
         };
-        self.throttle.pass(data.len(), &self.shared).await;
+        self.throttle.pass(data.len(), &self.source.throttler).await;
         let (offset, crc32c) = (self.offset, crc32c::crc32c(&data));
         self.offset += data.len() as u64;
         Some(Ok(SnapshotChunk { offset, data, crc32c, total_bytes: self.total }))
     }
 
     async fn read(&self, checkpoint: &Checkpoint) -> Result<Bytes, StorageError> {
-        let (head, piece) = (self.head.len() as u64, self.shared.checkpoints.options.piece_bytes);
+        let (head, piece) = (self.head.len() as u64, self.source.checkpoints.options.piece_bytes);
         if self.offset < head {
             let start = self.offset as usize;
             return Ok(self.head.slice(start..self.head.len().min(start + piece)));
@@ -130,22 +203,20 @@ impl Outgoing {
     }
 }
 
-/// Waits for a checkpoint that includes the entry `index`; one is taken if necessary.
-///
-/// # Errors
-/// When this member's state is known to be damaged, or has not reached `index` within the request
-/// timeout.
-#[allow(clippy::result_large_err, reason = "a status is what the transport takes")]
-pub async fn await_checkpoint(shared: &Shared, index: Index) -> Result<(), Status> {
-    if shared.integrity() == Integrity::Quarantined {
-        return Err(Status::unavailable("the state of this member is damaged"));
-    }
-    tokio::select! {
-        biased;
-        () = shared.checkpoints.wait_for(index) => Ok(()),
-        () = shared.env.clock.sleep(shared.request_timeout()) => {
-            Err(Status::unavailable(format!("there is no checkpoint at {index} yet")))
+impl Drop for Outgoing {
+    fn drop(&mut self) {
+        let (peer, ok) = (self.to, self.offset == self.total);
+        let (metrics, to) = (&self.source.metrics, hex(peer));
+        metrics.snapshot_send_inflights_total.with_label_values(&[&to]).dec();
+        if ok {
+            let took = (self.source.clock.now() - self.begun).as_secs_f64();
+            metrics.snapshot_send_success.with_label_values(&[&to]).inc();
+            metrics.snapshot_send_total_duration_seconds.with_label_values(&[&to]).observe(took);
+        } else {
+            metrics.snapshot_send_failures.with_label_values(&[&to]).inc();
         }
+        // If the inbox is full, the core tries again by itself after an election timeout.
+        let _full = self.source.inbox.try_send(Event::SnapshotSent { peer, ok });
     }
 }
 
@@ -155,55 +226,4 @@ fn refusal(error: &StorageError) -> Status {
         StorageError::Corrupt { .. } => Status::data_loss(error.to_string()),
         _ => Status::internal(error.to_string()),
     }
-}
-
-/// Reports damage for repair. Otherwise the next receiver of this checkpoint would get the same
-/// error.
-fn report(shared: &Shared, error: &StorageError) {
-    let StorageError::Corrupt { path, .. } = error else { return };
-    let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
-    match name.as_deref().and_then(data_file::parse_name) {
-        Some(file) => shared.files.corruption.report(file),
-        None => {
-            shared.files.corruption.report_manifest();
-            shared.checkpoints.wake();
-        }
-    }
-}
-
-impl Drop for Outgoing {
-    fn drop(&mut self) {
-        let (peer, ok) = (self.to, self.offset == self.total);
-        let (metrics, to) = (&self.shared.metrics, hex(peer));
-        metrics.snapshot_send_inflights_total.with_label_values(&[&to]).dec();
-        if ok {
-            let took = (self.shared.env.clock.now() - self.begun).as_secs_f64();
-            metrics.snapshot_send_success.with_label_values(&[&to]).inc();
-            metrics.snapshot_send_total_duration_seconds.with_label_values(&[&to]).observe(took);
-        } else {
-            metrics.snapshot_send_failures.with_label_values(&[&to]).inc();
-        }
-        // If the inbox is full, the core tries again by itself after an election timeout.
-        let _full = self.shared.inbox.try_send(Event::SnapshotSent { peer, ok });
-    }
-}
-
-/// The newest undamaged checkpoint.
-async fn newest(shared: &Shared) -> Result<Option<Checkpoint>, StorageError> {
-    let (disk, dir) = (&*shared.env.disk, &*shared.checkpoints.checkpoint_dir);
-    let mut corrupt = None;
-    for sequence in Manifest::sequences(disk, dir)? {
-        match Checkpoint::open(disk, dir, sequence).await {
-            Ok(found) => return Ok(Some(found)),
-            Err(error @ StorageError::Corrupt { .. }) => {
-                report(shared, &error);
-                corrupt.get_or_insert(error);
-            }
-            // This checkpoint was deleted after the file names were read, because a newer one has
-            // replaced it.
-            Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-    }
-    corrupt.map_or(Ok(None), Err)
 }

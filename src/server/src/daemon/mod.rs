@@ -9,33 +9,31 @@ mod memory;
 
 use crate::api::audit::Audit;
 use crate::api::audit::rules::Rules;
-use crate::background::quorum;
+use crate::handle::Handle;
 use crate::http;
 use crate::http::host_policy::HostPolicy;
 use crate::http::listener::{HttpListener, Options};
 use crate::http::threads::Threads;
 use crate::member::checkpointing::CheckpointOptions;
-use crate::member::shared::{Limits, StopReason};
+use crate::member::lifecycle::StopReason;
+use crate::member::settings::Limits;
 use crate::metrics::Metrics;
 use crate::node::reconfig_check::MembershipOptions;
 use crate::server::Server;
-use crate::service::handle::Handle;
 use crate::startup::server_config::ServerConfig;
 use crate::transport::dialer::Dialer;
 use detcd_config::auth_token::AuthToken;
 use detcd_config::security_warnings::security_warnings;
 use detcd_config::settings::{self, ClusterState, Config, ConfigError, GATES, LogLevel, Start};
 use detcd_config::url;
-use detcd_env::Env;
 use detcd_env::clock::{Clock, RealClock};
-use detcd_env::descriptors;
 use detcd_env::flight::Recording;
 use detcd_env::flight::line::Writer;
 use detcd_env::line_file::LineFile;
 use detcd_env::real_disk::RealDisk;
 use detcd_env::recorder::{NoRecorder, Recorder};
 use detcd_env::secrets::SystemSecrets;
-use detcd_env::wakes;
+use detcd_env::{Env, descriptors, wakes};
 use detcd_jwt::Jwt;
 use detcd_net::tls::expiry::{self, Dated};
 use detcd_net::tls::listener::Listener;
@@ -261,7 +259,7 @@ async fn serve(config: Config) -> Result<(), String> {
     let ended = match started {
         Ok(server) => {
             watch_certificates(&server, tls.dated);
-            show_gates(&config, server.handle().metrics());
+            show_gates(&config, &server.handle().metrics);
             let audit = audit.map(|(rules, file)| Audit::new(rules, file, &server.handle()));
             let options = Options {
                 descriptors: listeners.descriptors,
@@ -298,9 +296,9 @@ fn show_gates(config: &Config, metrics: &Metrics) {
 fn watch_certificates(server: &Server, files: Vec<Dated>) {
     let handle = server.handle();
     tokio::spawn(async move {
-        let ends = &handle.metrics().certificate_end_timestamp_seconds;
+        let ends = &handle.metrics.certificate_end_timestamp_seconds;
         let report = |flag: &str, end| ends.with_label_values(&[flag]).set(end);
-        expiry::watch(files, report, &*handle.shared().env.clock).await;
+        expiry::watch(files, report, &*handle.clock).await;
     });
 }
 
@@ -328,7 +326,7 @@ async fn run_until_signal(
         () = signalled(&mut signals) => {}
         () = drained => {}
     }
-    let reason = server.handle().stop_reason();
+    let reason = server.handle().lifecycle.stop_reason();
     server.stop();
     ports.close().await;
     reason.map_or(Ok(()), text)
@@ -387,10 +385,10 @@ struct OpenPorts {
 impl OpenPorts {
     fn open(server: &Server, listeners: Listeners, options: Options, config: &Config) -> OpenPorts {
         let handle = server.handle();
-        let probes = HttpListener::probes(handle.clone(), options.clone());
-        let peers = HttpListener::peers(handle.clone(), server.peer_service(), options.clone());
-        let threads = connection_threads(config, &handle.shared().env.clock);
-        let clients = HttpListener::clients(handle.clone(), Options { threads, ..options });
+        let probes = HttpListener::probes(&handle, options.clone());
+        let peers = HttpListener::peers(&handle, server.peer_service(), options.clone());
+        let threads = connection_threads(config, &handle.clock);
+        let clients = HttpListener::clients(&handle, Options { threads, ..options });
         let (alive, dropped) = watch::channel(());
         let mut tasks = Vec::new();
         for (listeners, port) in
@@ -404,7 +402,7 @@ impl OpenPorts {
                 tasks.extend(Some(task).filter(|_| !Arc::ptr_eq(port, &peers)));
             }
         }
-        tokio::spawn(quorum::run(handle));
+        tokio::spawn(server.log_missing_members());
         OpenPorts { clients, alive, tasks }
     }
 
@@ -418,12 +416,11 @@ impl OpenPorts {
 /// Tells the log and the supervisor when the member is ready. This never completes.
 async fn announce(server: &Server, config: &Config) {
     let handle = server.handle();
-    let shared = handle.shared();
     tokio::select! {
         biased;
         () = server.ready() => {}
-        () = shared.env.clock.sleep(config.wait_cluster_ready_timeout) => {
-            let state = shared.member_state();
+        () = handle.clock.sleep(config.wait_cluster_ready_timeout) => {
+            let state = handle.lifecycle.member_state();
             tracing::warn!(
                 state = state.name(),
                 "this member {}; until it is ready, it turns clients away and answers only \
@@ -477,10 +474,10 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
 
 /// Says whether permissions are checked, and warns of what is left open to strangers.
 fn tell_who_may_enter(handle: &Handle, config: &Config) {
-    let checks = handle.shared().state().auth.is_enabled();
+    let checks = handle.state.read().auth.is_enabled();
     tracing::info!(authentication = if checks { "on" } else { "off" }, "users and roles");
     // The files were read at the start. If one is being replaced, the next start looks again.
-    let shares_ca = shares_ca(&config.tls, handle.shared().env.clock.wall());
+    let shares_ca = shares_ca(&config.tls, handle.clock.wall());
     let shares_ca = shares_ca.unwrap_or(Some(false));
     for opening in security_warnings(config, Some(checks), shares_ca) {
         tracing::warn!("{opening}");

@@ -2,7 +2,7 @@
 //!
 //! The state lock blocks all other tasks. So if a block is not in the page cache, the read fails
 //! and the block is noted. The reader then releases the lock, fetches the noted blocks, and tries
-//! again (`member/readable.rs`). The fetched blocks stay available until the reader is done,
+//! again (`DataFileTable::when_fetched`). The fetched blocks stay until the reader is done,
 //! however small the cache is, so each attempt gets further than the one before.
 
 use super::block_cache::{BlockCache, BlockId};

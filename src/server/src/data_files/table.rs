@@ -3,6 +3,7 @@
 use super::block_reader::{BlockReader, Corrupt, NeededBlocks};
 use super::corruption::Corruption;
 use bytes::Bytes;
+use detcd_env::clock::{Clock, Mono};
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::error::{Error, Result};
 use detcd_state::mvcc::record::{ColdValues, Location, Record, Swept, Value};
@@ -169,6 +170,28 @@ impl DataFileTable {
     /// Fetches the blocks that the last attempt missed. The caller must not hold the state lock.
     pub async fn fetch(&self, needs: &mut NeededBlocks) {
         self.blocks.fetch(needs, |id| self.get(id)).await;
+    }
+
+    /// Repeats `read` until no value has to be fetched from the disk. It may still fail because of
+    /// damage.
+    pub async fn when_fetched<T>(&self, mut read: impl FnMut() -> T) -> T {
+        let mut needs = NeededBlocks::default();
+        loop {
+            let response = self.attempt(&mut needs, &mut read);
+            if !needs.lacks_some() {
+                return response;
+            }
+            self.fetch(&mut needs).await;
+        }
+    }
+
+    /// Waits until a repair round after `round` has brought back damaged values, or until `until`.
+    pub async fn repaired_since(&self, round: u64, clock: &dyn Clock, until: Mono) {
+        tokio::select! {
+            biased;
+            () = self.corruption.repaired_since(round) => {}
+            () = clock.sleep_until(until) => {}
+        }
     }
 
     /// Counts the records that compaction has removed.

@@ -52,9 +52,8 @@ impl Client {
 
     /// Refuses a call because too many are open.
     fn refuse(&self, call: Call) {
-        let shared = self.listener.handle.shared();
-        shared.metrics.refused_calls_total.inc();
-        if let Some(others) = self.listener.refusals.allows(shared.env.clock.now()) {
+        self.listener.metrics.refused_calls_total.inc();
+        if let Some(others) = self.listener.refusals.allows(self.listener.clock.now()) {
             tracing::warn!(
                 remote_addr = shown(self.from),
                 calls_on_connection = call.open_calls(),
@@ -69,7 +68,7 @@ impl Client {
     /// Serves a frequent call the short way, as far as that is possible.
     async fn serve_frequent<T: Frequent>(&self, head: &mut Head, call: &Call) {
         let rest = match &self.listener.role {
-            Role::Clients(services, _) if !self.listener.handle.shared().responses.is_full() => {
+            Role::Clients(services, _) if !self.listener.budgets.responses.is_full() => {
                 unary::respond::<T>(services.kv_methods(), &self.extensions, head, call).await
             }
             _ => Rest::Request(Body::new(call.body())),
@@ -104,8 +103,7 @@ impl Client {
     async fn serve_page(&self, request: Request<Body>) -> Response<Body> {
         let wants_body = request.method() != Method::HEAD;
         let (mut head, body) = self.respond(request).await.into_parts();
-        let now =
-            httpdate::fmt_http_date(UNIX_EPOCH + self.listener.handle.shared().env.clock.wall());
+        let now = httpdate::fmt_http_date(UNIX_EPOCH + self.listener.clock.wall());
         head.headers.insert(DATE, HeaderValue::try_from(now).expect("a date is ASCII"));
         if let Some(bytes) = body.size_hint().exact().filter(|bytes| *bytes > 0) {
             head.headers.insert(CONTENT_LENGTH, bytes.into());
@@ -119,11 +117,11 @@ pub struct ClientCalls(pub Arc<Client>);
 
 impl Calls for ClientCalls {
     fn heard(&mut self) {
-        self.0.heard.set(self.0.listener.handle.shared().env.clock.now());
+        self.0.heard.set(self.0.listener.clock.now());
     }
 
     fn start(&mut self, head: &mut Head, call: Call) {
-        let (budget, mut share) = (&self.0.listener.handle.shared().open_calls, None);
+        let (budget, mut share) = (&self.0.listener.budgets.open_calls, None);
         if call.open_calls() > FREE_CALLS && !matches!(self.0.listener.role, Role::Peers(_)) {
             if budget.is_full() {
                 return self.0.refuse(call);

@@ -52,7 +52,7 @@ pub async fn serve(
         () = until_told(&mut stopped) => None,
     };
     let Some((mut stream, name)) = opened else { return };
-    let clock = listener.handle.shared().env.clock.clone();
+    let clock = listener.clock.clone();
     let first_by = clock.now() + FIRST_REQUEST;
     let first = tokio::select! {
         biased;
@@ -169,7 +169,7 @@ async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Cl
     clock.sleep(DRAIN).await;
     lock(session).close();
     // The last call that was accepted has got an answer by then, if only that it has timed out.
-    let until = clock.now() + listener.handle.shared().request_timeout() + DRAIN / 2;
+    let until = clock.now() + listener.settings.request_timeout() + DRAIN / 2;
     while clock.now() < until && lock(session).open_streams() > 0 {
         clock.sleep(DRAIN / 10).await;
     }
@@ -239,7 +239,7 @@ pub async fn serve_late(
                 tracing::debug!(%error, "a connection beyond the limit asked for nothing plain");
             }
         }
-        () = listener.handle.shared().env.clock.sleep(LATE) => {}
+        () = listener.clock.sleep(LATE) => {}
     }
 }
 

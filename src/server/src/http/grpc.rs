@@ -1,19 +1,21 @@
 //! Passes gRPC requests to their service, and replaces some errors of the library by etcd's texts.
 
 use crate::api::audit::Audit;
-use crate::api::auth::AuthService;
-use crate::api::cluster::ClusterService;
-use crate::api::election::ElectionService;
-use crate::api::health::HealthService;
+use crate::api::auth::AuthApi;
+use crate::api::cluster::ClusterApi;
+use crate::api::election::ElectionApi;
+use crate::api::health::HealthApi;
 use crate::api::interceptor::Interceptor;
-use crate::api::kv::KvService;
-use crate::api::lease::LeaseService;
-use crate::api::lock::LockService;
-use crate::api::maintenance::MaintenanceService;
+use crate::api::kv::KvApi;
+use crate::api::lease::LeaseApi;
+use crate::api::lock::LockApi;
+use crate::api::maintenance::MaintenanceApi;
 use crate::api::max_message_bytes;
-use crate::api::watch::WatchService;
+use crate::api::watch::WatchApi;
+use crate::handle::Handle;
 use crate::http::offload;
-use crate::service::handle::Handle;
+use crate::member::budget::Budget;
+use detcd_env::clock::Clock;
 use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::auth_server::AuthServer;
 use detcd_proto::etcdserverpb::cluster_server::ClusterServer;
@@ -37,34 +39,35 @@ const TOO_DEEP: &str = "recursion limit reached";
 
 /// The services of the client port.
 pub struct Services {
-    kv: KvServer<KvService>,
-    kv_methods: Arc<KvService>,
-    cluster: ClusterServer<ClusterService>,
-    maintenance: MaintenanceServer<MaintenanceService>,
-    auth: AuthServer<AuthService>,
-    watch: WatchServer<WatchService>,
-    lease: LeaseServer<LeaseService>,
-    lock: LockServer<LockService>,
-    election: ElectionServer<ElectionService>,
-    health: HealthServer<HealthService>,
-    handle: Handle,
+    kv: KvServer<KvApi>,
+    kv_methods: Arc<KvApi>,
+    cluster: ClusterServer<ClusterApi>,
+    maintenance: MaintenanceServer<MaintenanceApi>,
+    auth: AuthServer<AuthApi>,
+    watch: WatchServer<WatchApi>,
+    lease: LeaseServer<LeaseApi>,
+    lock: LockServer<LockApi>,
+    election: ElectionServer<ElectionApi>,
+    health: HealthServer<HealthApi>,
+    responses: Arc<Budget>,
+    clock: Arc<dyn Clock>,
 }
 
 /// How long a call waits while unread answers use up the memory for answers.
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Services {
-    pub fn new(handle: Handle, audit: Option<Arc<Audit>>) -> Services {
-        let bytes = max_message_bytes(&handle);
-        let interceptor = Interceptor::new(handle.clone()).with_audit(audit);
-        let kv_methods = Arc::new(KvService::new(interceptor.clone()));
+    pub fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Services {
+        let bytes = max_message_bytes(handle);
+        let interceptor = Interceptor::new(handle, audit);
+        let kv_methods = Arc::new(KvApi::new(interceptor.clone(), handle));
         let kv = KvServer::from_arc(kv_methods.clone());
-        let cluster = ClusterServer::new(ClusterService::new(interceptor.clone()));
-        let maintenance = MaintenanceServer::new(MaintenanceService::new(interceptor.clone()));
-        let auth = AuthServer::new(AuthService::new(interceptor.clone()));
-        let watch = WatchServer::new(WatchService::new(interceptor.clone()));
-        let lock = LockServer::new(LockService::new(interceptor.clone()));
-        let election = ElectionServer::new(ElectionService::new(interceptor.clone()));
+        let cluster = ClusterServer::new(ClusterApi::new(interceptor.clone(), handle));
+        let maintenance = MaintenanceServer::new(MaintenanceApi::new(interceptor.clone(), handle));
+        let auth = AuthServer::new(AuthApi::new(interceptor.clone(), handle));
+        let watch = WatchServer::new(WatchApi::new(interceptor.clone(), handle));
+        let lock = LockServer::new(LockApi::new(interceptor.clone(), handle));
+        let election = ElectionServer::new(ElectionApi::new(interceptor.clone(), handle));
         Services {
             kv: kv.max_decoding_message_size(bytes),
             kv_methods,
@@ -72,24 +75,25 @@ impl Services {
             maintenance: maintenance.max_decoding_message_size(bytes),
             auth: auth.max_decoding_message_size(bytes),
             watch: watch.max_decoding_message_size(bytes),
-            lease: LeaseServer::new(LeaseService::new(interceptor.clone())),
+            lease: LeaseServer::new(LeaseApi::new(interceptor.clone(), handle)),
             lock: lock.max_decoding_message_size(bytes),
             election: election.max_decoding_message_size(bytes),
-            health: HealthServer::new(HealthService::new(interceptor)),
-            handle,
+            health: HealthServer::new(HealthApi::new(interceptor)),
+            responses: handle.budgets.responses.clone(),
+            clock: handle.clock.clone(),
         }
     }
 
     /// The KV service without the gRPC library around it (`unary`).
-    pub fn kv_methods(&self) -> &KvService {
+    pub fn kv_methods(&self) -> &KvApi {
         &self.kv_methods
     }
 }
 
 /// Answers one gRPC request, from the network or from the JSON gateway.
 pub async fn respond(services: &Services, request: Request<Body>) -> Response<Body> {
-    if services.handle.shared().responses.is_full()
-        && let Err(refusal) = wait_for_budget(&services.handle, request.uri().path()).await
+    if services.responses.is_full()
+        && let Err(refusal) = wait_for_budget(services, request.uri().path()).await
     {
         return refusal.into_http();
     }
@@ -116,8 +120,7 @@ pub async fn respond(services: &Services, request: Request<Body>) -> Response<Bo
 
 /// Waits while unread answers use up the memory for answers, if the answer to this call may be
 /// long.
-async fn wait_for_budget(handle: &Handle, path: &str) -> Result<(), Status> {
-    let shared = handle.shared();
+async fn wait_for_budget(services: &Services, path: &str) -> Result<(), Status> {
     let method = path.rsplit('/').next().unwrap_or("");
     let may_be_long = ["Range", "RangeStream", "Txn", "DeleteRange"].contains(&method);
     if !may_be_long {
@@ -125,8 +128,8 @@ async fn wait_for_budget(handle: &Handle, path: &str) -> Result<(), Status> {
     }
     tokio::select! {
         biased;
-        () = shared.responses.has_space() => Ok(()),
-        () = shared.env.clock.sleep(BUDGET_TIMEOUT) => Err(to_status(Error::TooManyRequests)),
+        () = services.responses.has_space() => Ok(()),
+        () = services.clock.sleep(BUDGET_TIMEOUT) => Err(to_status(Error::TooManyRequests)),
     }
 }
 

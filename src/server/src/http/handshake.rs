@@ -4,8 +4,10 @@
 //! a connection from the beginning, and its time is limited. Failures are counted, and some are
 //! logged.
 
+use crate::handle::{Handle, wire};
 use crate::http::permits;
-use crate::service::handle::Handle;
+use crate::metrics::Metrics;
+use detcd_env::clock::Clock;
 use detcd_env::rate_limiter::RateLimiter;
 use detcd_net::tls::certificate::SubjectNames;
 use detcd_net::tls::listener::Accepted;
@@ -13,6 +15,7 @@ use detcd_net::tls::server::Refusal;
 use detcd_net::tls::stream::{Socket, Stream};
 use detcd_state::auth::certificate::CertificateName;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
@@ -25,7 +28,8 @@ const HOLD: Duration = Duration::from_secs(2);
 
 /// Opens the connections of one port.
 pub struct TlsAcceptor {
-    handle: Handle,
+    clock: Arc<dyn Clock>,
+    metrics: Arc<Metrics>,
     port: &'static str,
     /// The log message about a failure. It is etcd's.
     refusal: &'static str,
@@ -41,7 +45,8 @@ impl TlsAcceptor {
             "members" => "rejected connection on peer endpoint",
             _ => "rejected connection on client endpoint",
         };
-        TlsAcceptor { handle: handle.clone(), port, refusal, most, logged: RateLimiter::default() }
+        wire!(TlsAcceptor from handle: clock, metrics; port, refusal, most,
+            logged: RateLimiter::default())
     }
 
     /// Makes a connection ready for requests. Also returns the names in the client's certificate,
@@ -61,7 +66,7 @@ impl TlsAcceptor {
         if !accepted.may_have_tls() {
             return Some((Stream::Plain(accepted.socket), None));
         }
-        let metrics = self.handle.metrics();
+        let metrics = &self.metrics;
         let Some((_permit, is_busy)) = permits::handshake(metrics, self.port, self.most) else {
             metrics.refused_connections_total.with_label_values(&[self.port]).inc();
             return None;
@@ -71,7 +76,7 @@ impl TlsAcceptor {
         let opened = tokio::select! {
             biased;
             opened = handshake(accepted, prefers_http2) => opened,
-            () = self.handle.shared().env.clock.sleep(time) => {
+            () = self.clock.sleep(time) => {
                 Err(format!("it took longer than {time:?}").into())
             }
         };
@@ -83,7 +88,7 @@ impl TlsAcceptor {
                     tokio::select! {
                         biased;
                         () = until_closed(socket) => {}
-                        () = self.handle.shared().env.clock.sleep(HOLD) => {}
+                        () = self.clock.sleep(HOLD) => {}
                     }
                 }
                 None
@@ -92,8 +97,8 @@ impl TlsAcceptor {
     }
 
     fn count_failure(&self, from: Option<IpAddr>, reason: &str) {
-        self.handle.metrics().failed_handshakes_total.with_label_values(&[self.port]).inc();
-        let now = self.handle.shared().env.clock.now();
+        self.metrics.failed_handshakes_total.with_label_values(&[self.port]).inc();
+        let now = self.clock.now();
         let Some(others) = self.logged.allows(now) else { return };
         tracing::warn!(remote_addr = shown(from), error = reason, others, "{}", self.refusal);
     }

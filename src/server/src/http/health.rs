@@ -1,10 +1,30 @@
 //! The health checks. Their names are those of etcd's probes.
 
+use crate::handle::Internals;
+use crate::member::budget::Budgets;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
 use crate::member::state::{Calls, MemberState};
+use crate::member::status::RaftStatus;
 use crate::metrics::Metrics;
-use crate::service::handle::{Caller, Handle};
+use crate::service::kv::KvService;
+use crate::service::permissions::Caller;
 use detcd_proto::etcdserverpb::{AlarmType, RangeRequest};
 use detcd_proto::status::to_status;
+use std::sync::Arc;
+
+/// What the probes and the other plain HTTP pages read.
+pub struct Pages {
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub budgets: Arc<Budgets>,
+    pub kv: Arc<KvService>,
+    pub internals: Arc<Internals>,
+}
 
 /// One health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,21 +66,21 @@ impl Check {
     }
 
     /// Runs the check for the probe `kind`. Returns the reason if it fails.
-    pub async fn run(self, kind: &str, handle: &Handle) -> Option<String> {
-        let state = handle.shared().member_state();
+    pub async fn run(self, kind: &str, pages: &Pages) -> Option<String> {
+        let state = pages.lifecycle.member_state();
         match self {
             Check::DataCorruption if state == MemberState::Quarantined => not_serving(state),
             Check::DataCorruption => {
-                let corrupt = handle.shared().state().alarms.is_raised(AlarmType::Corrupt);
+                let corrupt = pages.state.read().alarms.is_raised(AlarmType::Corrupt);
                 corrupt.then(|| "alarm activated: CORRUPT".to_string())
             }
             Check::SerializableRead | Check::LinearizableRead => match not_serving(state) {
                 Some(_) if kind == "livez" && state.rules().is_live => None,
                 Some(reason) => Some(reason),
-                None => read(handle, self == Check::SerializableRead).await,
+                None => read(pages, self == Check::SerializableRead).await,
             },
             Check::NonLearner => {
-                let learner = handle.view().is_learner;
+                let learner = pages.status.view().is_learner;
                 learner.then(|| "not supported for learner".to_string())
             }
         }
@@ -78,30 +98,30 @@ pub fn not_serving(state: MemberState) -> Option<String> {
 }
 
 /// Makes a small read. Returns the reason if it fails.
-async fn read(handle: &Handle, serializable: bool) -> Option<String> {
+async fn read(pages: &Pages, serializable: bool) -> Option<String> {
     let key = bytes::Bytes::from_static(b"health");
     let request =
         RangeRequest { key, limit: 1, keys_only: true, serializable, ..Default::default() };
-    let response = handle.range(&Caller::server(), request).await;
+    let response = pages.kv.range(&Caller::server(), request).await;
     response.err().map(|error| to_status(error).message().to_string())
 }
 
 /// The result of `/health`: the first problem, if there is one.
-pub async fn unhealthy(handle: &Handle, excluded: &[String], serializable: bool) -> Option<String> {
-    if let Some(reason) = not_serving(handle.shared().member_state()) {
+pub async fn unhealthy(pages: &Pages, excluded: &[String], serializable: bool) -> Option<String> {
+    if let Some(reason) = not_serving(pages.lifecycle.member_state()) {
         return Some(reason);
     }
-    let alarms = handle.shared().state().alarms.list(AlarmType::None);
+    let alarms = pages.state.read().alarms.list(AlarmType::None);
     for alarm in alarms {
         let name = alarm.alarm().as_str_name();
         if !excluded.iter().any(|excluded| excluded == name) {
             return Some(format!("ALARM {name}"));
         }
     }
-    if !serializable && !handle.has_leader() {
+    if !serializable && !pages.status.has_leader() {
         return Some("RAFT NO LEADER".to_string());
     }
-    read(handle, serializable).await.map(|error| format!("RANGE ERROR:{error}"))
+    read(pages, serializable).await.map(|error| format!("RANGE ERROR:{error}"))
 }
 
 /// Counts the result of one check.

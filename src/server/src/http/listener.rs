@@ -1,9 +1,12 @@
 //! What each port serves, and the settings of its connections.
 
 use crate::api::audit::{Audit, Origin};
+use crate::data_files::table::DataFileTable;
+use crate::handle::{Handle, wire};
 use crate::http::gateway::Gateway;
 use crate::http::grpc::{self, Services};
 use crate::http::handshake::TlsAcceptor;
+use crate::http::health::Pages;
 use crate::http::host_policy::HostPolicy;
 use crate::http::peer_call_body::PeerCallBody;
 use crate::http::permits::{self, ConnectionPermit};
@@ -11,11 +14,15 @@ use crate::http::plain;
 use crate::http::request_body::RequestBody;
 use crate::http::response_body::ResponseBody;
 use crate::http::threads::Threads;
+use crate::member::budget::Budgets;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
 use crate::member::state::Calls;
+use crate::metrics::Metrics;
 use crate::peer_service::PeerService;
-use crate::service::handle::Handle;
 use crate::transport::dialer::MESSAGE_BYTES_MAX;
-use detcd_env::clock::Mono;
+use detcd_env::clock::{Clock, Mono};
 use detcd_env::rate_limiter::RateLimiter;
 use detcd_env::signal::Signal;
 use detcd_proto::raftpb::peer_server::PeerServer;
@@ -60,7 +67,14 @@ pub struct Options {
 
 /// One port: what it serves, and its settings.
 pub struct HttpListener {
-    pub handle: Handle,
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub files: Arc<DataFileTable>,
+    pub budgets: Arc<Budgets>,
+    pages: Pages,
     pub role: Role,
     pub options: Options,
     /// Opens the connections of this port.
@@ -89,43 +103,47 @@ pub enum Role {
 
 impl HttpListener {
     fn new(
-        handle: Handle,
+        handle: &Handle,
         role: Role,
         options: Options,
         acceptor: TlsAcceptor,
     ) -> Arc<HttpListener> {
         let (refusals, busy) = (RateLimiter::default(), Signal::new(0));
-        Arc::new(HttpListener { handle, role, options, acceptor, refusals, busy })
+        let pages = wire!(Pages from handle: settings, metrics, state, status, lifecycle, budgets,
+            kv, internals);
+        let files = handle.internals.files.clone();
+        Arc::new(wire!(HttpListener from handle: clock, settings, metrics, state, lifecycle,
+            budgets; files, pages, role, options, acceptor, refusals, busy))
     }
 
     /// A port of `--listen-client-urls`.
-    pub fn clients(handle: Handle, options: Options) -> Arc<HttpListener> {
-        let gateway = options.gateway.then(|| Gateway::new(&handle));
-        let services = Services::new(handle.clone(), options.audit.clone());
+    pub fn clients(handle: &Handle, options: Options) -> Arc<HttpListener> {
+        let gateway = options.gateway.then(|| Gateway::new(handle));
+        let services = Services::new(handle, options.audit.clone());
         let role = Role::Clients(Box::new(services), gateway);
-        let acceptor = TlsAcceptor::new(&handle, CLIENTS, CLIENT_HANDSHAKES_MAX);
+        let acceptor = TlsAcceptor::new(handle, CLIENTS, CLIENT_HANDSHAKES_MAX);
         HttpListener::new(handle, role, options, acceptor)
     }
 
     /// A port of `--listen-peer-urls`.
-    pub fn peers(handle: Handle, service: PeerService, options: Options) -> Arc<HttpListener> {
+    pub fn peers(handle: &Handle, service: PeerService, options: Options) -> Arc<HttpListener> {
         let service = PeerServer::new(service)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let acceptor = TlsAcceptor::new(&handle, MEMBERS, permits::MEMBERS_MAX / 2);
+        let acceptor = TlsAcceptor::new(handle, MEMBERS, permits::MEMBERS_MAX / 2);
         HttpListener::new(handle, Role::Peers(service), options, acceptor)
     }
 
     /// A port of `--listen-metrics-urls`.
-    pub fn probes(handle: Handle, options: Options) -> Arc<HttpListener> {
-        let acceptor = TlsAcceptor::new(&handle, PROBES, permits::PROBES_MAX / 2);
+    pub fn probes(handle: &Handle, options: Options) -> Arc<HttpListener> {
+        let acceptor = TlsAcceptor::new(handle, PROBES, permits::PROBES_MAX / 2);
         HttpListener::new(handle, Role::Probes, options, acceptor)
     }
 
     /// What the member does with calls on this port. Members and probes are served in every state.
     pub fn calls(&self) -> Calls {
         match self.role {
-            Role::Clients(..) => self.handle.shared().member_state().rules().calls,
+            Role::Clients(..) => self.lifecycle.member_state().rules().calls,
             Role::Peers(_) | Role::Probes => Calls::Served,
         }
     }
@@ -134,12 +152,11 @@ impl HttpListener {
     /// connection must be closed without an answer: clients then try another member, which many do
     /// not after an error.
     pub async fn admit(&self) -> Option<Busy<'_>> {
-        let shared = self.handle.shared();
         if self.calls() == Calls::Delayed {
             tokio::select! {
                 biased;
-                _ = shared.await_state(|state| state.rules().calls != Calls::Delayed) => {}
-                () = shared.env.clock.sleep_until(self.options.waits_until) => {}
+                _ = self.lifecycle.await_state(|state| state.rules().calls != Calls::Delayed) => {}
+                () = self.clock.sleep_until(self.options.waits_until) => {}
             }
         }
         // It is counted first, so that a member which begins to stop now waits for it.
@@ -152,18 +169,17 @@ impl HttpListener {
         if !matches!(self.role, Role::Clients(..)) {
             return std::future::pending().await;
         }
-        let state = self.handle.shared().await_state(|state| state.rules().calls != Calls::Served);
+        let state = self.lifecycle.await_state(|state| state.rules().calls != Calls::Served);
         state.await.rules().calls
     }
 
     /// Completes when no admitted connection or call is left, or all have had their time.
     pub async fn drained(&self) {
-        let shared = self.handle.shared();
         tokio::select! {
             biased;
             _ = self.busy.wait_for(|busy| *busy == 0) => {}
-            _ = shared.stopped() => {}
-            () = shared.env.clock.sleep(shared.request_timeout() + DRAIN_MARGIN) => {}
+            _ = self.lifecycle.stopped() => {}
+            () = self.clock.sleep(self.settings.request_timeout() + DRAIN_MARGIN) => {}
         }
     }
 
@@ -171,19 +187,19 @@ impl HttpListener {
     pub fn permit(&self) -> Option<ConnectionPermit> {
         let (port, most) = match &self.role {
             Role::Clients(..) => {
-                let files = self.handle.shared().files.open_count();
+                let files = self.files.open_count();
                 (CLIENTS, permits::clients_max(self.options.descriptors, files))
             }
             Role::Peers(_) => (MEMBERS, permits::MEMBERS_MAX),
             Role::Probes => (PROBES, permits::PROBES_MAX),
         };
-        permits::connection(self.handle.metrics(), port, most)
+        permits::connection(&self.metrics, port, most)
     }
 
     /// Counts a connection beyond the limit, if this port allows some.
     pub fn late_permit(&self) -> Option<ConnectionPermit> {
         match &self.role {
-            Role::Clients(..) => permits::late(self.handle.metrics()),
+            Role::Clients(..) => permits::late(&self.metrics),
             Role::Peers(_) | Role::Probes => None,
         }
     }
@@ -195,7 +211,7 @@ impl HttpListener {
         let is_call = is_grpc(request.headers()) && request.version() == Version::HTTP_2;
         match &self.role {
             Role::Clients(services, _) if is_call => {
-                let budget = self.handle.shared().arriving_requests.clone();
+                let budget = self.budgets.arriving_requests.clone();
                 let request = request.map(|body| Body::new(RequestBody::new(body, budget)));
                 self.counted(grpc::respond(services, request).await)
             }
@@ -205,12 +221,12 @@ impl HttpListener {
             {
                 plain::misdirected(text)
             }
-            Role::Peers(_) => plain::serve_peer(&self.handle, &request),
+            Role::Peers(_) => plain::serve_peer(&self.pages, &request),
             Role::Clients(services, gateway) => {
                 let calls = gateway.as_ref().map(|gateway| (&**services, gateway));
                 Box::pin(self.serve_page(calls, request, is_secure)).await
             }
-            Role::Probes => Box::pin(plain::respond(&self.handle, &request.map(drop))).await,
+            Role::Probes => Box::pin(plain::respond(&self.pages, &request.map(drop))).await,
         }
     }
 
@@ -219,10 +235,10 @@ impl HttpListener {
         service: &PeerServer<PeerService>,
         request: Request<Body>,
     ) -> Response<Body> {
-        let Some(permit) = permits::peer_call(self.handle.metrics()) else {
+        let Some(permit) = permits::peer_call(&self.metrics) else {
             return Status::resource_exhausted("too many calls of strangers").into_http();
         };
-        let clock = &*self.handle.shared().env.clock;
+        let clock = &*self.clock;
         let request = request.map(|body| PeerCallBody::new(body, clock, permit));
         let Ok(response) = service.clone().call(request).await;
         response
@@ -259,7 +275,7 @@ impl HttpListener {
         };
         let mut response = match called {
             Ok(response) => self.counted(response),
-            Err(request) => plain::respond(&self.handle, &request.map(drop)).await,
+            Err(request) => plain::respond(&self.pages, &request.map(drop)).await,
         };
         policy.allow(origin.as_ref(), response.headers_mut());
         response
@@ -274,13 +290,12 @@ impl HttpListener {
             && path.starts_with("/v3")
             && !path.ends_with("/auth/authenticate")
             && !request.headers().contains_key(AUTHORIZATION)
-            && self.handle.shared().state().auth.is_enabled()
+            && self.state.read().auth.is_enabled()
     }
 
     /// Counts the bytes of an answer until its client has read it.
     pub fn counted(&self, response: Response<Body>) -> Response<Body> {
-        let shared = self.handle.shared();
-        let (responses, clock) = (shared.responses.clone(), shared.env.clock.clone());
+        let (responses, clock) = (self.budgets.responses.clone(), self.clock.clone());
         response.map(|body| Body::new(ResponseBody::new(body, responses, clock)))
     }
 }

@@ -68,7 +68,7 @@ pub async fn serve(
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                port.handle.shared().env.clock.sleep(ACCEPT_PAUSE).await;
+                port.clock.sleep(ACCEPT_PAUSE).await;
             }
         }
     }
@@ -79,7 +79,7 @@ pub async fn serve(
     tokio::select! {
         biased;
         () = stop.closed() => {}
-        () = port.handle.shared().env.clock.sleep(DRAIN) => {}
+        () = port.clock.sleep(DRAIN) => {}
     }
 }
 

@@ -1,10 +1,9 @@
 //! Plain HTTP requests: health, status, metrics and version.
 
-use crate::http::health::{self, Check};
+use crate::http::health::{self, Check, Pages};
 use crate::http::process;
 use crate::member::state::MemberState;
-use crate::service::handle::Handle;
-use crate::service::maintenance::db_size;
+use crate::service::maintenance::{db_size, storage_version};
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::etcdserverpb::AlarmType;
 use http_body_util::Full;
@@ -21,24 +20,24 @@ const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// Answers one request. Its body is ignored.
-pub async fn respond<B>(handle: &Handle, request: &Request<B>) -> Response<Body> {
+pub async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
     if request.method() == Method::OPTIONS {
         return reply(StatusCode::OK, JSON, String::new());
     }
     let (path, query) = (request.uri().path(), Query(request.uri().query().unwrap_or("")));
     let checks = match path.strip_prefix('/').unwrap_or(path) {
-        "version" => return get(request, || reply(StatusCode::OK, JSON, version(handle))),
-        "metrics" => return get(request, || reply(StatusCode::OK, METRICS, metrics(handle))),
-        "status" => return get(request, || reply(StatusCode::OK, JSON, status(handle))),
-        "debug/vars" => return get(request, || reply(StatusCode::OK, JSON, variables(handle))),
-        "health" if request.method() == Method::GET => return health(handle, &query).await,
+        "version" => return get(request, || reply(StatusCode::OK, JSON, version(pages))),
+        "metrics" => return get(request, || reply(StatusCode::OK, METRICS, metrics(pages))),
+        "status" => return get(request, || reply(StatusCode::OK, JSON, status(pages))),
+        "debug/vars" => return get(request, || reply(StatusCode::OK, JSON, variables(pages))),
+        "health" if request.method() == Method::GET => return health(pages, &query).await,
         "health" => return not_allowed(),
         path => health::checks_at(path),
     };
     match checks {
         None => not_found(),
         Some(_) if request.method() != Method::GET => not_allowed(),
-        Some((kind, checks)) => probe(handle, kind, checks, &query).await,
+        Some((kind, checks)) => probe(pages, kind, checks, &query).await,
     }
 }
 
@@ -61,12 +60,12 @@ pub fn serve_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
 }
 
 /// Answers on the peer port.
-pub fn serve_peer<B>(handle: &Handle, request: &Request<B>) -> Response<Body> {
+pub fn serve_peer<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
     match request.uri().path() {
-        "/version" => get(request, || reply(StatusCode::OK, JSON, version(handle))),
-        "/members" => get(request, || reply(StatusCode::OK, JSON, members(handle))),
+        "/version" => get(request, || reply(StatusCode::OK, JSON, version(pages))),
+        "/members" => get(request, || reply(StatusCode::OK, JSON, members(pages))),
         "/downgrade/enabled" => get(request, || {
-            let is_enabled = handle.shared().state().members.downgrade_target().is_some();
+            let is_enabled = pages.state.read().members.downgrade_target().is_some();
             reply(StatusCode::OK, TEXT, is_enabled.to_string())
         }),
         _ => not_found(),
@@ -115,10 +114,10 @@ fn reply(status: StatusCode, kind: &'static str, text: String) -> Response<Body>
 }
 
 /// Clients parse the first three versions as numbers, so detcd's own version has a separate field.
-fn version(handle: &Handle) -> String {
-    let cluster = handle.cluster_version();
+fn version(pages: &Pages) -> String {
+    let cluster = pages.state.read().members.cluster_version().to_string();
     let cluster = if cluster.is_empty() { "not_decided" } else { &cluster };
-    let storage = handle.storage_version();
+    let storage = storage_version(&pages.state.read().members).to_string();
     let own = env!("CARGO_PKG_VERSION");
     format!(
         "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{cluster}\",\
@@ -132,14 +131,15 @@ fn state_json(state: MemberState, name: &str) -> serde_json::Value {
 
 /// The state of this member and its view of consensus. It needs no login, so it has nothing that
 /// the metrics and `/debug/vars` do not show too, except the name.
-fn status(handle: &Handle) -> String {
-    let (shared, view) = (handle.shared(), handle.view());
-    let voters = shared.known().map(|known| known.voters()).unwrap_or_default();
-    let is_connected = |id: &&u64| **id == shared.member_id || handle.peers().is_in_contact(**id);
-    let mut status = state_json(shared.member_state(), &shared.name);
+fn status(pages: &Pages) -> String {
+    let view = pages.status.view();
+    let voters = pages.state.known().map(|known| known.voters()).unwrap_or_default();
+    let is_connected =
+        |id: &&u64| **id == pages.settings.member_id || pages.internals.peers.is_in_contact(**id);
+    let mut status = state_json(pages.lifecycle.member_state(), &pages.settings.name);
     for (name, id) in [
-        ("member_id", shared.member_id),
-        ("cluster_id", shared.cluster_id),
+        ("member_id", pages.settings.member_id),
+        ("cluster_id", pages.settings.cluster_id),
         ("leader", view.leader),
     ] {
         status[name] = format!("{id:x}").into();
@@ -153,8 +153,8 @@ fn status(handle: &Handle) -> String {
 }
 
 /// The members, as those of an etcd cluster ask each other for them.
-fn members(handle: &Handle) -> String {
-    let state = handle.shared().state();
+fn members(pages: &Pages) -> String {
+    let state = pages.state.read();
     let members = state.members.iter().map(|member| {
         let mut shown = serde_json::json!({ "id": member.id, "peerURLs": member.peer_urls });
         if member.is_learner {
@@ -170,10 +170,10 @@ fn members(handle: &Handle) -> String {
 }
 
 /// What etcd shows of consensus under `/debug/vars`. Go adds its own memory and the command line.
-fn variables(handle: &Handle) -> String {
-    let view = handle.view();
+fn variables(pages: &Pages) -> String {
+    let view = pages.status.view();
     let status = serde_json::json!({
-        "id": format!("{:x}", handle.shared().member_id),
+        "id": format!("{:x}", pages.settings.member_id),
         "term": view.term,
         "commit": view.commit,
         "applied": view.applied,
@@ -184,25 +184,24 @@ fn variables(handle: &Handle) -> String {
 }
 
 /// All metrics. Some are updated only here, when they are requested.
-fn metrics(handle: &Handle) -> String {
-    let metrics = handle.metrics();
-    let shared = handle.shared();
+fn metrics(pages: &Pages) -> String {
+    let metrics = &pages.metrics;
     // Another thread may answer the same request. Half of its values would be missing here.
     let _alone = metrics.page.lock().expect("no holder of the page panics and goes on");
     {
-        let state = shared.state();
+        let state = pages.state.read();
         let size = db_size(state.store.live_bytes());
         metrics.mvcc_db_total_size_in_bytes.set(size);
         metrics.mvcc_db_total_size_in_use_in_bytes.set(size);
         metrics.mvcc_current_revision.set(state.store.revision());
-        let reads = i64::try_from(shared.files.reads()).unwrap_or(i64::MAX);
+        let reads = i64::try_from(pages.internals.files.reads()).unwrap_or(i64::MAX);
         metrics.value_reads_total.set(reads);
-        let corrupt = shared.files.corruption.files();
+        let corrupt = pages.internals.files.corruption.files();
         metrics.damaged_runs.set(i64::try_from(corrupt).unwrap_or(i64::MAX));
         metrics.mvcc_compact_revision.set(state.store.compact_revision());
         metrics.mvcc_keys_total.set(i64::try_from(state.store.key_count()).unwrap_or(i64::MAX));
         metrics.known_peers.reset();
-        let me = format!("{:x}", shared.member_id);
+        let me = format!("{:x}", pages.settings.member_id);
         for member in state.members.iter() {
             metrics.known_peers.with_label_values(&[&me, &format!("{:x}", member.id)]).set(1);
         }
@@ -212,35 +211,35 @@ fn metrics(handle: &Handle) -> String {
             metrics.alarms.with_label_values(&[&member, alarm.alarm().as_str_name()]).set(1);
         }
     }
-    let cluster = handle.cluster_version();
+    let cluster = pages.state.read().members.cluster_version().to_string();
     if !cluster.is_empty() {
         metrics.cluster_version.reset();
         let minor = cluster.rsplit_once('.').map_or(&*cluster, |(minor, _)| minor);
         metrics.cluster_version.with_label_values(&[minor]).set(1);
     }
-    metrics.id.with_label_values(&[&format!("{:x}", shared.member_id)]).set(1);
+    metrics.id.with_label_values(&[&format!("{:x}", pages.settings.member_id)]).set(1);
     metrics.version.with_label_values(&[ETCD_VERSION]).set(1);
-    let pins = i64::try_from(shared.removal.pins()).unwrap_or(i64::MAX);
+    let pins = i64::try_from(pages.internals.removal.pins()).unwrap_or(i64::MAX);
     metrics.mvcc_db_open_read_transactions.set(pins);
     for (gauge, budget) in [
-        (&metrics.unsent_answer_bytes, &shared.responses),
-        (&metrics.gateway_request_bytes, &shared.json_requests),
-        (&metrics.arriving_request_bytes, &shared.arriving_requests),
-        (&metrics.open_call_bytes, &shared.open_calls),
+        (&metrics.unsent_answer_bytes, &pages.budgets.responses),
+        (&metrics.gateway_request_bytes, &pages.budgets.json_requests),
+        (&metrics.arriving_request_bytes, &pages.budgets.arriving_requests),
+        (&metrics.open_call_bytes, &pages.budgets.open_calls),
     ] {
         gauge.set(i64::try_from(budget.held()).unwrap_or(i64::MAX));
     }
-    metrics.is_learner.set(i64::from(handle.view().is_learner));
+    metrics.is_learner.set(i64::from(pages.status.view().is_learner));
     process::observe(metrics);
     metrics.render()
 }
 
 /// Answers `/health`, the oldest probe.
-async fn health(handle: &Handle, query: &Query<'_>) -> Response<Body> {
+async fn health(pages: &Pages, query: &Query<'_>) -> Response<Body> {
     let excluded: Vec<String> = query.all("exclude").collect();
     let serializable = query.all("serializable").next().as_deref() == Some("true");
-    let reason = health::unhealthy(handle, &excluded, serializable).await;
-    let metrics = handle.metrics();
+    let reason = health::unhealthy(pages, &excluded, serializable).await;
+    let metrics = &pages.metrics;
     match reason {
         None => {
             metrics.health_success.inc();
@@ -262,7 +261,7 @@ fn unhealthy(reason: &str) -> Response<Body> {
 
 /// Answers `/livez`, `/readyz` and their single checks.
 async fn probe(
-    handle: &Handle,
+    pages: &Pages,
     kind: &'static str,
     checks: &'static [Check],
     query: &Query<'_>,
@@ -274,8 +273,8 @@ async fn probe(
         if excluded.iter().any(|excluded| excluded == name) {
             continue;
         }
-        let failure = check.run(kind, handle).await;
-        health::record(handle.metrics(), kind, name, failure.is_none());
+        let failure = check.run(kind, pages).await;
+        health::record(&pages.metrics, kind, name, failure.is_none());
         let line = match failure {
             None => writeln!(text, "[+]{name} ok"),
             Some(error) => {

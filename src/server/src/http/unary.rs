@@ -5,7 +5,7 @@
 //! library, so the library alone decides what is an error.
 
 use crate::api::interceptor::LARGE_RESPONSE_BYTES;
-use crate::api::kv::{Frequent, KvService};
+use crate::api::kv::{Frequent, KvApi};
 use crate::api::metadata::Metadata;
 use crate::http::framing::{self, PREFIX_BYTES};
 use crate::http::response_body::COUNTED_BYTES_MIN;
@@ -43,7 +43,7 @@ pub enum Rest {
 
 /// Answers a call whose request is a `T`. `from` says who the client is.
 pub async fn respond<T: Frequent>(
-    kv: &KvService,
+    kv: &KvApi,
     from: &Extensions,
     head: &mut Head,
     call: &Call,
@@ -60,7 +60,7 @@ pub async fn respond<T: Frequent>(
     // A call that waits holds as little memory as possible.
     *head = Head::default();
     let reply = match interceptor.caller(&mut begun).await {
-        Ok(caller) => message.serve(&interceptor.handle, &caller).await.map_err(to_status),
+        Ok(caller) => message.serve(&kv.service, &caller).await.map_err(to_status),
         Err(refusal) => Err(refusal),
     };
     let bytes = interceptor.end(counters, begun, reply.as_ref());

@@ -1,7 +1,31 @@
 //! A memory limit that all callers share for one purpose, such as answers that are not sent yet.
 
+use super::settings::Limits;
 use detcd_env::signal::Signal;
 use std::sync::Arc;
+
+/// The memory limits of the client port.
+pub struct Budgets {
+    /// The budget for answers that clients have not read yet.
+    pub responses: Arc<Budget>,
+    /// The budget for JSON requests that are being read or answered.
+    pub json_requests: Arc<Budget>,
+    /// The memory for gRPC requests that are still arriving (`http/arriving`).
+    pub arriving_requests: Arc<Budget>,
+    /// The memory for open calls (`http/calls`).
+    pub open_calls: Arc<Budget>,
+}
+
+impl Budgets {
+    pub fn new(limits: &Limits) -> Budgets {
+        Budgets {
+            responses: Budget::new(limits.max_unsent_bytes),
+            json_requests: Budget::new(limits.max_json_bytes),
+            arriving_requests: Budget::new(limits.max_arriving_bytes),
+            open_calls: Budget::new(limits.max_open_call_bytes),
+        }
+    }
+}
 
 /// The bytes in use, and their limit.
 ///

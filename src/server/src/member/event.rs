@@ -76,8 +76,6 @@ pub enum Event {
         target: NodeId,
         done: oneshot::Sender<Result<()>>,
     },
-    /// The server stops.
-    Stop,
 }
 
 /// A membership change, and the caller who asks for it.

@@ -1,51 +1,51 @@
 //! Changes the state of this member (`state`), and tells the other tasks what it permits.
 
-use super::shared::{Shared, State};
-use super::state::{Calls, Change, MemberState};
-use detcd_env::recorder::{self, Integrity};
+use super::state::{Calls, Change, Findings, MemberState};
+use crate::metrics::Metrics;
+use detcd_env::recorder::{self, Integrity, Recorder};
+use detcd_env::signal::Signal;
 use detcd_proto::error::{Error, Result};
-use detcd_raft::message::NodeId;
-use detcd_state::apply::permission::Authorizer;
-use detcd_state::auth::identity::Identity;
+use std::sync::Arc;
 
-/// The data of a member that has joined its cluster, locked for reading.
-///
-/// The placeholder of a member that has no data yet, or has lost it, has no users and no voters.
-/// That must not be taken for "authentication is off" or "nobody agrees".
-pub struct Known<'a>(State<'a>);
-
-impl Known<'_> {
-    /// Decides what a caller may do now.
-    pub fn authorizer<'a>(&'a self, who: &'a Identity) -> Authorizer<'a> {
-        self.0.authorizer(who)
-    }
-
-    /// The voters; there is at least one.
-    pub fn voters(&self) -> Vec<NodeId> {
-        self.0.members.voters()
-    }
+/// Why a server stopped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StopReason {
+    /// An operator or the process asked for it.
+    Requested,
+    /// This member was removed from the cluster.
+    Removed,
+    /// The disk failed. Writes that were not acknowledged may be lost; acknowledged writes are not.
+    Disk(String),
+    /// The log of this member can't be trusted or applied. The text gives the cause and the cure.
+    Failed(String),
 }
 
-impl Shared {
-    /// The data of this member; `None` if it is lost, or does not list this member.
-    pub fn known(&self) -> Option<Known<'_>> {
-        let state = self.state();
-        let is_known = !state.is_lost() && state.members.get(self.member_id).is_some();
-        is_known.then_some(Known(state))
+/// The state of this member, and whether it has stopped.
+pub struct Lifecycle {
+    findings: Signal<Findings>,
+    stopped: Signal<Option<StopReason>>,
+    metrics: Arc<Metrics>,
+    recorder: Arc<dyn Recorder>,
+}
+
+impl Lifecycle {
+    pub fn new(first: Findings, metrics: Arc<Metrics>, recorder: Arc<dyn Recorder>) -> Lifecycle {
+        first.state().report(&metrics);
+        Lifecycle { findings: Signal::new(first), stopped: Signal::new(None), metrics, recorder }
     }
 
     pub fn member_state(&self) -> MemberState {
-        self.lifecycle.get().state()
+        self.findings.get().state()
     }
 
     /// Completes with the state of this member once `is_wanted` holds for it.
     pub async fn await_state(&self, is_wanted: impl Fn(MemberState) -> bool) -> MemberState {
-        self.lifecycle.wait_for(|lifecycle| is_wanted(lifecycle.state())).await.state()
+        self.findings.wait_for(|findings| is_wanted(findings.state())).await.state()
     }
 
     /// Completes when this member has to catch up with a leader before it can serve.
     pub async fn must_catch_up(&self) {
-        self.lifecycle.wait_for(|lifecycle| lifecycle.must_catch_up()).await;
+        self.findings.wait_for(|findings| findings.must_catch_up()).await;
     }
 
     /// Refuses a new call of a client, unless the state of this member permits it.
@@ -71,7 +71,11 @@ impl Shared {
     }
 
     pub fn integrity(&self) -> Integrity {
-        self.lifecycle.get().data()
+        self.findings.get().data()
+    }
+
+    pub fn is_quarantined(&self) -> bool {
+        self.integrity() == Integrity::Quarantined
     }
 
     pub fn is_trusted(&self) -> bool {
@@ -86,36 +90,40 @@ impl Shared {
     /// Notes what this member has found out about itself, and reports a new state.
     pub fn change_state(&self, change: Change) {
         let mut states = None;
-        self.lifecycle.update(|lifecycle| {
-            let before = lifecycle.state();
-            lifecycle.change(change);
-            states = Some(lifecycle.state()).filter(|after| *after != before);
+        self.findings.update(|findings| {
+            let before = findings.state();
+            findings.change(change);
+            states = Some(findings.state()).filter(|after| *after != before);
         });
         if let Some(state) = states {
             state.report(&self.metrics);
         }
     }
 
-    /// Sets whether the data of this member is trusted. A quarantine ends all watchers.
-    pub fn set_integrity(&self, integrity: Integrity) {
-        if self.integrity() == integrity {
-            return;
-        }
-        self.change_state(Change::Data(integrity));
-        let index = self.view().applied;
-        self.env.recorder.record(&recorder::Event::Integrity { integrity, index });
-        match integrity {
-            Integrity::Trusted => tracing::info!(index, "the state of this member is trusted"),
-            Integrity::Unverified => {}
-            Integrity::Quarantined => {
-                tracing::error!(
-                    index,
-                    "the state of this member is damaged: quarantined until it is rebuilt"
-                );
-                self.metrics.quarantines_total.inc();
-                let revision = self.state().store.revision();
-                self.watchers.hub().end_all(revision);
+    /// Stops the server. The first reason is kept.
+    pub fn stop(&self, reason: StopReason) {
+        self.stopped.update(|stopped| {
+            if stopped.is_none() {
+                let event = recorder::Event::Stopped { reason: format!("{reason:?}") };
+                self.recorder.record(&event);
+                *stopped = Some(reason);
             }
-        }
+        });
+        self.change_state(Change::Stopped);
+    }
+
+    pub fn stop_reason(&self) -> Option<StopReason> {
+        self.stopped.get()
+    }
+
+    /// Completes once the server has stopped.
+    pub async fn stopped(&self) -> StopReason {
+        let stopped = self.stopped.wait_for(Option::is_some).await;
+        stopped.expect("waited for a reason")
+    }
+
+    /// Returns an error if the server has stopped.
+    pub fn check_running(&self) -> Result<()> {
+        if self.stopped.get().is_some() { Err(Error::Stopped) } else { Ok(()) }
     }
 }

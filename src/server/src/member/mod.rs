@@ -21,16 +21,17 @@ pub mod lock_order;
 pub mod naming;
 /// Requests that wait for their outcome.
 pub mod pending;
-/// Repeats a read until its values are in memory.
-pub mod readable;
+pub mod quarantine;
 /// The removal of compacted records, and the readers that hold it back.
 pub mod removal;
-/// The shared data itself.
-pub mod shared;
+pub mod replicated;
+pub mod rng;
+pub mod settings;
 /// The quota, and the free space on the disk.
 pub mod space;
 /// The states of a member, and what it does in each.
 pub mod state;
+pub mod status;
 /// Makes long transfers pause for the writes of clients.
 pub mod throttle;
 /// The tokens of users.

@@ -1,23 +1,14 @@
 //! The names of members in log lines: the name and the peer URL, which an operator knows, and the
 //! id, which metrics and `etcdctl` use.
 
-use super::shared::Shared;
 use crate::metrics::hex;
 use detcd_proto::raftpb::Member;
 use detcd_raft::message::NodeId;
 use detcd_state::membership::Members;
 
-impl Shared {
-    /// A member as a text, for example `m2 http://10.0.0.2:2380 (8e9e05c52164694d)`. This locks the
-    /// state for reading.
-    pub fn named(&self, id: NodeId) -> String {
-        describe(id, self.state().members.get(id), &self.configured)
-    }
-}
-
 /// `current` is the member in the replicated state. It has no name before its first start; then the
 /// settings of this process (`configured`) may know one.
-fn describe(id: NodeId, current: Option<&Member>, configured: &Members) -> String {
+pub fn describe(id: NodeId, current: Option<&Member>, configured: &Members) -> String {
     if id == 0 {
         return "nobody".to_string();
     }

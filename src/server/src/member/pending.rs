@@ -1,12 +1,33 @@
 //! The callers that wait until their request is applied on this member.
 
+use super::lock_order::{Lock, Ordered};
+use super::settings::{Limits, Settings};
 use bytes::Bytes;
 use detcd_env::clock::Mono;
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::error::{Error, Result};
 use detcd_raft::message::Term;
 use detcd_state::apply::outcome::Response;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
+
+/// The lock around [`Pending`].
+pub struct PendingTable(Mutex<Pending>);
+
+impl PendingTable {
+    pub fn new(settings: &Settings, random: u64) -> PendingTable {
+        // The high bits hold the member's id, so that two members never use the same request id.
+        // The rest is random, so that it differs after each restart.
+        let first_id = (settings.member_id << 48) | (random >> 17) | 1;
+        let Limits { max_pending_requests, max_pending_bytes, .. } = settings.limits;
+        PendingTable(Mutex::new(Pending::new(first_id, max_pending_requests, max_pending_bytes)))
+    }
+
+    pub fn lock(&self) -> Ordered<MutexGuard<'_, Pending>> {
+        let lock = || self.0.lock().expect("no holder of the pending table panics");
+        Ordered::take(Lock::Pending, lock)
+    }
+}
 
 /// A caller that waits.
 struct Waiting {

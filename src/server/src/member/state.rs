@@ -126,7 +126,7 @@ pub enum Change {
 
 /// All that a running member has found out about itself. Its state follows from that.
 #[derive(Clone, Copy, Debug)]
-pub struct Lifecycle {
+pub struct Findings {
     has_joined: bool,
     is_caught_up: bool,
     data: Integrity,
@@ -134,10 +134,10 @@ pub struct Lifecycle {
     end: Option<MemberState>,
 }
 
-impl Lifecycle {
+impl Findings {
     /// A member that has just loaded its data.
-    pub fn new(has_joined: bool, data: Integrity) -> Lifecycle {
-        Lifecycle { has_joined, is_caught_up: false, data, end: None }
+    pub fn new(has_joined: bool, data: Integrity) -> Findings {
+        Findings { has_joined, is_caught_up: false, data, end: None }
     }
 
     pub fn state(&self) -> MemberState {
@@ -182,17 +182,17 @@ impl Lifecycle {
 mod tests {
     use super::*;
 
-    fn states(mut lifecycle: Lifecycle, changes: &[Change]) -> Vec<&'static str> {
+    fn states(mut findings: Findings, changes: &[Change]) -> Vec<&'static str> {
         let after = |change: &Change| {
-            lifecycle.change(*change);
-            lifecycle.state().name()
+            findings.change(*change);
+            findings.state().name()
         };
         changes.iter().map(after).collect()
     }
 
     #[test]
     fn a_member_serves_once_it_has_joined_is_verified_and_has_caught_up() {
-        let new = Lifecycle::new(false, Integrity::Unverified);
+        let new = Findings::new(false, Integrity::Unverified);
         let [trusted, corrupt, rebuilt] =
             [Integrity::Trusted, Integrity::Quarantined, Integrity::Unverified].map(Change::Data);
         assert_eq!(
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn only_a_member_that_serves_drains_and_none_comes_back() {
-        let started = Lifecycle::new(true, Integrity::Trusted);
+        let started = Findings::new(true, Integrity::Trusted);
         assert_eq!(states(started, &[Change::Stopping, Change::CaughtUp]), ["stopped"; 2]);
         assert_eq!(states(started, &[Change::Removed, Change::CaughtUp]), ["removed"; 2]);
         assert_eq!(

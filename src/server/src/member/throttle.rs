@@ -3,8 +3,11 @@
 //! A write needs the thread several times, and would wait for a step of the transfer each time. So
 //! the transfer pauses while a write is under way. Without writes it runs at full speed.
 
-use super::shared::Shared;
+use super::checkpointing::Checkpointing;
+use super::status::RaftStatus;
+use detcd_env::clock::Clock;
 use detcd_env::yield_now;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The least bytes between two pauses.
@@ -23,6 +26,13 @@ pub enum Pause {
     Full,
 }
 
+/// What tells a transfer whether a write is under way.
+pub struct Throttler {
+    pub clock: Arc<dyn Clock>,
+    pub status: Arc<RaftStatus>,
+    pub checkpoints: Arc<Checkpointing>,
+}
+
 /// The pauses of one transfer.
 pub struct Throttle {
     pause: Pause,
@@ -34,27 +44,27 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    pub fn new(shared: &Shared, pause: Pause) -> Throttle {
-        let applied_bytes = shared.checkpoints.applied_bytes();
+    pub fn new(writes: &Throttler, pause: Pause) -> Throttle {
+        let applied_bytes = writes.checkpoints.applied_bytes();
         Throttle { pause, applied_bytes, sent_bytes: 0, step_end: 0 }
     }
 
     /// Must be awaited for each piece of the transfer.
-    pub async fn pass(&mut self, bytes: usize, shared: &Shared) {
-        if !self.may_pause(bytes as u64, shared.checkpoints.applied_bytes()) {
+    pub async fn pass(&mut self, bytes: usize, writes: &Throttler) {
+        if !self.may_pause(bytes as u64, writes.checkpoints.applied_bytes()) {
             return;
         }
         // The first turn reads the requests that have arrived, and the second proposes them.
         yield_now().await;
         yield_now().await;
-        let (applied, view) = (shared.next_apply.notified(), shared.view());
+        let (applied, view) = (writes.status.next_apply.notified(), writes.status.view());
         if view.applied >= view.last_index {
             return;
         }
         tokio::select! {
             biased;
             () = applied, if self.pause == Pause::UntilApplied => {}
-            () = shared.env.clock.sleep(PAUSE_MAX) => {}
+            () = writes.clock.sleep(PAUSE_MAX) => {}
         }
         // The first turn encodes the answers, and the second sends them.
         yield_now().await;

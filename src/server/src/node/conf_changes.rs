@@ -3,10 +3,9 @@
 
 use super::reconfig_check::{Health, MembershipOptions, check};
 use crate::member::event::MemberChange;
-use crate::member::shared::Shared;
-use crate::node::raft_node::Node;
+use crate::node::raft_node::{Node, NodeHandles};
 use crate::transport::streams::Peers;
-use detcd_env::recorder::{self, Integrity};
+use detcd_env::recorder;
 use detcd_proto::error::{Error, Result};
 use detcd_proto::raftpb::ConfChange;
 use detcd_raft::core::{ProposeRefused, RaftCore};
@@ -18,7 +17,7 @@ impl Node {
     /// Queues a change that a caller of this member or another member requests.
     pub fn enter_conf_change(&mut self, asked: MemberChange) {
         // It may have timed out in the inbox, like any proposal.
-        if self.shared.pending().contains(asked.change.id) {
+        if self.handles.pending.lock().contains(asked.change.id) {
             self.conf_changes.push_back((self.core.commit_index(), asked));
         }
     }
@@ -36,10 +35,10 @@ impl Node {
                 return;
             }
             let (core, peers) = (&mut self.core, &self.outlets.peers);
-            match propose(core, &self.shared, peers, self.membership, change, who) {
+            match propose(core, &self.handles, peers, self.membership, change, who) {
                 Ok(()) => {
-                    self.shared.pending().sent(id, self.core.term(), None);
-                    self.shared.env.recorder.record(&recorder::Event::ChangeProposed {
+                    self.handles.pending.lock().sent(id, self.core.term(), None);
+                    self.handles.recorder.record(&recorder::Event::ChangeProposed {
                         index: self.core.last_index(),
                         term: self.core.term(),
                         commit: self.core.commit_index(),
@@ -48,7 +47,7 @@ impl Node {
                 }
                 // A leadership transfer is running. It ends within an election timeout.
                 Err(Error::LeaderChanged) => return,
-                Err(refusal) => self.shared.pending().respond(id, Err(refusal)),
+                Err(refusal) => self.handles.pending.lock().respond(id, Err(refusal)),
             }
             self.conf_changes.pop_front();
         }
@@ -57,7 +56,7 @@ impl Node {
 
 fn propose(
     core: &mut RaftCore,
-    shared: &Shared,
+    handles: &NodeHandles,
     peers: &Peers,
     options: MembershipOptions,
     change: &ConfChange,
@@ -67,7 +66,7 @@ fn propose(
         return Err(Error::NotLeader);
     }
     // A leader with damaged data can't tell who is permitted, and is about to hand over.
-    let known = shared.known().filter(|_| shared.integrity() != Integrity::Quarantined);
+    let known = handles.state.known().filter(|_| !handles.lifecycle.is_quarantined());
     known.ok_or(Error::NotLeader)?.authorizer(who).check(&Needs::Admin)?;
     let progress = core.progress();
     let health = |id| Health {
@@ -78,7 +77,7 @@ fn propose(
     let Some(core_change) = request::core_change(change) else {
         return Err(Error::MemberNotFound);
     };
-    check(change, &shared.state().members, me, options, health)?;
+    check(change, &handles.state.read().members, me, options, health)?;
     let data = request::encode_conf_change(change);
     core.propose_conf_change(data, core_change).map_err(|refused| match refused {
         ProposeRefused::NoLeader => Error::NotLeader,

@@ -1,61 +1,77 @@
 //! Stops a removed member, once the others can go on without it.
 
-use crate::member::shared::{Shared, StopReason};
+use crate::member::lifecycle::{Lifecycle, StopReason};
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
 use crate::transport::streams::Peers;
+use detcd_env::clock::Clock;
 use detcd_proto::raftpb::{InfoRequest, InfoResponse, Member};
 use detcd_raft::message::NodeId;
 use detcd_raft::quorum::majority;
 use std::sync::Arc;
 
-/// Stops this member once the other members can continue without it.
-///
-/// Until a quorum of the remaining voters has applied the removal, they may still need this
-/// member's vote. Example: one of two voters removes itself while the other is down. The other
-/// could then never become leader. (etcd stops after a second, and has this problem.) So the
-/// removed member keeps running, transfers leadership, and tells candidates what is committed.
-///
-/// A member that was down during its removal learns of it from another member, and then does the
-/// same. That other member may fail, and the rest would still need a vote.
-pub async fn leave(shared: Arc<Shared>, peers: Arc<Peers>) {
-    tracing::warn!(
-        "the member has been permanently removed from the cluster: it stops once a quorum of the \
-         others has applied that; stop it by hand only if they will not come back"
-    );
-    loop {
-        shared.env.clock.sleep(shared.election_timeout).await;
-        if others_know(&shared, &peers).await {
-            return shared.stop(StopReason::Removed);
+/// The last task of a removed member.
+#[derive(Clone)]
+pub struct Leave {
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub state: Arc<State>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub peers: Arc<Peers>,
+}
+
+impl Leave {
+    /// Stops this member once the other members can continue without it.
+    ///
+    /// Until a quorum of the remaining voters has applied the removal, they may still need this
+    /// member's vote. Example: one of two voters removes itself while the other is down. The other
+    /// could then never become leader. (etcd stops after a second, and has this problem.) So the
+    /// removed member keeps running, transfers leadership, and tells candidates what is committed.
+    ///
+    /// A member that was down during its removal learns of it from another member, and then does
+    /// the same. That other member may fail, and the rest would still need a vote.
+    pub async fn run(self) {
+        tracing::warn!(
+            "the member has been permanently removed from the cluster: it stops once a quorum of \
+             the others has applied that; stop it by hand only if they will not come back"
+        );
+        loop {
+            self.clock.sleep(self.settings.election_timeout).await;
+            if self.others_know().await {
+                return self.lifecycle.stop(StopReason::Removed);
+            }
         }
     }
-}
 
-/// Whether a quorum of the voters has applied the removal. The list of voters comes from the member
-/// that has applied the most entries.
-async fn others_know(shared: &Arc<Shared>, peers: &Peers) -> bool {
-    let others: Vec<NodeId> = {
-        let state = shared.state();
-        let ids = state.members.iter().map(|member| member.id);
-        ids.filter(|id| *id != shared.member_id).collect()
-    };
-    let responses = others.iter().map(|other| ask(shared, peers, *other));
-    let responses: Vec<InfoResponse> =
-        futures::future::join_all(responses).await.into_iter().flatten().collect();
-    let Some(newest) = responses.iter().max_by_key(|info| info.applied) else { return false };
-    let is_voter = |member: &&Member| !member.is_learner && member.id != shared.member_id;
-    let voters: Vec<NodeId> = newest.members.iter().filter(is_voter).map(|m| m.id).collect();
-    let knows = |info: &&InfoResponse| {
-        voters.contains(&info.member_id) && info.removed.contains(&shared.member_id)
-    };
-    responses.iter().filter(knows).count() >= majority(voters.len())
-}
+    /// Whether a quorum of the voters has applied the removal. The list of voters comes from the
+    /// member that has applied the most entries.
+    async fn others_know(&self) -> bool {
+        let others: Vec<NodeId> = {
+            let state = self.state.read();
+            let ids = state.members.iter().map(|member| member.id);
+            ids.filter(|id| *id != self.settings.member_id).collect()
+        };
+        let responses = others.iter().map(|other| self.ask(*other));
+        let responses: Vec<InfoResponse> =
+            futures::future::join_all(responses).await.into_iter().flatten().collect();
+        let Some(newest) = responses.iter().max_by_key(|info| info.applied) else { return false };
+        let is_voter =
+            |member: &&Member| !member.is_learner && member.id != self.settings.member_id;
+        let voters: Vec<NodeId> = newest.members.iter().filter(is_voter).map(|m| m.id).collect();
+        let knows = |info: &&InfoResponse| {
+            voters.contains(&info.member_id) && info.removed.contains(&self.settings.member_id)
+        };
+        responses.iter().filter(knows).count() >= majority(voters.len())
+    }
 
-async fn ask(shared: &Arc<Shared>, peers: &Peers, other: NodeId) -> Option<InfoResponse> {
-    let mut client = peers.client(other)?;
-    let request = InfoRequest { header: Some(peers.header(other)) };
-    let response = tokio::select! {
-        biased;
-        response = client.info(request) => response.ok()?.into_inner(),
-        () = shared.env.clock.sleep(shared.election_timeout) => return None,
-    };
-    (response.cluster_id == shared.cluster_id).then_some(response)
+    async fn ask(&self, other: NodeId) -> Option<InfoResponse> {
+        let mut client = self.peers.client(other)?;
+        let request = InfoRequest { header: Some(self.peers.header(other)) };
+        let response = tokio::select! {
+            biased;
+            response = client.info(request) => response.ok()?.into_inner(),
+            () = self.clock.sleep(self.settings.election_timeout) => return None,
+        };
+        (response.cluster_id == self.settings.cluster_id).then_some(response)
+    }
 }

@@ -1,7 +1,7 @@
 //! Deletes released log segments in a separate task. Deleting a segment takes some ten
 //! milliseconds, and no write should wait for that.
 
-use crate::member::shared::{Shared, StopReason};
+use crate::member::lifecycle::{Lifecycle, StopReason};
 use detcd_storage::wal::Detached;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -15,12 +15,12 @@ pub struct LogRemover {
 }
 
 impl LogRemover {
-    pub fn start(shared: Arc<Shared>) -> LogRemover {
+    pub fn start(lifecycle: Arc<Lifecycle>) -> LogRemover {
         let (queue, mut detached) = mpsc::unbounded_channel::<Detached>();
         let task = tokio::spawn(async move {
             while let Some(segments) = detached.recv().await {
                 if let Err(error) = segments.remove().await {
-                    shared.stop(StopReason::Disk(error.to_string()));
+                    lifecycle.stop(StopReason::Disk(error.to_string()));
                     return;
                 }
             }

@@ -6,9 +6,14 @@
 
 use super::log_remover::LogRemover;
 use crate::member::event::Event;
-use crate::member::shared::{Shared, StopReason};
+use crate::member::lifecycle::{Lifecycle, StopReason};
+use crate::member::settings::Settings;
+use crate::member::space::Space;
+use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
+use detcd_env::clock::Clock;
 use detcd_env::recorder;
+use detcd_env::recorder::Recorder;
 use detcd_raft::message::{HardState, Index};
 use detcd_raft::ready::Write;
 use detcd_storage::error::StorageError;
@@ -29,43 +34,43 @@ pub enum LogJob {
     },
 }
 
-/// Owns the log; runs until the consensus task has ended or the disk has failed.
-pub async fn run(
-    wal: Wal,
-    jobs: mpsc::UnboundedReceiver<LogJob>,
-    peers: Arc<Peers>,
-    shared: Arc<Shared>,
-) {
-    let remover = LogRemover::start(shared.clone());
-    let mut writer = LogWriter { wal, jobs, put_off: VecDeque::new(), remover, peers, shared };
-    while let Some(job) = writer.next().await {
-        let done = match job {
-            LogJob::Release { up_to } => {
-                writer.remover.remove(writer.wal.detach(up_to));
-                Ok(())
-            }
-            LogJob::Write(first) => writer.write_batch(first).await,
-        };
-        if let Err(error) = done {
-            // A failed fsync is never repeated: the page cache may already have dropped the data.
-            writer.shared.stop(StopReason::Disk(error.to_string()));
-            return;
-        }
-    }
-}
-
-struct LogWriter {
-    wal: Wal,
-    jobs: mpsc::UnboundedReceiver<LogJob>,
+/// The task that owns the log.
+pub struct LogWriter {
+    pub wal: Wal,
+    pub jobs: mpsc::UnboundedReceiver<LogJob>,
     /// Jobs that arrived while the log waited for space, in order. They come before those in
     /// `jobs`.
-    put_off: VecDeque<LogJob>,
-    remover: LogRemover,
-    peers: Arc<Peers>,
-    shared: Arc<Shared>,
+    pub put_off: VecDeque<LogJob>,
+    pub clock: Arc<dyn Clock>,
+    pub recorder: Arc<dyn Recorder>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub inbox: mpsc::Sender<Event>,
+    pub space: Arc<Space>,
+    pub peers: Arc<Peers>,
 }
 
 impl LogWriter {
+    /// Runs until the consensus task has ended or the disk has failed.
+    pub async fn run(mut self) {
+        let remover = LogRemover::start(self.lifecycle.clone());
+        while let Some(job) = self.next().await {
+            let done = match job {
+                LogJob::Release { up_to } => {
+                    remover.remove(self.wal.detach(up_to));
+                    Ok(())
+                }
+                LogJob::Write(first) => self.write_batch(first).await,
+            };
+            if let Err(error) = done {
+                // A failed fsync is never repeated: the page cache may already have dropped the
+                // data.
+                return self.lifecycle.stop(StopReason::Disk(error.to_string()));
+            }
+        }
+    }
+
     async fn next(&mut self) -> Option<LogJob> {
         match self.put_off.pop_front() {
             Some(job) => Some(job),
@@ -91,7 +96,7 @@ impl LogWriter {
     }
 
     async fn write_batch(&mut self, first: Write) -> Result<(), StorageError> {
-        let started = self.shared.env.clock.now();
+        let started = self.clock.now();
         let mut batch = self.gather(first);
         let seq = batch.last().expect("a batch holds at least one write").seq;
         let mut after = Vec::new();
@@ -107,20 +112,19 @@ impl LogWriter {
         // All records go into one batch. Otherwise a crash could leave a log that was restarted but
         // lacks the entries that its HardState calls committed.
         self.append(&records).await?;
-        let shared = &self.shared;
-        shared.space.log_grew(self.wal.next_segment_bytes());
-        let took = shared.env.clock.now() - started;
-        shared.metrics.wal_fsync_duration_seconds.observe(took.as_secs_f64());
-        shared.metrics.wal_write_duration_seconds.observe(took.as_secs_f64());
+        self.space.log_grew(self.wal.next_segment_bytes());
+        let took = self.clock.now() - started;
+        self.metrics.wal_fsync_duration_seconds.observe(took.as_secs_f64());
+        self.metrics.wal_write_duration_seconds.observe(took.as_secs_f64());
         let written = i64::try_from(self.wal.written_bytes()).unwrap_or(i64::MAX);
-        shared.metrics.wal_write_bytes_total.set(written);
-        record(shared, &records, took);
+        self.metrics.wal_write_bytes_total.set(written);
+        record(&*self.recorder, &records, took);
         // Votes and acknowledgements promise that data is on the disk, so they are sent only now.
         for message in after {
             self.peers.send(message);
         }
         // If the consensus task has ended, the server is stopping.
-        let _stopping = shared.inbox.send(Event::Persisted { seq }).await;
+        let _stopping = self.inbox.send(Event::Persisted { seq }).await;
         Ok(())
     }
 
@@ -138,11 +142,11 @@ impl LogWriter {
     async fn wait_for_space(&mut self, obstacle: StorageError) -> Result<(), StorageError> {
         if !matches!(obstacle, StorageError::NoSpace { .. }) {
             tracing::warn!(%obstacle, "cannot write to the log now; trying again");
-        } else if self.shared.space.free_reserve_for_log() {
+        } else if self.space.free_reserve_for_log() {
             // There is room for another try.
             return Ok(());
         }
-        let pause = self.shared.env.clock.sleep(self.shared.election_timeout / 4);
+        let pause = self.clock.sleep(self.settings.election_timeout / 4);
         let mut pause = std::pin::pin!(pause);
         loop {
             tokio::select! {
@@ -172,12 +176,12 @@ fn passing(done: Result<(), StorageError>) -> Result<Option<StorageError>, Stora
     }
 }
 
-fn record(shared: &Shared, records: &[WalBatch], took: std::time::Duration) {
+fn record(sink: &dyn Recorder, records: &[WalBatch], took: std::time::Duration) {
     let mut states = records.iter().filter_map(|r| r.hard_state).peekable();
     while let Some(HardState { term, vote, commit }) = states.next() {
         // Every vote is recorded, even one that a later term in the same batch has replaced.
         if states.peek().is_none_or(|next| (next.term, next.vote) != (term, vote)) {
-            shared.env.recorder.record(&recorder::Event::HardState { term, vote, commit });
+            sink.record(&recorder::Event::HardState { term, vote, commit });
         }
     }
     let entries: usize = records.iter().map(|r| r.entries.len()).sum();
@@ -185,6 +189,6 @@ fn record(shared: &Shared, records: &[WalBatch], took: std::time::Duration) {
         |r: &WalBatch| r.entries.last().map(|e| e.index).or(r.restart.map(|(index, _)| index));
     if let Some(last_index) = records.iter().rev().find_map(end) {
         let event = recorder::Event::Persisted { last_index, entries, took };
-        shared.env.recorder.record(&event);
+        sink.record(&event);
     }
 }

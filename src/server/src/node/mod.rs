@@ -6,6 +6,7 @@
 pub mod applier;
 /// Updates the metrics for an applied entry.
 pub mod apply_metrics;
+pub mod compactor;
 /// Proposes changes of the members.
 pub mod conf_changes;
 /// Stops a removed member.

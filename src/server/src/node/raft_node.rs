@@ -4,27 +4,35 @@
 //! the inbox together: the proposals become one batch, and the reads share one read index.
 
 use super::applier::ApplyJob;
-use super::leave::leave;
+use super::leave::Leave;
 use super::log_writer::LogJob;
 use super::reads::Reads;
 use super::reconfig_check::MembershipOptions;
 use super::rounds::Rounds;
 use super::ticker::TICKS_PER_HEARTBEAT;
 use super::violations::Violations;
+use crate::member::checkpointing::Checkpointing;
 use crate::member::event::{Event, Installed, MemberChange};
-use crate::member::shared::Shared;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::pending::PendingTable;
+use crate::member::replicated::{LeaseDeadlines, State, Writer};
+use crate::member::rng::SharedRng;
+use crate::member::settings::Settings;
 use crate::member::state::Change;
+use crate::member::status::RaftStatus;
+use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
 use crate::transport::transfers::{Moment, TIMEOUT_ELECTIONS};
 use bytes::Bytes;
-use detcd_env::clock::Mono;
-use detcd_env::recorder::{self, RoleName, Transfer};
+use detcd_env::clock::{Clock, Mono};
+use detcd_env::recorder::{self, Recorder, RoleName, Transfer};
 use detcd_proto::error::{Error, Result};
 use detcd_proto::raftpb;
 use detcd_raft::core::{ProposeRefused, RaftCore};
 use detcd_raft::message::{Index, Message, NodeId, Payload, Term};
 use detcd_raft::ready::{ReadState, Ready, RoleKind, SnapshotOffer, SoftState};
 use detcd_state::apply::{operations, request};
+use detcd_state::lease::LeaderOptions;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -42,7 +50,23 @@ pub struct Outlets {
     pub apply: mpsc::UnboundedSender<ApplyJob>,
     /// Holds one offer. If it is full, the offer is dropped and the leader repeats it.
     pub offers: mpsc::Sender<SnapshotOffer>,
-    pub violations: Violations,
+    pub violations: Arc<Violations>,
+    pub leave: Leave,
+}
+
+/// What the consensus task reads and reports to.
+pub struct NodeHandles {
+    pub clock: Arc<dyn Clock>,
+    pub recorder: Arc<dyn Recorder>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub rng: Arc<SharedRng>,
+    pub state: Arc<State>,
+    pub deadlines: Writer<LeaseDeadlines>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub pending: Arc<PendingTable>,
+    pub checkpoints: Arc<Checkpointing>,
 }
 
 /// A request that waits for a leader.
@@ -56,7 +80,7 @@ struct Unsent {
 /// The consensus task.
 pub struct Node {
     pub(super) core: RaftCore,
-    pub(super) shared: Arc<Shared>,
+    pub(super) handles: NodeHandles,
     pub(super) outlets: Outlets,
     reads: Reads,
     /// Requests that have not been sent to a leader yet, in order.
@@ -89,14 +113,14 @@ pub struct Node {
 impl Node {
     pub fn new(
         core: RaftCore,
-        shared: Arc<Shared>,
+        handles: NodeHandles,
         outlets: Outlets,
         membership: MembershipOptions,
     ) -> Node {
-        let reads = Reads::new(shared.draw());
+        let reads = Reads::new(handles.rng.draw());
         Node {
             core,
-            shared,
+            handles,
             outlets,
             reads,
             unsent: VecDeque::new(),
@@ -124,9 +148,6 @@ impl Node {
             let mut next = Some(first);
             let mut taken = 0;
             while let Some(event) = next {
-                if matches!(event, Event::Stop) {
-                    return;
-                }
                 self.handle(event);
                 taken += 1;
                 next = if taken < DRAIN_EVENTS { inbox.try_recv().ok() } else { None };
@@ -142,17 +163,19 @@ impl Node {
         match event {
             // The request has timed out in the inbox, and its caller was told that it was never
             // sent. Only this task times requests out, so it can't happen between here and there.
-            Event::Propose { id, .. } if !self.shared.pending().contains(id) => {}
+            Event::Propose { id, .. } if !self.handles.pending.lock().contains(id) => {}
             Event::Propose { id, data, again } => {
                 self.unsent.push_back(Unsent { id, data, again });
             }
             Event::ProposeConfChange(change) => self.enter_conf_change(*change),
-            Event::Read(reply) if self.reads.count() >= self.shared.limits.max_waiting_reads => {
+            Event::Read(reply)
+                if self.reads.count() >= self.handles.settings.limits.max_waiting_reads =>
+            {
                 // The caller may be gone; then the answer is dropped.
                 let _gone = reply.send(Err(Error::TooManyRequests));
             }
             Event::Read(reply) => {
-                let deadline = self.shared.env.clock.now() + self.shared.request_timeout();
+                let deadline = self.handles.clock.now() + self.handles.settings.request_timeout();
                 self.reads.enter(deadline, reply);
             }
             Event::Peer(messages) => messages.into_iter().for_each(|m| self.receive(m)),
@@ -189,7 +212,6 @@ impl Node {
             Event::Installed(installed) => self.installed(installed),
             Event::SnapshotSent { peer, ok } => self.core.report_snapshot(peer, ok),
             Event::TransferLeader { target, done } => self.transfer(target, done),
-            Event::Stop => unreachable!("the loop ends at Stop"),
         }
     }
 
@@ -197,7 +219,7 @@ impl Node {
         // A first member that starts on an empty disk founds its cluster again, with the same ids.
         if matches!(message.payload, Payload::Heartbeat { .. } | Payload::Append { .. })
             && self.core.is_only_voter()
-            && !self.shared.state().members.is_removed(message.from)
+            && !self.handles.state.read().members.is_removed(message.from)
         {
             self.core.report_unknown_leader(message.from);
         }
@@ -210,28 +232,28 @@ impl Node {
 
     /// A lost state can't apply entries. Apply stays on hold until a snapshot is installed.
     fn hold_while_lost(&mut self) {
-        if self.shared.state().is_lost() {
+        if self.handles.state.read().is_lost() {
             self.core.hold_apply();
         }
     }
 
     fn tick(&mut self) {
         self.core.tick();
-        let now = self.shared.env.clock.now();
-        let expired = self.shared.pending().expire(now);
-        let pending = self.shared.pending();
+        let now = self.handles.clock.now();
+        let expired = self.handles.pending.lock().expire(now);
+        let pending = self.handles.pending.lock();
         self.unsent.retain(|request| pending.contains(request.id));
         self.conf_changes.retain(|(_, asked)| pending.contains(asked.change.id));
-        self.shared.metrics.proposals_pending.set(pending.len() as i64);
+        self.handles.metrics.proposals_pending.set(pending.len() as i64);
         drop(pending);
-        self.shared.metrics.proposals_failed_total.inc_by(expired as u64);
+        self.handles.metrics.proposals_failed_total.inc_by(expired as u64);
         let error = match self.leaderless_for_long(now) {
             true => Error::NoLeader,
             false => Error::Timeout,
         };
         let expired = self.reads.expire(now, &error);
-        self.shared.metrics.read_indexes_failed_total.inc_by(expired as u64);
-        self.shared.metrics.slow_read_indexes_total.inc_by(self.reads.take_lost());
+        self.handles.metrics.read_indexes_failed_total.inc_by(expired as u64);
+        self.handles.metrics.slow_read_indexes_total.inc_by(self.reads.take_lost());
         self.yield_leadership_if_stalled(now);
         self.finish_leader_transfers(now);
         self.review_checkpoint_transfers(now);
@@ -239,20 +261,20 @@ impl Node {
 
     /// Whether no leader has been known for a whole request timeout.
     fn leaderless_for_long(&self, now: Mono) -> bool {
-        let view = self.shared.view();
-        view.leader == 0 && now - view.leaderless_since >= self.shared.request_timeout()
+        let view = self.handles.status.view();
+        view.leader == 0 && now - view.leaderless_since >= self.handles.settings.request_timeout()
     }
 
     /// A leader whose disk has stalled delays all writes of the cluster, so it transfers leadership
     /// to another member. (etcd's leader stays leader: etcd issue 15247.)
     fn yield_leadership_if_stalled(&mut self, now: Mono) {
         let longest = self.writing.front().map(|&(seq, since)| (seq, now - since));
-        let longest = longest.filter(|(_, time)| *time >= self.shared.election_timeout);
+        let longest = longest.filter(|(_, time)| *time >= self.handles.settings.election_timeout);
         self.core.set_disk_stalled(longest.is_some());
         let Some((seq, outstanding)) = longest.filter(|(seq, _)| *seq != self.yielded_for) else {
             return;
         };
-        self.shared.env.recorder.record(&recorder::Event::SyncStalled { outstanding });
+        self.handles.recorder.record(&recorder::Event::SyncStalled { outstanding });
         if self.core.hand_over().is_ok() {
             self.yielded_for = seq;
         }
@@ -266,7 +288,7 @@ impl Node {
         };
         match begun {
             Ok(()) => {
-                let deadline = self.shared.env.clock.now() + self.shared.request_timeout();
+                let deadline = self.handles.clock.now() + self.handles.settings.request_timeout();
                 self.leader_transfers.push((target, deadline, done));
             }
             Err(error) => {
@@ -309,11 +331,11 @@ impl Node {
 
     /// Tells the other tasks what the configuration of the core says about this member.
     fn note_membership(&mut self) {
-        let (conf, me) = (self.core.conf_state(), self.shared.member_id);
-        self.shared.update_view(|view| view.is_learner = conf.learners.contains(&me));
+        let (conf, me) = (self.core.conf_state(), self.handles.settings.member_id);
+        self.handles.status.update(|view| view.is_learner = conf.learners.contains(&me));
         if conf.contains(me) {
-            self.shared.change_state(Change::Joined);
-        } else if self.shared.is_removed() {
+            self.handles.lifecycle.change_state(Change::Joined);
+        } else if self.handles.state.is_removed() {
             self.leave();
         }
     }
@@ -326,10 +348,10 @@ impl Node {
             return;
         }
         // An older leader would also take a proposal that was sent to it in an earlier term.
-        if self.shared.state().members.feature_version() < operations::PROPOSALS_OF_ONE_TERM {
+        if self.handles.state.read().members.feature_version() < operations::PROPOSALS_OF_ONE_TERM {
             return;
         }
-        let lost = self.shared.pending().take_lost(term);
+        let lost = self.handles.pending.lock().take_lost(term);
         for (id, data) in lost.into_iter().rev() {
             self.unsent.push_front(Unsent { id, data, again: true });
         }
@@ -338,7 +360,7 @@ impl Node {
     /// Deletes log entries that the checkpoints include, from the disk and from memory. In memory
     /// it keeps those that slow followers are likely to need.
     fn release_log(&mut self) {
-        let options = &self.shared.checkpoints.options;
+        let options = &self.handles.checkpoints.options;
         let (entries, bytes) = (options.keep_entries, options.keep_bytes);
         let (index, releasable) = self.checkpoint;
         let point = self.core.compaction_point(index, entries, bytes);
@@ -360,12 +382,12 @@ impl Node {
             };
             let moment = Moment {
                 now,
-                applied_bytes: self.shared.checkpoints.applied_bytes(),
-                timeout: self.shared.election_timeout * TIMEOUT_ELECTIONS,
-                margin_bytes: 4 * self.shared.checkpoints.options.log_bytes,
+                applied_bytes: self.handles.checkpoints.applied_bytes(),
+                timeout: self.handles.settings.election_timeout * TIMEOUT_ELECTIONS,
+                margin_bytes: 4 * self.handles.checkpoints.options.log_bytes,
             };
             for (to, reason) in transfers.review(&moment, has_arrived) {
-                let name = || self.shared.named(to);
+                let name = || self.handles.state.named(to);
                 tracing::warn!(to = name(), reason, "gave up sending a checkpoint to a member");
             }
         }
@@ -377,7 +399,7 @@ impl Node {
     fn installed(&mut self, installed: Installed) {
         let Installed { applied, conf_state, members, done } = installed;
         self.core.install_snapshot(applied.index, applied.term, conf_state);
-        self.shared.pending().lose_track();
+        self.handles.pending.lock().lose_track();
         self.outlets.peers.set_all(&members);
         self.note_membership();
         self.start_deadlines();
@@ -388,23 +410,29 @@ impl Node {
     /// Starts the expiry of leases on a new leader. The leader must first have applied an entry of
     /// its own term, because the last renewals of earlier terms may have reset the remaining TTLs.
     fn start_deadlines(&self) {
-        if self.core.has_applied_in_term() && !self.shared.state().lessor.is_primary() {
-            self.shared.start_deadlines();
+        if self.core.has_applied_in_term() && !self.handles.state.read().lessor.is_primary() {
+            let NodeHandles { clock, settings, deadlines, .. } = &self.handles;
+            let options = LeaderOptions {
+                extend: settings.election_timeout,
+                checkpoint_interval: settings.lease_checkpoint_interval,
+            };
+            let now = clock.now().since_start();
+            deadlines.write().promote(now, options);
         }
     }
 
     /// Starts to leave the cluster, once.
     fn leave(&mut self) {
         if !std::mem::replace(&mut self.is_leaving, true) {
-            self.shared.change_state(Change::Removed);
-            tokio::spawn(leave(self.shared.clone(), self.outlets.peers.clone()));
+            self.handles.lifecycle.change_state(Change::Removed);
+            tokio::spawn(self.outlets.leave.clone().run());
         }
     }
 
     fn update_peer(&mut self, change: raftpb::ConfChange) {
         let Some(member) = change.member else { return };
         let removed = change.kind == raftpb::ConfChangeKind::Remove as i32;
-        if removed && member.id == self.shared.member_id {
+        if removed && member.id == self.handles.settings.member_id {
             self.leave();
         } else if removed {
             self.outlets.peers.remove(member.id);
@@ -415,7 +443,7 @@ impl Node {
 
     /// Passes on the waiting proposals, unless they should wait for the next round.
     fn propose_if_due(&mut self) {
-        let now = self.shared.env.clock.now();
+        let now = self.handles.clock.now();
         self.note_round(now);
         if !self.rounds.should_wait(now, self.unsent.len() + self.forwarded.len()) {
             self.forwarded.drain(..).for_each(|message| self.core.step(message));
@@ -456,8 +484,8 @@ impl Node {
         }
         let count = batch.len();
         self.core.propose(batch)?;
-        self.shared.env.recorder.record(&recorder::Event::Proposed { count });
-        let (term, mut pending) = (self.core.term(), self.shared.pending());
+        self.handles.recorder.record(&recorder::Event::Proposed { count });
+        let (term, mut pending) = (self.core.term(), self.handles.pending.lock());
         for Unsent { id, data, again } in self.unsent.drain(..count) {
             pending.sent(id, term, again.then_some(data));
         }
@@ -466,7 +494,7 @@ impl Node {
 
     fn refuse_first(&mut self) {
         if let Some(Unsent { id, .. }) = self.unsent.pop_front() {
-            self.shared.pending().respond(id, Err(Error::TooManyRequests));
+            self.handles.pending.lock().respond(id, Err(Error::TooManyRequests));
         }
     }
 
@@ -474,7 +502,7 @@ impl Node {
         if self.core.leader() == 0 || self.reads.is_idle() {
             return;
         }
-        if let Some(ctx) = self.reads.begin(self.shared.env.clock.now())
+        if let Some(ctx) = self.reads.begin(self.handles.clock.now())
             && self.core.read_index(ctx).is_err()
         {
             self.reads.refused(ctx);
@@ -487,13 +515,13 @@ impl Node {
             let ready = self.core.ready();
             self.hand_out_one(ready);
         }
-        self.shared.update_view(|view| {
+        self.handles.status.update(|view| {
             view.last_index = self.core.last_index();
             view.commit = self.core.commit_index();
             view.readers = self.reads.count();
             view.log_entries = self.core.last_index() + 1 - self.core.first_index();
         });
-        self.shared.metrics.proposals_committed_total.set(self.core.commit_index() as i64);
+        self.handles.metrics.proposals_committed_total.set(self.core.commit_index() as i64);
     }
 
     fn hand_out_one(&mut self, ready: Ready) {
@@ -503,7 +531,7 @@ impl Node {
         ready.violations.into_iter().for_each(|found| self.outlets.violations.report(found));
         self.send(ready.messages);
         if let Some(write) = ready.write {
-            self.writing.push_back((write.seq, self.shared.env.clock.now()));
+            self.writing.push_back((write.seq, self.handles.clock.now()));
             // The log writer ends only when the disk has failed, and then the server stops.
             let _failed = self.outlets.log.send(LogJob::Write(write));
         }
@@ -511,7 +539,7 @@ impl Node {
             let _failed = self.outlets.apply.send(ApplyJob::Entries(ready.committed));
         }
         if let Some(offer) = ready.snapshot {
-            self.shared.env.recorder.record(&recorder::Event::Transfer(Transfer::Offered));
+            self.handles.recorder.record(&recorder::Event::Transfer(Transfer::Offered));
             let _repeated = self.outlets.offers.try_send(offer);
         }
         for ReadState { ctx, index } in ready.read_states {
@@ -530,10 +558,10 @@ impl Node {
 
     fn role_changed(&mut self, soft_state: SoftState) {
         let SoftState { leader, role, term } = soft_state;
-        let now = self.shared.env.clock.now();
-        let before = self.shared.view();
+        let now = self.handles.clock.now();
+        let before = self.handles.status.view();
         let is_leader = role == RoleKind::Leader;
-        self.shared.update_view(|view| {
+        self.handles.status.update(|view| {
             if before.leader != 0 && leader == 0 {
                 view.leaderless_since = now;
             }
@@ -541,14 +569,14 @@ impl Node {
             view.term = term;
             view.is_leader = is_leader;
         });
-        let metrics = &self.shared.metrics;
+        let metrics = &self.handles.metrics;
         metrics.has_leader.set(i64::from(leader != 0));
         metrics.is_leader.set(i64::from(is_leader));
         if leader != 0 && leader != before.leader {
             metrics.leader_changes_seen_total.inc();
         }
         if before.is_leader && (!is_leader || term != before.term) {
-            self.shared.state_mut().lessor.demote();
+            self.handles.deadlines.write().demote();
         }
         let role = match role {
             RoleKind::Follower => RoleName::Follower,
@@ -556,8 +584,8 @@ impl Node {
             RoleKind::Candidate => RoleName::Candidate,
             RoleKind::Leader => RoleName::Leader,
         };
-        tracing::info!(?role, term, leader = self.shared.named(leader), "role changed");
-        self.shared.env.recorder.record(&recorder::Event::RoleChanged { role, term, leader });
+        tracing::info!(?role, term, leader = self.handles.state.named(leader), "role changed");
+        self.handles.recorder.record(&recorder::Event::RoleChanged { role, term, leader });
     }
 }
 

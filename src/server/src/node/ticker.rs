@@ -1,28 +1,41 @@
 //! Turns the member's clock into ticks of the consensus core.
 
 use crate::member::event::Event;
-use crate::member::shared::Shared;
+use crate::member::status::RaftStatus;
+use crate::metrics::Metrics;
+use detcd_env::clock::Clock;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 /// Ticks in one heartbeat interval. More than one, so that election timeouts are drawn finely
 /// enough to keep two members from campaigning at once.
 pub const TICKS_PER_HEARTBEAT: u32 = 4;
 
-/// Sends a tick every `period` until the consensus task has ended. Late ticks are not repeated:
-/// after a pause of this process, a burst of ticks would make the other members look dead.
-pub async fn run(period: Duration, shared: Arc<Shared>) {
-    let clock = &shared.env.clock;
-    let mut next = clock.now() + period;
-    loop {
-        clock.sleep_until(next).await;
-        if clock.now() - next > period * TICKS_PER_HEARTBEAT && shared.view().is_leader {
-            // A whole heartbeat interval was missed.
-            shared.metrics.heartbeat_send_failures_total.inc();
+/// The task that sends ticks.
+pub struct Ticker {
+    pub clock: Arc<dyn Clock>,
+    pub metrics: Arc<Metrics>,
+    pub status: Arc<RaftStatus>,
+    pub inbox: mpsc::Sender<Event>,
+}
+
+impl Ticker {
+    /// Sends a tick every `period` until the consensus task has ended. Late ticks are not repeated:
+    /// after a pause of this process, a burst of ticks would make the other members look dead.
+    pub async fn run(self, period: Duration) {
+        let clock = &self.clock;
+        let mut next = clock.now() + period;
+        loop {
+            clock.sleep_until(next).await;
+            if clock.now() - next > period * TICKS_PER_HEARTBEAT && self.status.view().is_leader {
+                // A whole heartbeat interval was missed.
+                self.metrics.heartbeat_send_failures_total.inc();
+            }
+            if self.inbox.send(Event::Tick).await.is_err() {
+                return;
+            }
+            next = (next + period).max(clock.now());
         }
-        if shared.inbox.send(Event::Tick).await.is_err() {
-            return;
-        }
-        next = (next + period).max(clock.now());
     }
 }

@@ -6,13 +6,15 @@
 //! the values, which the index knows. The second pass reads the values. Memory holds one chunk and
 //! the open pages of a tree.
 
-use super::handle::Handle;
-use super::queues::Queues;
-use crate::data_files::table::to_position;
-use crate::member::removal::RemovalPin;
-use crate::member::shared::Shared;
-use crate::member::throttle::{Pause, Throttle};
+use crate::data_files::table::{DataFileTable, to_position};
+use crate::member::lifecycle::Lifecycle;
+use crate::member::removal::{Removal, RemovalPin};
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
+use crate::member::throttle::{Pause, Throttle, Throttler};
 use bytes::Bytes;
+use detcd_env::clock::Clock;
+use detcd_env::signal::Signal;
 use detcd_env::yield_now;
 use detcd_proto::error::{Error, Result};
 use detcd_state::apply::buckets::{
@@ -51,29 +53,78 @@ pub struct Piece {
 /// The pieces of a backup, as its reader receives them.
 pub type Pieces = mpsc::Receiver<Result<Piece>>;
 
-/// Starts a backup of the current state.
-///
-/// # Errors
-/// When too many backups are running, or the state is known to be damaged.
-pub async fn begin(handle: &Handle) -> Result<Pieces> {
-    let shared = handle.shared();
-    shared.check_running()?;
-    shared.check_trusted()?;
-    let moment = Moment::pin(handle).await?;
-    let (pieces, taken) = mpsc::channel(PIECES_MAX);
-    let outlet = Outlet { shared: shared.clone(), pieces };
-    tokio::spawn(async move {
-        if let Err(error) = run(moment, &outlet).await {
-            // The reader gets the error, unless it has disconnected.
-            outlet.give(Err(error)).await.ok();
+/// Makes backups, and hashes what they would contain.
+pub struct Backups {
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub state: Arc<State>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub removal: Arc<Removal>,
+    pub files: Arc<DataFileTable>,
+    pub throttler: Arc<Throttler>,
+    /// How many backups are being made or hashed.
+    pub running: Signal<usize>,
+}
+
+impl Backups {
+    /// Starts a backup of the current state.
+    ///
+    /// # Errors
+    /// When too many backups are running, or the state is known to be damaged.
+    pub async fn begin(self: &Arc<Self>) -> Result<Pieces> {
+        self.lifecycle.check_running()?;
+        self.lifecycle.check_trusted()?;
+        let moment = Moment::pin(self).await?;
+        let (pieces, taken) = mpsc::channel(PIECES_MAX);
+        let outlet = Outlet { backups: self.clone(), pieces };
+        tokio::spawn(async move {
+            if let Err(error) = run(moment, &outlet).await {
+                // The reader gets the error, unless it has disconnected.
+                outlet.give(Err(error)).await.ok();
+            }
+        });
+        Ok(taken)
+    }
+
+    /// The hash over all buckets of a backup. Members with the same data have the same hash.
+    ///
+    /// # Errors
+    /// The errors of a backup.
+    pub async fn hash(self: &Arc<Self>) -> Result<(u32, i64)> {
+        let moment = Moment::pin(self).await?;
+        let mut crc = 0;
+        let mut add = |bytes: &[u8]| crc = crc32c::crc32c_append(crc, bytes);
+        let (before, behind): (Vec<_>, Vec<_>) =
+            moment.small.iter().partition(|bucket| bucket.name < buckets::KEY);
+        let small = |buckets: Vec<&SmallBucket>, add: &mut dyn FnMut(&[u8])| {
+            for bucket in buckets {
+                add(bucket.name.as_bytes());
+                for (key, value) in bucket.items.iter().filter(|(key, _)| bucket.is_hashed(key)) {
+                    add(key);
+                    add(value);
+                }
+            }
+        };
+        small(before, &mut add);
+        add(buckets::KEY.as_bytes());
+        let mut walk = Walk::new(&moment);
+        while walk
+            .step(|key, parts| {
+                add(key);
+                parts.iter().for_each(|part| add(part));
+            })
+            .await?
+        {
+            yield_now().await;
         }
-    });
-    Ok(taken)
+        small(behind, &mut add);
+        Ok((crc, moment.revision))
+    }
 }
 
 /// The state at one moment, pinned until this is dropped.
 struct Moment {
-    shared: Arc<Shared>,
+    backups: Arc<Backups>,
     /// All buckets except the one with the records.
     small: Vec<SmallBucket>,
     revision: i64,
@@ -84,49 +135,48 @@ struct Moment {
 }
 
 /// Counts one running backup.
-struct Counted(Arc<Queues>);
+struct Counted(Arc<Backups>);
 
 impl Counted {
-    fn enter(queues: &Arc<Queues>) -> Result<Counted> {
-        if queues.backups.get() >= BACKUPS_MAX {
+    fn enter(backups: &Arc<Backups>) -> Result<Counted> {
+        if backups.running.get() >= BACKUPS_MAX {
             return Err(Error::TooManyRequests);
         }
-        queues.backups.update(|backups| *backups += 1);
-        Ok(Counted(queues.clone()))
+        backups.running.update(|running| *running += 1);
+        Ok(Counted(backups.clone()))
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.backups.update(|backups| *backups -= 1);
+        self.0.running.update(|running| *running -= 1);
     }
 }
 
 impl Moment {
-    async fn pin(handle: &Handle) -> Result<Moment> {
-        let shared = handle.shared();
-        let counted = Counted::enter(handle.queues())?;
-        let state = shared.state_between_entries().await;
+    async fn pin(backups: &Arc<Backups>) -> Result<Moment> {
+        let counted = Counted::enter(backups)?;
+        let state = backups.state.between_entries().await;
         Ok(Moment {
             small: small_buckets(&state),
             revision: state.store.revision(),
             compacted: state.store.compact_revision(),
-            swaps: shared.swaps.get(),
-            _pin: shared.removal.pin(),
+            swaps: backups.state.swaps(),
+            _pin: backups.removal.pin(),
             _counted: counted,
-            shared: shared.clone(),
+            backups: backups.clone(),
         })
     }
 
     /// Passes the next records from `from` on to `each`. Returns the revision at which to continue.
     fn each(&self, from: Revision, each: impl FnMut(RecordRef)) -> Result<Option<Revision>> {
-        let state = self.shared.state();
+        let state = self.backups.state.read();
         // An installed snapshot has replaced the pinned state.
-        if self.shared.swaps.get() != self.swaps {
+        if self.backups.state.swaps() != self.swaps {
             return Err(Error::BackupInterrupted);
         }
         let (up_to, compacted) = (self.revision, self.compacted);
-        let count = self.shared.limits.backup_chunk_records;
+        let count = self.backups.settings.limits.backup_chunk_records;
         Ok(state.store.each_record_at(from, up_to, compacted, count, each))
     }
 
@@ -134,7 +184,7 @@ impl Moment {
     fn chunk(&self, from: Revision) -> Result<Chunk> {
         let (mut heads, mut items, mut files) = (Vec::new(), Vec::new(), BTreeMap::new());
         let (mut value_bytes, mut left_out) = (0, None);
-        let bytes_max = CHUNK_PIECES * self.shared.limits.backup_chunk_bytes;
+        let bytes_max = CHUNK_PIECES * self.backups.settings.limits.backup_chunk_bytes;
         let next = self.each(from, |record| {
             if heads.len() + value_bytes >= bytes_max {
                 left_out.get_or_insert(record.revision);
@@ -145,7 +195,7 @@ impl Moment {
             if let Value::Cold(location) = record.value
                 && !files.contains_key(&location.file)
             {
-                let file = self.shared.files.get(location.file);
+                let file = self.backups.files.get(location.file);
                 files.insert(location.file, file.expect("a cold value stands in an open run"));
             }
             items.push(Item {
@@ -156,7 +206,7 @@ impl Moment {
                 lease: record.lease,
             });
         })?;
-        Ok(Chunk { shared: self.shared.clone(), heads, items, files, next: left_out.or(next) })
+        Ok(Chunk { backups: self.backups.clone(), heads, items, files, next: left_out.or(next) })
     }
 
     /// The current revision, if a restore has raised it above the last record. etcd stores such a
@@ -182,7 +232,7 @@ struct Item {
 
 /// Some records in order. Their runs stay readable even if they are replaced meanwhile.
 struct Chunk {
-    shared: Arc<Shared>,
+    backups: Arc<Backups>,
     /// The encoded bytes before each value, one after the other.
     heads: Vec<u8>,
     items: Vec<Item>,
@@ -208,7 +258,7 @@ impl Chunk {
         let value = self.files[&location.file].value_near(to_position(location), near).await;
         value.map_err(|error| {
             tracing::debug!(%error, "cannot read a value for a backup");
-            self.shared.files.corruption.report(location.file);
+            self.backups.files.corruption.report(location.file);
             Error::Unreadable
         })
     }
@@ -249,15 +299,15 @@ impl<'a> Walk<'a> {
 
     /// The next chunk with its values. If a value is in a damaged run, this waits for its repair.
     async fn read(&mut self) -> Result<(Chunk, Vec<Bytes>)> {
-        let shared = &self.moment.shared;
-        let until = shared.env.clock.now() + REPAIR_TIMEOUT;
+        let backups = &self.moment.backups;
+        let until = backups.clock.now() + REPAIR_TIMEOUT;
         loop {
-            let round = shared.files.corruption.round();
+            let round = backups.files.corruption.round();
             let chunk = self.moment.chunk(self.from)?;
             match chunk.values(&mut self.near).await {
                 Ok(values) => return Ok((chunk, values)),
-                Err(Error::Unreadable) if shared.env.clock.now() < until => {
-                    shared.repaired_since(round, until).await;
+                Err(Error::Unreadable) if backups.clock.now() < until => {
+                    backups.files.repaired_since(round, &*backups.clock, until).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -296,7 +346,7 @@ impl<'a> Walk<'a> {
 
 /// Sends the pieces to the reader.
 struct Outlet {
-    shared: Arc<Shared>,
+    backups: Arc<Backups>,
     pieces: mpsc::Sender<Result<Piece>>,
 }
 
@@ -309,21 +359,22 @@ impl Outlet {
         tokio::select! {
             biased;
             given = self.pieces.send(piece) => given.map_err(|_| Error::Canceled),
-            () = self.shared.env.clock.sleep(READER_TIMEOUT) => Err(Error::Canceled),
+            () = self.backups.clock.sleep(READER_TIMEOUT) => Err(Error::Canceled),
         }
     }
 }
 
 async fn run(moment: Moment, outlet: &Outlet) -> Result<()> {
     let plan = plan(&moment).await?;
-    let throttle = Throttle::new(&outlet.shared, Pause::UntilApplied);
+    let throttle = Throttle::new(&outlet.backups.throttler, Pause::UntilApplied);
     let mut stream = Stream { outlet, throttle, left: plan.bytes(), hash: Sha256::new() };
-    let (mut writer, piece) = (Writer::writing(plan), outlet.shared.limits.backup_chunk_bytes);
+    let (mut writer, piece) =
+        (Writer::writing(plan), outlet.backups.settings.limits.backup_chunk_bytes);
     for bucket in &moment.small {
         writer.begin(bucket.name);
         for (at, (key, value)) in bucket.items.iter().enumerate() {
             writer.push(key, Payload::Parts(&[value]));
-            if at % outlet.shared.limits.backup_chunk_records == 0 {
+            if at % outlet.backups.settings.limits.backup_chunk_records == 0 {
                 stream.send(writer.take(piece)).await?;
             }
         }
@@ -352,11 +403,16 @@ async fn plan(moment: &Moment) -> Result<Plan> {
         }
         writer.end();
     }
-    let (shared, mut walk) = (&moment.shared, Walk::new(moment));
-    let mut throttle = Throttle::new(shared, Pause::UntilApplied);
+    let (backups, mut walk) = (&moment.backups, Walk::new(moment));
+    let mut throttle = Throttle::new(&backups.throttler, Pause::UntilApplied);
     writer.begin(buckets::KEY);
     while walk.plan_step(|key, length| writer.push(key, Payload::Length(length)))? {
-        throttle.pass(shared.limits.backup_chunk_records * RECORD_COST_BYTES, shared).await;
+        throttle
+            .pass(
+                backups.settings.limits.backup_chunk_records * RECORD_COST_BYTES,
+                &backups.throttler,
+            )
+            .await;
         yield_now().await;
     }
     writer.end();
@@ -373,10 +429,10 @@ struct Stream<'a> {
 
 impl Stream<'_> {
     async fn send(&mut self, mut bytes: Bytes) -> Result<()> {
-        let most = self.outlet.shared.limits.backup_chunk_bytes;
+        let most = self.outlet.backups.settings.limits.backup_chunk_bytes;
         while !bytes.is_empty() {
             let piece = bytes.split_to(most.min(bytes.len()));
-            self.throttle.pass(piece.len(), &self.outlet.shared).await;
+            self.throttle.pass(piece.len(), &self.outlet.backups.throttler).await;
             self.hash.update(&piece);
             self.left -= piece.len() as u64;
             self.outlet.give(Ok(Piece { remaining: self.left, bytes: piece })).await?;
@@ -389,39 +445,4 @@ impl Stream<'_> {
         let hash = Bytes::copy_from_slice(&self.hash.finalize());
         self.outlet.give(Ok(Piece { remaining: 0, bytes: hash })).await
     }
-}
-
-/// The hash over all buckets of a backup. Members with the same data have the same hash.
-///
-/// # Errors
-/// The errors of a backup.
-pub async fn hash(handle: &Handle) -> Result<(u32, i64)> {
-    let moment = Moment::pin(handle).await?;
-    let mut crc = 0;
-    let mut add = |bytes: &[u8]| crc = crc32c::crc32c_append(crc, bytes);
-    let (before, behind): (Vec<_>, Vec<_>) =
-        moment.small.iter().partition(|bucket| bucket.name < buckets::KEY);
-    let small = |buckets: Vec<&SmallBucket>, add: &mut dyn FnMut(&[u8])| {
-        for bucket in buckets {
-            add(bucket.name.as_bytes());
-            for (key, value) in bucket.items.iter().filter(|(key, _)| bucket.is_hashed(key)) {
-                add(key);
-                add(value);
-            }
-        }
-    };
-    small(before, &mut add);
-    add(buckets::KEY.as_bytes());
-    let mut walk = Walk::new(&moment);
-    while walk
-        .step(|key, parts| {
-            add(key);
-            parts.iter().for_each(|part| add(part));
-        })
-        .await?
-    {
-        yield_now().await;
-    }
-    small(behind, &mut add);
-    Ok((crc, moment.revision))
 }

@@ -1,12 +1,8 @@
-//! The lease keep-alives that wait on this member, and its connection to the leader, which changes
-//! of members use too.
+//! The lease keep-alives that wait on this member.
 
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::error::{Error, Result};
-use detcd_proto::raftpb::peer_client::PeerClient;
-use detcd_raft::message::NodeId;
 use tokio::sync::{Notify, oneshot};
-use tonic::transport::Channel;
 
 /// The most keep-alives that may wait on one member. Further ones are refused.
 const WAITING_MAX: usize = 200_000;
@@ -23,19 +19,12 @@ pub struct KeepAlives {
     waiting: Mutex<Option<Vec<Waiting>>>,
     /// Wakes the task that renews them.
     pub wake: Notify,
-    link: Mutex<Option<Link>>,
-}
-
-/// The last connection to a leader.
-pub struct Link {
-    pub leader: NodeId,
-    pub client: PeerClient<Channel>,
 }
 
 impl Default for KeepAlives {
     fn default() -> KeepAlives {
         let waiting = Mutex::new(Some(Vec::new()));
-        KeepAlives { waiting, wake: Notify::new(), link: Mutex::default() }
+        KeepAlives { waiting, wake: Notify::new() }
     }
 }
 
@@ -70,9 +59,5 @@ impl KeepAlives {
     /// Refuses all that wait, and all that come later, because the server stops.
     pub fn stop(&self) {
         *self.waiting() = None;
-    }
-
-    pub fn link(&self) -> MutexGuard<'_, Option<Link>> {
-        self.link.lock().expect("no holder of the link panics")
     }
 }

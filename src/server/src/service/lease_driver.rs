@@ -5,13 +5,20 @@
 //! made. Apply ignores them in any other term. So a deposed leader that does not know it yet can't
 //! revoke a lease, nor can a leader that was paused at any point.
 
-use super::handle::{Caller, Handle};
-use crate::member::shared::Shared;
+use super::consensus::Consensus;
+use super::permissions::Caller;
+use super::proposer::Proposer;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::replicated::{LeaseDeadlines, State, Writer};
+use crate::member::status::RaftStatus;
+use crate::metrics::Metrics;
+use detcd_env::clock::Clock;
 use detcd_proto::error::{Error, Result};
 use detcd_proto::raftpb::{LeaseCheckpoint, LeaseExpire, LeaseRemaining};
 use detcd_raft::message::Term;
 use detcd_state::apply::request::Op;
 use detcd_state::lease::{Grant, RenewError, TimeToLive};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest time between two checks of the deadlines. The shortest TTL is longer, so a lease
@@ -30,150 +37,161 @@ const CHECKPOINT_BATCH: usize = 1000;
 /// The answer for a lease that is being revoked. The caller should ask again, or find it gone.
 pub const EXPIRING: i64 = -1;
 
-/// Revokes expired leases while this member leads; runs until the server stops.
-pub async fn run(handle: Handle) {
-    let shared = handle.shared();
-    loop {
-        let pause = match lead(shared) {
-            Some(term) => {
-                expire(&handle, term).await;
-                save_remaining_ttls(&handle, term).await;
-                let now = shared.env.clock.now().since_start();
-                let next = shared.state().lessor.next_deadline();
-                next.map_or(CHECK_INTERVAL, |next| next.saturating_sub(now)).min(CHECK_INTERVAL)
-            }
-            None => CHECK_INTERVAL,
-        };
-        // The leases of a refused proposal are still due, and must not be tried again without a
-        // pause.
-        shared.env.clock.sleep(pause.max(Duration::from_millis(10))).await;
-        if shared.stop_reason().is_some() {
-            return;
-        }
-    }
+/// The leader's side of leases.
+pub struct LeaseDriver {
+    pub clock: Arc<dyn Clock>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub deadlines: Writer<LeaseDeadlines>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub consensus: Arc<Consensus>,
+    pub proposer: Arc<Proposer>,
 }
 
-/// The term in which this member leads, as far as it knows.
-fn lead(shared: &Shared) -> Option<Term> {
-    let view = shared.view();
-    view.is_leader.then_some(view.term)
-}
-
-async fn expire(handle: &Handle, term: Term) {
-    let shared = handle.shared();
-    loop {
-        let now = shared.env.clock.now().since_start();
-        let due = shared.state_mut().lessor.expired(now, EXPIRE_BATCH);
-        if due.is_empty() {
-            return;
-        }
-        let ids = due.iter().map(|grant| grant.id).collect();
-        let granted_at = due.iter().map(|grant| grant.index).collect();
-        let proposal = Op::LeaseExpire(LeaseExpire { term, ids, granted_at });
-        let outcome = handle.propose(&Caller::server(), proposal).await;
-        // Leases that were not revoked are due again: the proposal was lost, refused, or applied in
-        // another term. It may also still be applied later. Then the leases are already gone, or
-        // are revoked rightly, because a lease that is due can't be renewed.
-        shared.state_mut().lessor.not_expired(&due);
-        match outcome {
-            Ok(_) => shared.metrics.lease_expired_total.inc_by(due.len() as u64),
-            Err(error) => {
-                let leases = due.len();
-                tracing::warn!(%error, leases, "cannot revoke expired leases now; trying again");
+impl LeaseDriver {
+    /// Revokes expired leases while this member leads; runs until the server stops.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            let pause = match self.lead() {
+                Some(term) => {
+                    self.expire(term).await;
+                    self.save_remaining_ttls(term).await;
+                    let now = self.clock.now().since_start();
+                    let next = self.state.read().lessor.next_deadline();
+                    next.map_or(CHECK_INTERVAL, |next| next.saturating_sub(now)).min(CHECK_INTERVAL)
+                }
+                None => CHECK_INTERVAL,
+            };
+            // The leases of a refused proposal are still due, and must not be tried again without a
+            // pause.
+            self.clock.sleep(pause.max(Duration::from_millis(10))).await;
+            if self.lifecycle.stop_reason().is_some() {
                 return;
             }
         }
+    }
+
+    /// The term in which this member leads, as far as it knows.
+    fn lead(&self) -> Option<Term> {
+        let view = self.status.view();
+        view.is_leader.then_some(view.term)
+    }
+
+    async fn expire(&self, term: Term) {
+        loop {
+            let now = self.clock.now().since_start();
+            let due = self.deadlines.write().expired(now, EXPIRE_BATCH);
+            if due.is_empty() {
+                return;
+            }
+            let ids = due.iter().map(|grant| grant.id).collect();
+            let granted_at = due.iter().map(|grant| grant.index).collect();
+            let proposal = Op::LeaseExpire(LeaseExpire { term, ids, granted_at });
+            let outcome = self.proposer.propose(&Caller::server(), proposal).await;
+            // Leases that were not revoked are due again: the proposal was lost, refused, or
+            // applied in another term. It may also still be applied later. Then the leases are
+            // already gone, or are revoked rightly, because a lease that is due can't be renewed.
+            self.deadlines.write().not_expired(&due);
+            match outcome {
+                Ok(_) => self.metrics.lease_expired_total.inc_by(due.len() as u64),
+                Err(error) => {
+                    let leases = due.len();
+                    let text = "cannot revoke expired leases now; trying again";
+                    tracing::warn!(%error, leases, "{text}");
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn save_remaining_ttls(&self, term: Term) {
+        loop {
+            let now = self.clock.now().since_start();
+            let due = self.deadlines.write().due_checkpoints(now, CHECKPOINT_BATCH);
+            if due.is_empty() {
+                return;
+            }
+            let leases = due.iter().map(|&(grant, left)| remaining(grant, left)).collect();
+            let proposal = Op::LeaseCheckpoint(LeaseCheckpoint { term, leases });
+            if let Err(error) = self.proposer.propose(&Caller::server(), proposal).await {
+                // The next checkpoint of these leases is due after another interval.
+                tracing::debug!(%error, "cannot replicate the remaining TTL of leases now");
+                // After a timeout the proposal may still be applied.
+                if error != Error::Timeout {
+                    let grants = due.into_iter().map(|(grant, _)| grant);
+                    self.deadlines.write().not_checkpointed(grants);
+                }
+                return;
+            }
+        }
+    }
+
+    /// Renews leases on this member, which must be the leader. It confirms its leadership once for
+    /// all of them.
+    ///
+    /// The answers are in the order of the ids: the TTL, 0 if the lease does not exist, or
+    /// `EXPIRING` if it is being revoked.
+    ///
+    /// # Errors
+    /// When this member is not the leader, or can't confirm that it is.
+    pub async fn renew_here(&self, ids: &[i64]) -> Result<Vec<i64>> {
+        let term = self.lead().ok_or(Error::NotLeader)?;
+        // The barrier confirms leadership after the callers have asked. It also waits until
+        // everything committed before is applied, so that every acknowledged lease is found. If
+        // this member leads the same term before and after it, it has answered the read index
+        // itself.
+        self.consensus.linearizable_barrier().await?;
+        let mut ttls = Vec::with_capacity(ids.len());
+        let mut resets = Vec::new();
+        {
+            let mut deadlines = self.deadlines.write();
+            if self.lead() != Some(term) {
+                return Err(Error::LeaderChanged);
+            }
+            let now = self.clock.now().since_start();
+            for &id in ids {
+                ttls.push(match deadlines.renew(id, now) {
+                    Ok(renewed) => {
+                        if renewed.must_reset {
+                            resets.push(remaining(renewed.grant, 0));
+                        }
+                        renewed.ttl
+                    }
+                    Err(RenewError::NotFound) => 0,
+                    Err(RenewError::Expiring) => EXPIRING,
+                    Err(RenewError::NotPrimary) => return Err(Error::LeaderChanged),
+                });
+            }
+        }
+        self.metrics.lease_renewed_total.inc_by(ids.len() as u64);
+        if !resets.is_empty() {
+            let proposal = Op::LeaseCheckpoint(LeaseCheckpoint { term, leases: resets });
+            self.proposer.propose(&Caller::server(), proposal).await?;
+            // In another term the reset had no effect, and the next leader knows only the old
+            // remaining TTL.
+            if self.lead() != Some(term) {
+                return Err(Error::LeaderChanged);
+            }
+        }
+        Ok(ttls)
+    }
+
+    /// The remaining and the granted TTL of a lease. This member must be the leader.
+    ///
+    /// # Errors
+    /// When this member is not the leader, or can't confirm that it is.
+    pub async fn time_to_live_here(&self, id: i64) -> Result<Option<TimeToLive>> {
+        let term = self.lead().ok_or(Error::NotLeader)?;
+        self.consensus.linearizable_barrier().await?;
+        let state = self.state.read();
+        if self.lead() != Some(term) || !state.lessor.is_primary() {
+            return Err(Error::LeaderChanged);
+        }
+        Ok(state.lessor.time_to_live(id, self.clock.now().since_start()))
     }
 }
 
 fn remaining(grant: Grant, remaining_ttl: i64) -> LeaseRemaining {
     LeaseRemaining { id: grant.id, remaining_ttl, granted_at: grant.index }
-}
-
-async fn save_remaining_ttls(handle: &Handle, term: Term) {
-    let shared = handle.shared();
-    loop {
-        let now = shared.env.clock.now().since_start();
-        let due = shared.state_mut().lessor.due_checkpoints(now, CHECKPOINT_BATCH);
-        if due.is_empty() {
-            return;
-        }
-        let leases = due.iter().map(|&(grant, left)| remaining(grant, left)).collect();
-        let proposal = Op::LeaseCheckpoint(LeaseCheckpoint { term, leases });
-        if let Err(error) = handle.propose(&Caller::server(), proposal).await {
-            // The next checkpoint of these leases is due after another interval.
-            tracing::debug!(%error, "cannot replicate the remaining TTL of leases now");
-            // After a timeout the proposal may still be applied.
-            if error != Error::Timeout {
-                let grants = due.into_iter().map(|(grant, _)| grant);
-                shared.state_mut().lessor.not_checkpointed(grants);
-            }
-            return;
-        }
-    }
-}
-
-/// Renews leases on this member, which must be the leader. It confirms its leadership once for all
-/// of them.
-///
-/// The answers are in the order of the ids: the TTL, 0 if the lease does not exist, or `EXPIRING`
-/// if it is being revoked.
-///
-/// # Errors
-/// When this member is not the leader, or can't confirm that it is.
-pub async fn renew_here(handle: &Handle, ids: &[i64]) -> Result<Vec<i64>> {
-    let shared = handle.shared();
-    let term = lead(shared).ok_or(Error::NotLeader)?;
-    // The barrier confirms leadership after the callers have asked. It also waits until everything
-    // committed before is applied, so that every acknowledged lease is found. If this member leads
-    // the same term before and after it, it has answered the read index itself.
-    handle.linearizable_barrier().await?;
-    let mut ttls = Vec::with_capacity(ids.len());
-    let mut resets = Vec::new();
-    {
-        let mut state = shared.state_mut();
-        if lead(shared) != Some(term) {
-            return Err(Error::LeaderChanged);
-        }
-        let now = shared.env.clock.now().since_start();
-        for &id in ids {
-            ttls.push(match state.lessor.renew(id, now) {
-                Ok(renewed) => {
-                    if renewed.must_reset {
-                        resets.push(remaining(renewed.grant, 0));
-                    }
-                    renewed.ttl
-                }
-                Err(RenewError::NotFound) => 0,
-                Err(RenewError::Expiring) => EXPIRING,
-                Err(RenewError::NotPrimary) => return Err(Error::LeaderChanged),
-            });
-        }
-    }
-    shared.metrics.lease_renewed_total.inc_by(ids.len() as u64);
-    if !resets.is_empty() {
-        let proposal = Op::LeaseCheckpoint(LeaseCheckpoint { term, leases: resets });
-        handle.propose(&Caller::server(), proposal).await?;
-        // In another term the reset had no effect, and the next leader knows only the old remaining
-        // TTL.
-        if lead(shared) != Some(term) {
-            return Err(Error::LeaderChanged);
-        }
-    }
-    Ok(ttls)
-}
-
-/// The remaining and the granted TTL of a lease. This member must be the leader.
-///
-/// # Errors
-/// When this member is not the leader, or can't confirm that it is.
-pub async fn time_to_live_here(handle: &Handle, id: i64) -> Result<Option<TimeToLive>> {
-    let shared = handle.shared();
-    let term = lead(shared).ok_or(Error::NotLeader)?;
-    handle.linearizable_barrier().await?;
-    let state = shared.state();
-    if lead(shared) != Some(term) || !state.lessor.is_primary() {
-        return Err(Error::LeaderChanged);
-    }
-    Ok(state.lessor.time_to_live(id, shared.env.clock.now().since_start()))
 }

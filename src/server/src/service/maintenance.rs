@@ -1,17 +1,30 @@
-//! The calls about a server and its cluster: status, members, alarms, hashes and backups.
+//! The calls about a server and its cluster: status, alarms, hashes, backups and downgrades.
 
-use super::backup::{self, Pieces};
-use super::handle::{Caller, Handle};
-use crate::metrics::CLUSTER_VERSION;
+use super::backup::{Backups, Pieces};
+use super::consensus::Consensus;
+use super::permissions::{Caller, Permissions};
+use super::proposer::Proposer;
+use crate::member::replicated::State;
+use crate::member::space::Space;
+use crate::member::status::RaftStatus;
+use crate::metrics::{CLUSTER_VERSION, Metrics};
+use detcd_env::clock::Clock;
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::error::{Error, Result};
-use detcd_proto::etcdserverpb::{self as api, AlarmType, ResponseHeader};
-use detcd_proto::raftpb;
+use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use detcd_proto::etcdserverpb::{self as api, AlarmType, DowngradeRequest, DowngradeResponse};
+use detcd_proto::raftpb::Downgrade;
+use detcd_raft::message::NodeId;
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::outcome::Response;
 use detcd_state::apply::request::Op;
 use detcd_state::membership::Members;
+use futures::future::Either;
+use std::fmt;
+use std::sync::Arc;
 
+/// Records hashed in one step, while the state is locked.
+const HASH_STEP_RECORDS: usize = 2_000;
 /// The size of an empty etcd database.
 const EMPTY_DB_BYTES: u64 = 20 << 10;
 
@@ -28,22 +41,34 @@ pub fn storage_version(members: &Members) -> &str {
     }
 }
 
-impl Handle {
+/// Serves the calls of operators.
+pub struct MaintenanceService {
+    pub clock: Arc<dyn Clock>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub space: Arc<Space>,
+    pub consensus: Arc<Consensus>,
+    pub permissions: Arc<Permissions>,
+    pub proposer: Arc<Proposer>,
+    pub backups: Arc<Backups>,
+}
+
+impl MaintenanceService {
     /// The status of this member; never waits for another member.
     ///
     /// # Errors
     /// When authentication is on and the caller is not a user.
     pub fn status(&self, caller: &Caller) -> Result<api::StatusResponse> {
-        let shared = self.shared();
-        let view = shared.view();
-        let state = shared.state();
+        let view = self.status.view();
+        let state = self.state.read();
         state.authorizer(&caller.who).check(&Needs::User)?;
         let size = db_size(state.store.live_bytes());
         let mut errors = Vec::new();
         if view.leader == 0 {
             errors.push("etcdserver: no leader".to_string());
         }
-        if shared.space.is_disk_full() {
+        if self.space.is_disk_full() {
             errors.push("the disk of this member is full".to_string());
         }
         for alarm in state.alarms.list(AlarmType::None) {
@@ -51,7 +76,7 @@ impl Handle {
             errors.push(format!("memberID:{} alarm:{name} ", alarm.member_id));
         }
         Ok(api::StatusResponse {
-            header: Some(shared.header_at(state.store.revision())),
+            header: Some(self.status.header_at(state.store.revision())),
             version: ETCD_VERSION.to_string(),
             db_size: size,
             leader: view.leader,
@@ -62,31 +87,12 @@ impl Handle {
             db_size_in_use: size,
             is_learner: view.is_learner,
             storage_version: storage_version(&state.members).to_string(),
-            db_size_quota: shared.space.quota().setting(),
+            db_size_quota: self.space.quota().setting(),
             downgrade_info: Some(api::DowngradeInfo {
                 enabled: state.members.downgrade_target().is_some(),
                 target_version: state.members.downgrade_target().unwrap_or("").to_string(),
             }),
         })
-    }
-
-    /// The members of the cluster. With `linearizable`, they are at least as new as this call.
-    pub async fn members(
-        &self,
-        caller: &Caller,
-        linearizable: bool,
-    ) -> Result<(ResponseHeader, Vec<raftpb::Member>)> {
-        if linearizable {
-            self.linearizable_barrier().await?;
-        }
-        self.check_user(caller).await?;
-        let members = self.shared().state().members.iter().cloned().collect();
-        Ok((self.cluster_header(), members))
-    }
-
-    /// The version of the cluster; empty until one is decided.
-    pub fn cluster_version(&self) -> String {
-        self.shared().state().members.cluster_version().to_string()
     }
 
     /// Lists, raises or disarms alarms.
@@ -98,52 +104,160 @@ impl Handle {
         let raises_nothing = request.alarm() == AlarmType::None
             && request.action() == api::alarm_request::AlarmAction::Activate;
         if raises_nothing {
-            self.check_admin(caller).await?;
-            let header = self.shared().header_at(self.shared().state().store.revision());
+            self.permissions.check_admin(caller).await?;
+            let header = self.status.header();
             return Ok(api::AlarmResponse { header: Some(header), alarms: Vec::new() });
         }
-        match self.propose(caller, Op::Alarm(request)).await? {
+        match self.proposer.propose(caller, Op::Alarm(request)).await? {
             Response::Alarms(mut response) => {
-                self.complete(&mut response.header);
+                self.status.complete(&mut response.header);
                 Ok(response)
             }
             other => unreachable!("a question for alarms was answered with {other:?}"),
         }
     }
 
-    /// The hash of all data that is visible at a revision (0 means the latest). It is the same on
-    /// every member, and the same as in an etcd with the same data.
-    pub fn hash_kv(&self, revision: i64) -> Result<api::HashKvResponse> {
-        let shared = self.shared();
-        let state = shared.state();
-        let (hash, compact_revision, hash_revision) = state.store.hash_kv(revision)?;
+    /// The hash of all data that is visible at a revision (0 means the latest), read in steps. It
+    /// is the same on every member, and the same as in an etcd with the same data.
+    pub async fn hash_kv(&self, revision: i64) -> Result<api::HashKvResponse> {
+        let begun = self.clock.now();
+        // The header has the revision at the start, not one that is reached during the hash.
+        let (header, hash) = {
+            let state = self.state.read();
+            let hash = match state.store.hash_before_compaction(revision) {
+                Some(kept) => Either::Left(kept),
+                None => Either::Right(state.store.open_hash(revision)?),
+            };
+            (Some(self.status.header_at(state.store.revision())), hash)
+        };
+        let result = match hash {
+            Either::Left(kept) => kept,
+            Either::Right(mut cursor) => loop {
+                let step = self.state.read().store.hash_step(&mut cursor, HASH_STEP_RECORDS)?;
+                if let Some(result) = step {
+                    break result;
+                }
+                detcd_env::yield_now().await;
+            },
+        };
+        let took = (self.clock.now() - begun).as_secs_f64();
+        self.metrics.mvcc_hash_rev_duration_seconds.observe(took);
         Ok(api::HashKvResponse {
-            header: Some(shared.header_at(state.store.revision())),
-            hash,
-            compact_revision,
-            hash_revision,
+            header,
+            hash: result.hash,
+            compact_revision: result.compact_revision,
+            hash_revision: result.hash_revision,
         })
+    }
+
+    /// Transfers leadership to a member. With 0 the leader chooses the member.
+    pub async fn transfer_leadership(&self, caller: &Caller, target: NodeId) -> Result<()> {
+        self.permissions.check_admin(caller).await?;
+        self.consensus.transfer_leadership(target).await
+    }
+
+    /// Transfers leadership from this member to another voter, as MoveLeader does in etcd.
+    pub async fn move_leader(&self, caller: &Caller, target: NodeId) -> Result<()> {
+        self.permissions.check_admin(caller).await?;
+        if !self.status.view().is_leader {
+            return Err(Error::NotLeader);
+        }
+        if !self.state.read().members.voters().contains(&target) {
+            return Err(Error::BadLeaderTransferee);
+        }
+        self.transfer_leadership(caller, target).await
+    }
+
+    /// Validates, starts or cancels a downgrade of the cluster.
+    pub async fn downgrade(
+        &self,
+        caller: &Caller,
+        request: &DowngradeRequest,
+    ) -> Result<DowngradeResponse> {
+        self.permissions.check_admin(caller).await?;
+        let action = DowngradeAction::try_from(request.action)
+            .map_err(|_| Error::UnknownEnum("downgrade action"))?;
+        let target = match action {
+            DowngradeAction::Cancel => None,
+            DowngradeAction::Validate | DowngradeAction::Enable => {
+                let target = Version::parse(&request.version);
+                Some(target.ok_or(Error::WrongDowngradeFormat)?)
+            }
+        };
+        self.consensus.linearizable_barrier().await?;
+        let (current, is_under_way) = {
+            let state = self.state.read();
+            let current = Version::parse(state.members.cluster_version());
+            let is_under_way = state.members.downgrade_target().is_some();
+            (current.ok_or(Error::NoClusterVersion)?, is_under_way)
+        };
+        check_downgrade(current, target, is_under_way)?;
+        if action != DowngradeAction::Validate {
+            let downgrade = Downgrade {
+                enabled: target.is_some(),
+                target_version: target.map(|target| format!("{target}.0")).unwrap_or_default(),
+            };
+            self.proposer.propose(caller, Op::Downgrade(downgrade)).await?;
+        }
+        let header = Some(self.status.header());
+        Ok(DowngradeResponse { header, version: current.to_string() })
     }
 
     /// Starts a backup of this member's current state.
     pub async fn backup(&self, caller: &Caller) -> Result<Pieces> {
-        self.check_admin(caller).await?;
-        backup::begin(self).await
+        self.permissions.check_admin(caller).await?;
+        self.backups.begin().await
     }
 
     /// The hash of everything that a backup would contain.
     pub async fn hash(&self, caller: &Caller) -> Result<api::HashResponse> {
-        self.check_admin(caller).await?;
-        let (hash, revision) = backup::hash(self).await?;
-        Ok(api::HashResponse { header: Some(self.shared().header_at(revision)), hash })
+        self.permissions.check_admin(caller).await?;
+        let (hash, revision) = self.backups.hash().await?;
+        Ok(api::HashResponse { header: Some(self.status.header_at(revision)), hash })
+    }
+}
+
+/// A version without its patch number, which may differ between members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Version {
+    major: u64,
+    minor: u64,
+}
+
+impl Version {
+    /// Parses `3.6` or `3.6.5`.
+    pub fn parse(text: &str) -> Option<Version> {
+        let numbers: Option<Vec<u64>> = text.split('.').map(|part| part.parse().ok()).collect();
+        match numbers?[..] {
+            [major, minor] | [major, minor, _] => Some(Version { major, minor }),
+            _ => None,
+        }
     }
 
-    /// Returns an error if this member is a learner.
-    pub fn check_voter(&self) -> Result<()> {
-        match self.view().is_learner {
-            true => Err(Error::NotSupportedForLearner),
-            false => Ok(()),
-        }
+    /// The only version to which a cluster with this version can be downgraded.
+    fn one_lower(self) -> Option<Version> {
+        self.minor.checked_sub(1).map(|minor| Version { minor, ..self })
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.major, self.minor)
+    }
+}
+
+/// Whether a downgrade to `target` can start, or can be cancelled if `target` is `None`.
+pub fn check_downgrade(
+    current: Version,
+    target: Option<Version>,
+    is_under_way: bool,
+) -> Result<()> {
+    match target {
+        None if !is_under_way => Err(Error::NoInflightDowngrade),
+        None => Ok(()),
+        Some(target) if current.one_lower() != Some(target) => Err(Error::InvalidDowngradeTarget),
+        Some(_) if is_under_way => Err(Error::DowngradeInProcess),
+        Some(_) => Ok(()),
     }
 }
 

@@ -6,10 +6,11 @@
 //! works as a fencing token: it differs each time that the same lease enters the queue. (etcd,
 //! `client/v3/concurrency`, `mutex.go` and `election.go`.)
 
-use super::handle::{Caller, Handle};
-use super::queues::Queues;
-use super::watch_stream::WatchSession;
-use crate::service::queue_key::{Claim, QueueKey};
+use super::keep_alive::LeaseService;
+use super::kv::KvService;
+use super::permissions::{Caller, Permissions};
+use super::queue_key::{Abandoned, Claim, QueueKey};
+use super::watch_stream::{WatchService, WatchSession};
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -27,13 +28,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
+/// The TTL in seconds of the lease for a caller that has none (etcd, `concurrency/session.go`).
+const SESSION_TTL_SECS: i64 = 60;
+
 /// The number of claims that were given up and are still remembered.
 const GIVEN_UP_MAX: usize = 256;
 
 /// Gives up a claim when it is dropped, unless `keep` was called. If a caller disconnects, the
 /// future in which it waits is dropped, and this with it.
 struct Guard {
-    queues: Arc<Queues>,
+    abandoned: Arc<Abandoned>,
     claim: Option<Claim>,
 }
 
@@ -46,36 +50,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         let Some(claim) = self.claim.take() else { return };
-        self.queues.abandoned.push(claim);
-    }
-}
-
-/// Deletes the keys of callers that disconnected; runs until the server stops.
-///
-/// If an earlier call with the same key may have been told that it holds the lock, the key stays
-/// until its lease ends. That is better than two holders.
-pub async fn run(handle: Handle) {
-    let abandoned = &handle.queues().abandoned;
-    // The last calls that disconnected. The key of a repeated call is deleted only if the call
-    // before it is among them: otherwise that one may hold the lock.
-    let mut given_up: VecDeque<Claim> = VecDeque::new();
-    loop {
-        abandoned.wake.notified().await;
-        for claim in abandoned.take() {
-            let is_before =
-                |other: &Claim| other.key == claim.key && Some(other.revision) == claim.before;
-            if claim.before.is_some() && !given_up.iter().any(is_before) {
-                continue;
-            }
-            // Without a quorum the key stays until its lease ends.
-            if let Err(error) = handle.give_up(&claim).await {
-                tracing::debug!(%error, "an abandoned lock key stays until its lease ends");
-            }
-            given_up.push_back(claim);
-            if given_up.len() > GIVEN_UP_MAX {
-                given_up.pop_front();
-            }
-        }
+        self.abandoned.push(claim);
     }
 }
 
@@ -88,12 +63,67 @@ pub struct Entered {
     pub waits: bool,
 }
 
-impl Handle {
+/// The queues of keys below locks and elections.
+pub struct KeyQueues {
+    pub permissions: Arc<Permissions>,
+    pub abandoned: Arc<Abandoned>,
+    pub kv: Arc<KvService>,
+    pub lease: Arc<LeaseService>,
+    pub watch: Arc<WatchService>,
+}
+
+impl KeyQueues {
+    /// Deletes the keys of callers that disconnected; runs until the server stops.
+    ///
+    /// If an earlier call with the same key may have been told that it holds the lock, the key
+    /// stays until its lease ends. That is better than two holders.
+    pub async fn run(self: Arc<Self>) {
+        // The last calls that disconnected. The key of a repeated call is deleted only if the call
+        // before it is among them: otherwise that one may hold the lock.
+        let mut given_up: VecDeque<Claim> = VecDeque::new();
+        loop {
+            self.abandoned.wake.notified().await;
+            for claim in self.abandoned.take() {
+                let is_before =
+                    |other: &Claim| other.key == claim.key && Some(other.revision) == claim.before;
+                if claim.before.is_some() && !given_up.iter().any(is_before) {
+                    continue;
+                }
+                // Without a quorum the key stays until its lease ends.
+                if let Err(error) = self.give_up(&claim).await {
+                    tracing::debug!(%error, "an abandoned lock key stays until its lease ends");
+                }
+                given_up.push_back(claim);
+                if given_up.len() > GIVEN_UP_MAX {
+                    given_up.pop_front();
+                }
+            }
+        }
+    }
+
+    /// The caller's lease, or a new one if it has none. A caller who may not read the keys that the
+    /// lease is meant for gets none.
+    pub async fn session_lease(
+        &self,
+        caller: &Caller,
+        lease: i64,
+        (key, range_end): (&[u8], &[u8]),
+    ) -> Result<i64> {
+        if lease != 0 {
+            return Ok(lease);
+        }
+        self.permissions
+            .check(caller, |authorizer| authorizer.auth.may_read(authorizer.who, key, range_end))
+            .await?;
+        let request = api::LeaseGrantRequest { ttl: SESSION_TTL_SECS, id: 0 };
+        Ok(self.lease.grant(caller, request).await?.id)
+    }
+
     /// Enters a queue, or claims the place that the lease already has in it.
     ///
     /// Unlike in etcd, the key is written in both cases. The write tells the task that cleans up
     /// after an earlier call of the same lease that the place is in use again.
-    pub async fn join_queue(
+    async fn join_queue(
         &self,
         caller: &Caller,
         prefix: &Bytes,
@@ -107,8 +137,8 @@ impl Handle {
             PutRequest { key: key.clone(), value, lease, prev_kv: true, ..Default::default() };
         let first = Request::RequestRange(first_of(prefix));
         let success = [Request::RequestPut(put), first].map(op).into();
-        let response = self.txn(caller, TxnRequest { success, ..Default::default() }).await?;
-        let header = response.header.expect("the handle fills in the header");
+        let response = self.kv.txn(caller, TxnRequest { success, ..Default::default() }).await?;
+        let header = response.header.expect("the KV service fills in the header");
         let before = kv_at(&response, 0);
         let revision = before.as_ref().map_or(header.revision, |kv| kv.create_revision);
         let first = kv_at(&response, 1).map(|kv| kv.create_revision);
@@ -122,21 +152,11 @@ impl Handle {
         })
     }
 
-    /// Enters a queue and waits for the turn. Returns `None` if the lease ended meanwhile. If the
-    /// caller disconnects at any point before, its claim is given up.
+    /// Enters a queue and waits for the turn. Calls `on_wait` if the key is written and is not the
+    /// first. Returns `None` if the lease ended meanwhile. If the caller disconnects at any point
+    /// before, its claim is given up.
     pub async fn take_turn(
-        &self,
-        caller: &Caller,
-        prefix: &Bytes,
-        lease: i64,
-        value: Bytes,
-    ) -> Result<Option<Entered>> {
-        self.take_turn_with(caller, prefix, lease, value, || ()).await
-    }
-
-    /// Like `take_turn`. Calls `on_wait` if the key is written and is not the first.
-    pub async fn take_turn_with(
-        &self,
+        self: &Arc<Self>,
         caller: &Caller,
         prefix: &Bytes,
         lease: i64,
@@ -144,16 +164,16 @@ impl Handle {
         on_wait: impl FnOnce(),
     ) -> Result<Option<Entered>> {
         let (reply, response) = oneshot::channel();
-        let (handle, queue) = (self.clone(), prefix.clone());
+        let (queues, queue) = (self.clone(), prefix.clone());
         let who = caller.clone();
         // This runs in its own task, so that the key does not stay behind if the caller disconnects
         // while it is being written. The guard either comes back with the answer, or is dropped
         // here.
         tokio::spawn(async move {
-            let entered = handle.join_queue(&who, &queue, lease, value).await;
+            let entered = queues.join_queue(&who, &queue, lease, value).await;
             let guarded = entered.map(|entered| {
                 let claim = Some(entered.claim.clone());
-                (entered, Guard { queues: handle.queues().clone(), claim })
+                (entered, Guard { abandoned: queues.abandoned.clone(), claim })
             });
             let _gone = reply.send(guarded);
         });
@@ -167,7 +187,7 @@ impl Handle {
             };
             let turn = tokio::select! {
                 biased;
-                refusal = self.refused(&caller.who, may_wait) => return Err(refusal),
+                refusal = self.permissions.refused(&caller.who, may_wait) => return Err(refusal),
                 turn = self.wait_turn(caller, prefix, queue_key) => turn.map_err(after_write)?,
             };
             match turn {
@@ -194,8 +214,8 @@ impl Handle {
             ..Default::default()
         };
         loop {
-            let response = self.txn(caller, both.clone()).await?;
-            let header = response.header.expect("the handle fills in the header");
+            let response = self.kv.txn(caller, both.clone()).await?;
+            let header = response.header.expect("the KV service fills in the header");
             // Both are read at one revision: the turn needs the caller's own key too.
             let own = kv_at(&response, 0).filter(|kv| kv.create_revision == queue_key.revision);
             match (own, kv_at(&response, 1)) {
@@ -216,7 +236,7 @@ impl Handle {
         keys: [Bytes; 2],
         revision: i64,
     ) -> Result<()> {
-        let mut session = self.watch(false)?;
+        let mut session = self.watch.open(false)?;
         for key in keys {
             let request =
                 WatchCreateRequest { key, start_revision: revision + 1, ..Default::default() };
@@ -256,8 +276,8 @@ impl Handle {
             success: vec![op(Request::RequestDeleteRange(delete))],
             failure: Vec::new(),
         };
-        let response = self.txn(caller, request).await?;
-        Ok(response.header.expect("the handle fills in the header"))
+        let response = self.kv.txn(caller, request).await?;
+        Ok(response.header.expect("the KV service fills in the header"))
     }
 
     /// Changes the value of a place. Returns false if the place is lost.
@@ -274,8 +294,8 @@ impl Handle {
             success: vec![op(Request::RequestPut(put))],
             failure: Vec::new(),
         };
-        let response = self.txn(caller, request).await?;
-        Ok((response.succeeded, response.header.expect("the handle fills in the header")))
+        let response = self.kv.txn(caller, request).await?;
+        Ok((response.succeeded, response.header.expect("the KV service fills in the header")))
     }
 
     /// The first key in a queue.
@@ -284,12 +304,12 @@ impl Handle {
         caller: &Caller,
         prefix: &Bytes,
     ) -> Result<api::RangeResponse> {
-        self.range(caller, first_of(prefix)).await
+        self.kv.range(caller, first_of(prefix)).await
     }
 
     /// Watches one key from a revision on.
     pub fn watch_key(&self, caller: &Caller, key: &Bytes, from: i64) -> Result<WatchSession> {
-        let session = self.watch(false)?;
+        let session = self.watch.open(false)?;
         let key = key.clone();
         let request = WatchCreateRequest { key, start_revision: from, ..Default::default() };
         session.create(&caller.who, &request);
@@ -298,7 +318,7 @@ impl Handle {
 
     /// Watches a whole queue from a revision on.
     pub fn watch_queue(&self, caller: &Caller, prefix: &Bytes, from: i64) -> Result<WatchSession> {
-        let session = self.watch(false)?;
+        let session = self.watch.open(false)?;
         let request = WatchCreateRequest {
             key: prefix.clone(),
             range_end: prefix_end(prefix),

@@ -2,49 +2,67 @@
 //! forwards the request to the leader, with its caller. The leader authorizes the caller, checks
 //! the change and proposes it (`ring/conf_changes.rs`).
 
-use super::handle::{Caller, Handle};
-use super::keep_alive::leader_client;
+use super::consensus::Consensus;
+use super::permissions::{Caller, Permissions};
+use super::proposer::Proposer;
 use crate::member::event::{Event, MemberChange};
-use detcd_env::clock::Mono;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
+use crate::member::status::RaftStatus;
+use crate::metrics::Metrics;
+use crate::transport::streams::Peers;
+use detcd_env::clock::{Clock, Mono};
 use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::raftpb::{self, ChangeRefusal, ConfChange, ConfChangeKind, Member};
 use detcd_state::apply::outcome::Response;
 use detcd_state::auth::identity::Identity;
 use detcd_state::membership::member_id;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause before the next attempt to reach a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Makes a change on this member, which must be the leader. Returns the members after it.
-///
-/// # Errors
-/// `NotLeader` when nothing was proposed because this member is not the leader; the reason of a
-/// refusal; `Timeout` when the outcome is unknown.
-async fn change_here(
-    handle: &Handle,
-    mut change: ConfChange,
-    who: Identity,
-) -> Result<Vec<Member>> {
-    let (id, response) = handle.enter(prost::Message::encoded_len(&change))?;
-    change.id = id;
-    handle.send(Event::ProposeConfChange(Box::new(MemberChange { change, who }))).await?;
-    match response.await.map_err(|_| Error::Stopped)?? {
-        Response::Members(members) => Ok(members),
-        other => unreachable!("a change of membership was answered with {other:?}"),
-    }
+/// Lists and changes the members.
+pub struct ClusterService {
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub peers: Arc<Peers>,
+    pub consensus: Arc<Consensus>,
+    pub permissions: Arc<Permissions>,
+    pub proposer: Arc<Proposer>,
 }
 
-impl Handle {
+impl ClusterService {
+    /// The members of the cluster. With `linearizable`, they are at least as new as this call.
+    pub async fn list(
+        &self,
+        caller: &Caller,
+        linearizable: bool,
+    ) -> Result<(ResponseHeader, Vec<raftpb::Member>)> {
+        if linearizable {
+            self.consensus.linearizable_barrier().await?;
+        }
+        self.permissions.check_user(caller).await?;
+        let members = self.state.read().members.iter().cloned().collect();
+        Ok((self.status.header_at(0), members))
+    }
+
     /// Adds a member with these addresses. It must be started afterwards.
-    pub async fn member_add(
+    pub async fn add(
         &self,
         caller: &Caller,
         mut peer_urls: Vec<String>,
         is_learner: bool,
     ) -> Result<(Member, Vec<Member>)> {
         peer_urls.sort_unstable();
-        let now = self.shared().env.clock.wall().as_secs();
+        let now = self.clock.wall().as_secs();
         // As in etcd, the id does not depend on the cluster token.
         let id = member_id(&peer_urls, "", Some(now));
         let member = Member { id, peer_urls, is_learner, ..Default::default() };
@@ -56,15 +74,15 @@ impl Handle {
         Ok((member, members))
     }
 
-    pub async fn member_remove(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
+    pub async fn remove(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
         let member = Member { id, ..Default::default() };
         self.change_members(caller, ConfChangeKind::Remove, member).await
     }
 
-    pub async fn member_promote(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
+    pub async fn promote(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
         let member = Member { id, ..Default::default() };
         let promoted = self.change_members(caller, ConfChangeKind::Promote, member).await;
-        let metrics = self.metrics();
+        let metrics = &self.metrics;
         match &promoted {
             Ok(_) => metrics.learner_promote_successes.inc(),
             Err(error) => {
@@ -77,7 +95,7 @@ impl Handle {
 
     /// Changes the addresses of a member. The Raft configuration stays the same, so this is an
     /// ordinary entry.
-    pub async fn member_update(
+    pub async fn update(
         &self,
         caller: &Caller,
         id: u64,
@@ -88,7 +106,7 @@ impl Handle {
         let kind = ConfChangeKind::Update.into();
         let change = ConfChange { id: 0, kind, member: Some(member) };
         let op = detcd_state::apply::request::Op::MemberUpdate(change);
-        match self.propose(caller, op).await? {
+        match self.proposer.propose(caller, op).await? {
             Response::Members(members) => Ok(members),
             other => unreachable!("an update of a member was answered with {other:?}"),
         }
@@ -101,92 +119,110 @@ impl Handle {
         kind: ConfChangeKind,
         member: Member,
     ) -> Result<Vec<Member>> {
-        self.admit_write(caller)?;
-        self.check_admin(caller).await?;
-        let shared = self.shared();
-        let deadline = shared.env.clock.now() + shared.request_timeout();
-        let removes_me = kind == ConfChangeKind::Remove && member.id == shared.member_id;
+        self.proposer.admit_write(caller)?;
+        self.permissions.check_admin(caller).await?;
+        let deadline = self.clock.now() + self.settings.request_timeout();
+        let removes_me = kind == ConfChangeKind::Remove && member.id == self.settings.member_id;
         let change = ConfChange { id: 0, kind: kind.into(), member: Some(member) };
         loop {
-            shared.check_running()?;
-            let changed = match shared.view().is_leader {
-                true => change_here(self, change.clone(), caller.who.clone()).await,
-                false => ask_leader(self, change.clone(), &caller.who, deadline).await,
+            self.lifecycle.check_running()?;
+            let changed = match self.status.view().is_leader {
+                true => self.change_here(change.clone(), caller.who.clone()).await,
+                false => self.ask_leader(change.clone(), &caller.who, deadline).await,
             };
             match changed {
                 Err(Error::NotLeader) => {}
-                Ok(members) if !shared.view().is_leader && !removes_me => {
+                Ok(members) if !self.status.view().is_leader && !removes_me => {
                     // The change is committed; wait until this member has applied it.
-                    let _slow = self.linearizable_barrier().await;
+                    let _slow = self.consensus.linearizable_barrier().await;
                     return Ok(members);
                 }
                 changed => return changed,
             }
-            if shared.env.clock.now() >= deadline {
-                let known = shared.view().leader != 0;
+            if self.clock.now() >= deadline {
+                let known = self.status.view().leader != 0;
                 return Err(if known { Error::Timeout } else { Error::NoLeader });
             }
-            shared.env.clock.sleep(RETRY_PAUSE).await;
+            self.clock.sleep(RETRY_PAUSE).await;
         }
     }
-}
 
-/// Asks the leader for a change. Returns `NotLeader` if nothing was proposed because there is none.
-async fn ask_leader(
-    handle: &Handle,
-    change: ConfChange,
-    who: &Identity,
-    deadline: Mono,
-) -> Result<Vec<Member>> {
-    let shared = handle.shared();
-    let (mut client, header) = leader_client(handle).map_err(|_| Error::NotLeader)?;
-    let hello = raftpb::InfoRequest { header: Some(header.clone()) };
-    // If the answer to a change is lost, the change may have been made, so it is never sent twice.
-    // A harmless request goes first, so that most connection failures happen before the change is
-    // sent.
-    tokio::select! {
-        biased;
-        response = client.info(hello) => response.map_err(|_| Error::NotLeader)?,
-        () = shared.env.clock.sleep(shared.election_timeout) => return Err(Error::NotLeader),
-    };
-    let caller = match who {
-        Identity::User(user) => {
-            raftpb::Caller { username: user.name.to_string(), auth_revision: user.revision }
+    /// Makes a change on this member, which must be the leader. Returns the members after it.
+    ///
+    /// # Errors
+    /// `NotLeader` when nothing was proposed because this member is not the leader; the reason of a
+    /// refusal; `Timeout` when the outcome is unknown.
+    async fn change_here(&self, mut change: ConfChange, who: Identity) -> Result<Vec<Member>> {
+        let (id, response) = self.proposer.enter(prost::Message::encoded_len(&change))?;
+        change.id = id;
+        self.consensus
+            .send(Event::ProposeConfChange(Box::new(MemberChange { change, who })))
+            .await?;
+        match response.await.map_err(|_| Error::Stopped)?? {
+            Response::Members(members) => Ok(members),
+            other => unreachable!("a change of membership was answered with {other:?}"),
         }
-        Identity::Anonymous
-        | Identity::Unchecked(_)
-        | Identity::BadToken
-        | Identity::Member(_)
-        | Identity::Server => raftpb::Caller::default(),
-    };
-    let (header, change, caller) = (Some(header), Some(change), Some(caller));
-    let request = raftpb::ChangeMembersRequest { header, change, caller };
-    let response = tokio::select! {
-        biased;
-        response = client.change_members(request) => response.map_err(|_| Error::Timeout)?,
-        () = shared.env.clock.sleep_until(deadline) => return Err(Error::Timeout),
-    };
-    let response = response.into_inner();
-    match refused(response.refusal) {
-        Some(error) => Err(error),
-        None => Ok(response.members),
     }
-}
 
-/// Makes a change that another member has forwarded, and returns the answer to that member.
-pub async fn serve_forwarded(
-    handle: &Handle,
-    change: ConfChange,
-    caller: Option<raftpb::Caller>,
-) -> raftpb::ChangeMembersResponse {
-    let who = match &caller {
-        None | Some(raftpb::Caller { auth_revision: 0, .. }) => Identity::Anonymous,
-        Some(user) => Identity::user(&user.username, user.auth_revision),
-    };
-    match change_here(handle, change, who).await {
-        // Version 0.2 names no caller, and would take a refusal that it does not know for success.
-        Err(Error::UserEmpty) if caller.is_none() => to_response(Err(Error::UnhealthyCluster)),
-        changed => to_response(changed),
+    /// Asks the leader for a change. Returns `NotLeader` if nothing was proposed because there is
+    /// none.
+    async fn ask_leader(
+        &self,
+        change: ConfChange,
+        who: &Identity,
+        deadline: Mono,
+    ) -> Result<Vec<Member>> {
+        let (mut client, header) =
+            self.peers.leader_client(self.status.view().leader).ok_or(Error::NotLeader)?;
+        let hello = raftpb::InfoRequest { header: Some(header.clone()) };
+        // If the answer to a change is lost, the change may have been made, so it is never sent
+        // twice. A harmless request goes first, so that most connection failures happen before the
+        // change is sent.
+        tokio::select! {
+            biased;
+            response = client.info(hello) => response.map_err(|_| Error::NotLeader)?,
+            () = self.clock.sleep(self.settings.election_timeout) => return Err(Error::NotLeader),
+        };
+        let caller = match who {
+            Identity::User(user) => {
+                raftpb::Caller { username: user.name.to_string(), auth_revision: user.revision }
+            }
+            Identity::Anonymous
+            | Identity::Unchecked(_)
+            | Identity::BadToken
+            | Identity::Member(_)
+            | Identity::Server => raftpb::Caller::default(),
+        };
+        let (header, change, caller) = (Some(header), Some(change), Some(caller));
+        let request = raftpb::ChangeMembersRequest { header, change, caller };
+        let response = tokio::select! {
+            biased;
+            response = client.change_members(request) => response.map_err(|_| Error::Timeout)?,
+            () = self.clock.sleep_until(deadline) => return Err(Error::Timeout),
+        };
+        let response = response.into_inner();
+        match refused(response.refusal) {
+            Some(error) => Err(error),
+            None => Ok(response.members),
+        }
+    }
+
+    /// Makes a change that another member has forwarded, and returns the answer to that member.
+    pub async fn serve_forwarded(
+        &self,
+        change: ConfChange,
+        caller: Option<raftpb::Caller>,
+    ) -> raftpb::ChangeMembersResponse {
+        let who = match &caller {
+            None | Some(raftpb::Caller { auth_revision: 0, .. }) => Identity::Anonymous,
+            Some(user) => Identity::user(&user.username, user.auth_revision),
+        };
+        match self.change_here(change, who).await {
+            // Version 0.2 names no caller, and would take a refusal that it does not know for
+            // success.
+            Err(Error::UserEmpty) if caller.is_none() => to_response(Err(Error::UnhealthyCluster)),
+            changed => to_response(changed),
+        }
     }
 }
 

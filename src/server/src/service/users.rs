@@ -1,15 +1,22 @@
 //! Users and roles: who a client is, how they get a token, and the calls that change permissions.
 
-use super::handle::{Caller, Handle};
+use super::consensus::Consensus;
+use super::permissions::{Caller, Permissions};
+use super::proposer::Proposer;
+use crate::member::authenticator::Authenticator;
+use crate::member::replicated::State;
+use crate::member::status::RaftStatus;
+use detcd_env::clock::Clock;
 use detcd_env::passwords::PASSWORD_BYTES_MAX;
+use detcd_env::secrets::Secrets;
 use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::raftpb::AuthToken;
 use detcd_state::apply::outcome::Response;
-use detcd_state::apply::permission::Authorizer;
 use detcd_state::apply::request::Op;
 use detcd_state::auth::identity::{Fingerprint, Identity, Proof, User};
 use detcd_state::auth::users::AuthStore;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long the answer to a wrong password is held back, so that guessing takes long.
@@ -19,35 +26,46 @@ const LOGGED_NAME_BYTES_MAX: usize = 256;
 /// The letters before the dot of a token.
 const TOKEN_LETTERS: usize = 16;
 
-impl Handle {
+/// Authenticates clients, and changes users and roles.
+pub struct AuthService {
+    pub clock: Arc<dyn Clock>,
+    pub secrets: Arc<dyn Secrets>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub authenticator: Arc<Authenticator>,
+    pub consensus: Arc<Consensus>,
+    pub permissions: Arc<Permissions>,
+    pub proposer: Arc<Proposer>,
+}
+
+impl AuthService {
     /// Waits until this member can know the token of a client. The number in a simple token is the
     /// index of the log entry that made it; a signed one has the revision of users and roles.
     pub async fn await_token(&self, proof: &Proof) {
-        let (shared, Some(token)) = (self.shared(), &proof.token) else { return };
-        let is_ahead = match &shared.authenticator.signer {
+        let Some(token) = &proof.token else { return };
+        let is_ahead = match &self.authenticator.signer {
             Some(signer) => {
                 let signed_at = signer.claimed_revision(token);
-                signed_at.is_some_and(|signed_at| signed_at > shared.state().auth.revision())
+                signed_at.is_some_and(|signed_at| signed_at > self.state.read().auth.revision())
             }
             None => {
                 let made_at = token.rsplit_once('.').and_then(|(_, index)| index.parse().ok());
-                made_at.is_some_and(|made_at: u64| made_at > shared.view().applied)
+                made_at.is_some_and(|made_at: u64| made_at > self.status.view().applied)
             }
         };
         // The number may be invented, so only what is committed is waited for.
-        let is_awaited = is_ahead && shared.state().auth.is_enabled();
-        if is_awaited && self.linearizable_barrier().await.is_ok() {
+        let is_awaited = is_ahead && self.state.read().auth.is_enabled();
+        if is_awaited && self.consensus.linearizable_barrier().await.is_ok() {
             tracing::debug!("waited for the entry of a token");
         }
     }
 
     /// The user that a token or a certificate belongs to; no user while authentication is off.
     pub fn identify(&self, proof: &Proof) -> Identity {
-        let shared = self.shared();
         // A signature takes too long to be checked while the state is locked.
-        let signed = shared.authenticator.signer.as_ref().zip(proof.token.as_ref());
-        let signed = signed.map(|(signer, token)| signer.user(token, shared.env.clock.wall()));
-        let state = shared.state();
+        let signed = self.authenticator.signer.as_ref().zip(proof.token.as_ref());
+        let signed = signed.map(|(signer, token)| signer.user(token, self.clock.wall()));
+        let state = self.state.read();
         let (auth, revision) = (&state.auth, state.auth.revision());
         if !auth.is_enabled() {
             let name = proof.certificate.as_ref().map(|names| &names.common_name[..]);
@@ -57,7 +75,7 @@ impl Handle {
         let user = match (signed, &proof.token, &proof.certificate) {
             (Some(user), ..) => user.and_then(|user| with_password(user, auth)),
             (None, Some(token), _) => {
-                let name = shared.authenticator.tokens.user(token, shared.env.clock.now());
+                let name = self.authenticator.tokens.user(token, self.clock.now());
                 name.map(|name| User { password: auth.fingerprint_of(&name), name, revision })
             }
             (None, None, Some(names)) if !names.common_name.is_empty() => {
@@ -68,36 +86,17 @@ impl Handle {
         user.map_or(Identity::BadToken, Identity::User)
     }
 
-    /// Completes with the refusal as soon as a long call is no longer permitted. `who` comes from
-    /// `Identity::for_long`.
-    pub async fn refused(
-        &self,
-        who: &Identity,
-        check: impl Fn(&Authorizer) -> Result<()>,
-    ) -> Error {
-        let changes = &self.shared().authenticator.changes;
-        loop {
-            let seen = changes.get();
-            let checked = check(&self.shared().state().authorizer(who));
-            if let Err(refusal) = checked {
-                return refusal;
-            }
-            changes.wait_for(|changes| *changes != seen).await;
-        }
-    }
-
     /// Exchanges a password for a token.
     ///
     /// # Errors
     /// When the password is wrong, or authentication is off.
     pub async fn authenticate(&self, name: &str, password: String) -> Result<String> {
-        self.linearizable_barrier().await?;
-        let shared = self.shared();
+        self.consensus.linearizable_barrier().await?;
         // Counted from here, so that the time for bcrypt does not tell whether the user exists.
-        let refuse_at = shared.env.clock.now() + WRONG_PASSWORD_PAUSE;
+        let refuse_at = self.clock.now() + WRONG_PASSWORD_PAUSE;
         loop {
             let (hash, revision) = {
-                let state = shared.state();
+                let state = self.state.read();
                 (state.auth.password_of(name), state.auth.revision())
             };
             // An unknown user waits for bcrypt too, which takes longer than the pause under load.
@@ -106,29 +105,30 @@ impl Handle {
                 Err(Error::AuthFailed | Error::NoPasswordUser) => &[],
                 Err(error) => return Err(error.clone()),
             };
-            if !shared.authenticator.passwords.is_right(password.clone(), compared).await {
+            if !self.authenticator.passwords.is_right(password.clone(), compared).await {
                 let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
                 tracing::warn!(user, "a wrong password was given");
-                shared.env.clock.sleep_until(refuse_at).await;
+                self.clock.sleep_until(refuse_at).await;
                 return Err(hash.err().unwrap_or(Error::AuthFailed));
             }
-            if let Some(signer) = &shared.authenticator.signer {
+            if let Some(signer) = &self.authenticator.signer {
                 let password = Some(Fingerprint::of(&hash?));
                 let user = User { name: name.into(), revision, password };
-                let token = signer.sign(&user, shared.env.clock.wall());
+                let token = signer.sign(&user, self.clock.wall());
                 return token.ok_or(Error::AuthNotEnabled);
             }
             let asked = AuthToken {
                 username: name.to_string(),
                 token: self.draw_letters(),
-                issued_at_ms: u64::try_from(shared.env.clock.wall().as_millis()).unwrap_or(0),
+                issued_at_ms: u64::try_from(self.clock.wall().as_millis()).unwrap_or(0),
             };
-            let token = match self.propose(&Caller::server(), Op::AuthToken(asked)).await? {
+            let token = match self.proposer.propose(&Caller::server(), Op::AuthToken(asked)).await?
+            {
                 Response::Token(token) => token,
                 other => unreachable!("a request for a token was answered with {other:?}"),
             };
             // The password may have changed while it was checked.
-            if shared.state().auth.revision() == revision {
+            if self.state.read().auth.revision() == revision {
                 return Ok(token);
             }
         }
@@ -137,7 +137,7 @@ impl Handle {
     fn draw_letters(&self) -> String {
         const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
         let mut bytes = [0; 4 * TOKEN_LETTERS];
-        self.shared().env.secrets.fill(&mut bytes);
+        self.secrets.fill(&mut bytes);
         // With four bytes for each, all letters are as good as equally likely.
         let letter = |four| char::from(LETTERS[u32::from_le_bytes(four) as usize % LETTERS.len()]);
         bytes.as_chunks().0.iter().copied().map(letter).collect()
@@ -151,24 +151,23 @@ impl Handle {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Error::PasswordTooLong);
         }
-        let shared = self.shared();
         let mut salt = [0; 16];
-        shared.env.secrets.fill(&mut salt);
-        Ok(shared.authenticator.passwords.hash(password, salt).await)
+        self.secrets.fill(&mut salt);
+        Ok(self.authenticator.passwords.hash(password, salt).await)
     }
 
     /// Changes users, roles or permissions.
     pub async fn change_auth(&self, caller: &Caller, op: Op) -> Result<ResponseHeader> {
-        match self.propose(caller, op).await? {
-            Response::Done => Ok(self.header()),
+        match self.proposer.propose(caller, op).await? {
+            Response::Done => Ok(self.status.header()),
             other => unreachable!("a change of users was answered with {other:?}"),
         }
     }
 
     /// Reads users and roles, as they are after everything that was committed before.
     pub async fn read_auth<T>(&self, read: impl FnOnce(&AuthStore) -> Result<T>) -> Result<T> {
-        self.linearizable_barrier().await?;
-        read(&self.shared().state().auth)
+        self.consensus.linearizable_barrier().await?;
+        read(&self.state.read().auth)
     }
 }
 

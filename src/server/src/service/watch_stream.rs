@@ -1,10 +1,15 @@
 //! A client's stream of watchers, and the task that sends events to watchers that lag behind.
 
-use super::handle::Handle;
 use crate::data_files::block_reader::NeededBlocks;
+use crate::data_files::table::DataFileTable;
+use crate::member::lifecycle::Lifecycle;
 use crate::member::lock_order::Ordered;
-use crate::member::shared::Shared;
-use detcd_env::clock::Mono;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
+use crate::member::status::RaftStatus;
+use crate::member::watchers::Watchers;
+use crate::metrics::Metrics;
+use detcd_env::clock::{Clock, Mono};
 use detcd_env::locks::MutexGuard;
 use detcd_env::pace::Pace;
 use detcd_env::yield_now;
@@ -36,7 +41,7 @@ const CATCH_UP_BURST: Duration = Duration::from_millis(2);
 /// Responses are created only when the client reads the stream. If a client does not read them,
 /// `is_congested` becomes true, and then no more of its requests should be read.
 pub struct WatchSession {
-    shared: Arc<Shared>,
+    service: Arc<WatchService>,
     stream: StreamId,
     generation: u64,
     /// Completes with the reason when the stream must end.
@@ -44,41 +49,145 @@ pub struct WatchSession {
     ended: bool,
 }
 
-impl Handle {
+/// Opens watch streams, and feeds the watchers that lag behind.
+pub struct WatchService {
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub watchers: Arc<Watchers>,
+    pub files: Arc<DataFileTable>,
+}
+
+impl WatchService {
     /// Opens a stream of watchers.
     ///
     /// # Errors
     /// When the server has stopped, or knows no leader and the client wants one.
-    pub fn watch(&self, require_leader: bool) -> Result<WatchSession> {
-        let shared = self.shared().clone();
-        shared.check_running()?;
-        if require_leader && shared.view().leader == 0 {
+    pub fn open(self: &Arc<Self>, require_leader: bool) -> Result<WatchSession> {
+        self.lifecycle.check_running()?;
+        if require_leader && self.status.view().leader == 0 {
             return Err(Error::NoLeader);
         }
         let (stream, generation) = {
-            let mut hub = shared.watchers.hub();
+            let mut hub = self.watchers.hub();
             // A quarantine that begins later ends this stream too.
-            shared.check_trusted()?;
+            self.lifecycle.check_trusted()?;
             (hub.open_stream(), hub.generation())
         };
-        let ending = Box::pin(ending(shared.clone(), require_leader));
-        Ok(WatchSession { shared, stream, generation, ending, ended: false })
+        let ending = Box::pin(self.clone().ending(require_leader));
+        Ok(WatchSession { service: self.clone(), stream, generation, ending, ended: false })
+    }
+
+    /// Waits until a stream must end, and returns the reason.
+    async fn ending(self: Arc<Self>, require_leader: bool) -> Error {
+        let mut leaderless_checks = 0;
+        loop {
+            if !require_leader {
+                return self.lifecycle.closing().await;
+            }
+            let pause = self.clock.sleep(self.settings.election_timeout);
+            tokio::select! {
+                biased;
+                error = self.lifecycle.closing() => return error,
+                () = pause => {}
+            }
+            leaderless_checks =
+                if self.status.view().leader == 0 { leaderless_checks + 1 } else { 0 };
+            if leaderless_checks >= LEADERLESS_CHECKS_MAX {
+                return Error::NoLeader;
+            }
+        }
+    }
+
+    /// Sends events to the watchers that lag behind, and sends progress notifications; runs until
+    /// the server stops. Other tasks run between two steps, writers first.
+    pub async fn catch_up(self: Arc<Self>) {
+        // The first notification of a new watcher is due after a whole interval, so this pause is
+        // short enough.
+        let pause = self.watchers.hub().progress_interval().clamp(CHECK_MIN, CHECK_MAX);
+        let mut check_at: Mono = self.clock.now() + pause;
+        let mut events = 0;
+        loop {
+            let timer = self.clock.sleep_until(check_at);
+            tokio::select! {
+                biased;
+                () = timer => {
+                    let now = self.clock.now();
+                    let due = self.watchers.hub().tick_progress(now.since_start()).map(Mono::new);
+                    check_at = due.map_or(now + pause, |at| at.clamp(now + CHECK_MIN, now + pause));
+                    self.measure( &mut events);
+                }
+                () = self.watchers.woken() => self.catch_up_all().await,
+            }
+        }
+    }
+
+    /// Reads history in steps until every watcher with queue space is up to date. While a watcher
+    /// is far behind, there is a pause after each step, so that a million revisions take at most
+    /// half of the processor. Other tasks encode and send the events before the pause, and their
+    /// work counts too.
+    async fn catch_up_all(&self) {
+        let (mut pace, mut needs) = (None, NeededBlocks::default());
+        while self.next_step(&mut needs).await {
+            yield_now().await;
+            if self.watchers.hub().farthest_behind() > FAR_BEHIND {
+                let pace = pace
+                    .get_or_insert_with(|| Pace::with_bursts(self.clock.clone(), CATCH_UP_BURST));
+                pace.rest().await;
+            }
+        }
+    }
+
+    /// Updates the metrics of the hub. `events` is the number of events counted so far.
+    fn measure(&self, events: &mut u64) {
+        let stats = self.watchers.hub().stats();
+        let metrics = &self.metrics;
+        metrics.mvcc_watch_stream_total.set(stats.streams as i64);
+        metrics.mvcc_watcher_total.set(stats.watchers as i64);
+        metrics.mvcc_slow_watcher_total.set(stats.slow_watchers as i64);
+        metrics.mvcc_pending_events_total.set(stats.pending as i64);
+        metrics.mvcc_events_total.inc_by(stats.events - *events);
+        *events = stats.events;
+    }
+
+    /// One step. If it needs history from the disk, this waits for it.
+    async fn next_step(&self, needs: &mut NeededBlocks) -> bool {
+        loop {
+            let more = self.files.attempt(needs, || self.step());
+            if more {
+                // This attempt got further, so the blocks that it read are no longer needed.
+                needs.release();
+            }
+            if !needs.lacks_some() {
+                return more;
+            }
+            self.files.fetch(needs).await;
+        }
+    }
+
+    fn step(&self) -> bool {
+        let state = self.state.read();
+        let changes = self.settings.limits.catch_up_changes;
+        self.watchers.hub().catch_up(&state.store, StepBudget { changes, ..StepBudget::default() })
     }
 }
 
 impl WatchSession {
     /// The hub, unless a quarantine has ended all streams since this one was opened.
     fn hub(&self) -> Option<Ordered<MutexGuard<'_, Hub>>> {
-        Some(self.shared.watchers.hub()).filter(|hub| hub.generation() == self.generation)
+        Some(self.service.watchers.hub()).filter(|hub| hub.generation() == self.generation)
     }
 
     /// Creates a watcher. The next reply in the stream says whether that worked. Returns the reason
     /// if it did not: a refusal, or `Canceled` for a request that is not valid.
     pub fn create(&self, who: &Identity, request: &WatchCreateRequest) -> Option<Error> {
-        let now = self.shared.env.clock.now().since_start();
+        let now = self.service.clock.now().since_start();
         let (behind, refused) = {
             // Permissions can't change between their check and the creation.
-            let state = self.shared.state();
+            let state = self.service.state.read();
             let Some(mut hub) = self.hub() else { return Some(Error::NotServing) };
             let before = hub.watchers();
             let owner = Owner::of(who, request, &state.auth);
@@ -90,7 +199,7 @@ impl WatchSession {
             (hub.is_behind(), refused.or((hub.watchers() == before).then_some(Error::Canceled)))
         };
         if behind {
-            self.shared.watchers.wake();
+            self.service.watchers.wake();
         }
         refused
     }
@@ -106,7 +215,7 @@ impl WatchSession {
         let Some(mut hub) = self.hub() else { return };
         hub.cancel(self.stream, watch_id);
         if hub.is_behind() {
-            self.shared.watchers.wake();
+            self.service.watchers.wake();
         }
     }
 
@@ -134,11 +243,11 @@ impl WatchSession {
         };
         if behind {
             // This response may have made room in the queue for watchers that lag behind.
-            self.shared.watchers.wake();
+            self.service.watchers.wake();
         }
         if let Some(mut response) = response {
             let revision = response.header.map_or(0, |header| header.revision);
-            response.header = Some(self.shared.header_at(revision));
+            response.header = Some(self.service.status.header_at(revision));
             return Poll::Ready(Some(Ok(response)));
         }
         let error = ready!(self.ending.as_mut().poll(cx));
@@ -158,96 +267,4 @@ impl Drop for WatchSession {
             hub.close_stream(self.stream);
         }
     }
-}
-
-/// Waits until a stream must end, and returns the reason.
-async fn ending(shared: Arc<Shared>, require_leader: bool) -> Error {
-    let mut leaderless_checks = 0;
-    loop {
-        if !require_leader {
-            return shared.closing().await;
-        }
-        let pause = shared.env.clock.sleep(shared.election_timeout);
-        tokio::select! {
-            biased;
-            error = shared.closing() => return error,
-            () = pause => {}
-        }
-        leaderless_checks = if shared.view().leader == 0 { leaderless_checks + 1 } else { 0 };
-        if leaderless_checks >= LEADERLESS_CHECKS_MAX {
-            return Error::NoLeader;
-        }
-    }
-}
-
-/// Sends events to the watchers that lag behind, and sends progress notifications; runs until the
-/// server stops. Other tasks run between two steps, writers first.
-pub async fn catch_up(shared: Arc<Shared>) {
-    // The first notification of a new watcher is due after a whole interval, so this pause is short
-    // enough.
-    let pause = shared.watchers.hub().progress_interval().clamp(CHECK_MIN, CHECK_MAX);
-    let mut check_at: Mono = shared.env.clock.now() + pause;
-    let mut events = 0;
-    loop {
-        let timer = shared.env.clock.sleep_until(check_at);
-        tokio::select! {
-            biased;
-            () = timer => {
-                let now = shared.env.clock.now();
-                let strike = shared.watchers.hub().tick_progress(now.since_start()).map(Mono::new);
-                check_at = strike.map_or(now + pause, |at| at.clamp(now + CHECK_MIN, now + pause));
-                measure(&shared, &mut events);
-            }
-            () = shared.watchers.woken() => catch_up_all(&shared).await,
-        }
-    }
-}
-
-/// Reads history in steps until every watcher with queue space is up to date. While a watcher is
-/// far behind, there is a pause after each step, so that a million revisions take at most half of
-/// the processor. Other tasks encode and send the events before the pause, and their work counts
-/// too.
-async fn catch_up_all(shared: &Shared) {
-    let (mut pace, mut needs) = (None, NeededBlocks::default());
-    while next_step(shared, &mut needs).await {
-        yield_now().await;
-        if shared.watchers.hub().farthest_behind() > FAR_BEHIND {
-            let pace = pace
-                .get_or_insert_with(|| Pace::with_bursts(shared.env.clock.clone(), CATCH_UP_BURST));
-            pace.rest().await;
-        }
-    }
-}
-
-/// Updates the metrics of the hub. `events` is the number of events counted so far.
-fn measure(shared: &Shared, events: &mut u64) {
-    let stats = shared.watchers.hub().stats();
-    let metrics = &shared.metrics;
-    metrics.mvcc_watch_stream_total.set(stats.streams as i64);
-    metrics.mvcc_watcher_total.set(stats.watchers as i64);
-    metrics.mvcc_slow_watcher_total.set(stats.slow_watchers as i64);
-    metrics.mvcc_pending_events_total.set(stats.pending as i64);
-    metrics.mvcc_events_total.inc_by(stats.events - *events);
-    *events = stats.events;
-}
-
-/// One step. If it needs history from the disk, this waits for it.
-async fn next_step(shared: &Shared, needs: &mut NeededBlocks) -> bool {
-    loop {
-        let more = shared.files.attempt(needs, || step(shared));
-        if more {
-            // This attempt got further, so the blocks that it read are no longer needed.
-            needs.release();
-        }
-        if !needs.lacks_some() {
-            return more;
-        }
-        shared.files.fetch(needs).await;
-    }
-}
-
-fn step(shared: &Shared) -> bool {
-    let state = shared.state();
-    let changes = shared.limits.catch_up_changes;
-    shared.watchers.hub().catch_up(&state.store, StepBudget { changes, ..StepBudget::default() })
 }

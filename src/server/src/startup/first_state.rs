@@ -2,13 +2,13 @@
 
 use super::recovery::Recovery;
 use super::server_config::ServerConfig;
-use crate::member::state::Lifecycle;
+use crate::member::state::Findings;
 use detcd_env::recorder::{self, Integrity, Recorder};
 use detcd_raft::message::{Entry, EntryKind};
 use detcd_state::apply::request;
 
 /// The first state of a member. It is recorded if the data is not trusted.
-pub fn first_state(found: &Recovery, config: &ServerConfig, recorder: &dyn Recorder) -> Lifecycle {
+pub fn first_state(found: &Recovery, config: &ServerConfig, recorder: &dyn Recorder) -> Findings {
     let integrity = match (found.is_corrupt, config.initial_corrupt_check) {
         (true, _) => Integrity::Quarantined,
         (false, true) => Integrity::Unverified,
@@ -25,5 +25,5 @@ pub fn first_state(found: &Recovery, config: &ServerConfig, recorder: &dyn Recor
         change.and_then(|change| change.member).is_some_and(|added| added.id == found.member_id)
     };
     let is_listed = found.state.members.get(found.member_id).is_some();
-    Lifecycle::new(is_listed || found.core.entries.iter().any(names_me), integrity)
+    Findings::new(is_listed || found.core.entries.iter().any(names_me), integrity)
 }

@@ -5,8 +5,11 @@
 //! only the network and the response time of the other member.
 
 use super::streams::Peers;
-use crate::member::shared::Shared;
-use crate::metrics::hex;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
+use crate::metrics::{Metrics, hex};
+use detcd_env::clock::Clock;
 use detcd_proto::raftpb::InfoRequest;
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_raft::message::NodeId;
@@ -24,60 +27,75 @@ struct Probe {
     is_connected: bool,
 }
 
-/// Sends the requests; runs until the server stops.
-pub async fn run(shared: Arc<Shared>, peers: Arc<Peers>) {
-    let mut probes: BTreeMap<NodeId, Probe> = BTreeMap::new();
-    while shared.stop_reason().is_none() {
-        let members: Vec<NodeId> = shared.state().members.iter().map(|member| member.id).collect();
-        probes.retain(|id, _| members.contains(id));
-        for id in members.into_iter().filter(|id| *id != shared.member_id) {
-            let probe = match probes.remove(&id) {
-                Some(probe) => Some(probe),
-                None => peers.client(id).map(|client| Probe { client, is_connected: false }),
-            };
-            let Some(mut probe) = probe else { continue };
-            let answered = ask(&shared, &peers, id, &mut probe).await;
-            note(&shared, id, probe.is_connected, answered);
-            // A member that did not answer may have a new address by now, so the connection is
-            // dropped.
-            if answered {
-                probe.is_connected = true;
-                probes.insert(id, probe);
+/// The task that probes the other members.
+pub struct Prober {
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub peers: Arc<Peers>,
+}
+
+impl Prober {
+    /// Sends the requests; runs until the server stops.
+    pub async fn run(self) {
+        let mut probes: BTreeMap<NodeId, Probe> = BTreeMap::new();
+        while self.lifecycle.stop_reason().is_none() {
+            let members: Vec<NodeId> =
+                self.state.read().members.iter().map(|member| member.id).collect();
+            probes.retain(|id, _| members.contains(id));
+            for id in members.into_iter().filter(|id| *id != self.settings.member_id) {
+                let probe = match probes.remove(&id) {
+                    Some(probe) => Some(probe),
+                    None => {
+                        self.peers.client(id).map(|client| Probe { client, is_connected: false })
+                    }
+                };
+                let Some(mut probe) = probe else { continue };
+                let answered = self.ask(id, &mut probe).await;
+                self.note(id, probe.is_connected, answered);
+                // A member that did not answer may have a new address by now, so the connection is
+                // dropped.
+                if answered {
+                    probe.is_connected = true;
+                    probes.insert(id, probe);
+                }
             }
+            self.clock.sleep(INTERVAL).await;
         }
-        shared.env.clock.sleep(INTERVAL).await;
     }
-}
 
-/// Sends one request. Returns whether the member answered within an election timeout.
-async fn ask(shared: &Shared, peers: &Peers, id: NodeId, probe: &mut Probe) -> bool {
-    let begin = shared.env.clock.now();
-    let request = probe.client.info(InfoRequest { header: Some(peers.header(id)) });
-    let answered = tokio::select! {
-        biased;
-        response = request => match response {
-            Ok(info) => {
-                let info = info.into_inner();
-                peers.set_version(id, info.version, info.feature_version);
-                true
-            }
-            Err(_) => false,
-        },
-        () = shared.env.clock.sleep(shared.election_timeout) => false,
-    };
-    if answered && probe.is_connected {
-        let took = (shared.env.clock.now() - begin).as_secs_f64();
-        shared.metrics.peer_round_trip_time_seconds.with_label_values(&[&hex(id)]).observe(took);
+    /// Sends one request. Returns whether the member answered within an election timeout.
+    async fn ask(&self, id: NodeId, probe: &mut Probe) -> bool {
+        let begin = self.clock.now();
+        let request = probe.client.info(InfoRequest { header: Some(self.peers.header(id)) });
+        let answered = tokio::select! {
+            biased;
+            response = request => match response {
+                Ok(info) => {
+                    let info = info.into_inner();
+                    self.peers.set_version(id, info.version, info.feature_version);
+                    true
+                }
+                Err(_) => false,
+            },
+            () = self.clock.sleep(self.settings.election_timeout) => false,
+        };
+        if answered && probe.is_connected {
+            let took = (self.clock.now() - begin).as_secs_f64();
+            self.metrics.peer_round_trip_time_seconds.with_label_values(&[&hex(id)]).observe(took);
+        }
+        answered
     }
-    answered
-}
 
-fn note(shared: &Shared, id: NodeId, was_connected: bool, answered: bool) {
-    let names = [hex(shared.member_id), hex(id)];
-    let names = [names[0].as_str(), names[1].as_str()];
-    shared.metrics.active_peers.with_label_values(&names).set(i64::from(answered));
-    let lost = shared.metrics.disconnected_peers_total.with_label_values(&names);
-    if was_connected && !answered {
-        lost.inc();
+    fn note(&self, id: NodeId, was_connected: bool, answered: bool) {
+        let names = [hex(self.settings.member_id), hex(id)];
+        let names = [names[0].as_str(), names[1].as_str()];
+        self.metrics.active_peers.with_label_values(&names).set(i64::from(answered));
+        let lost = self.metrics.disconnected_peers_total.with_label_values(&names);
+        if was_connected && !answered {
+            lost.inc();
+        }
     }
 }

@@ -8,12 +8,15 @@ use super::dialer::Dialer;
 use super::outbox::{Ends, Outbox};
 use super::transfers::Transfers;
 use crate::member::event::Event;
-use crate::member::shared::Shared;
-use crate::metrics::hex;
-use detcd_env::clock::Mono;
+use crate::member::replicated::State;
+use crate::member::rng::SharedRng;
+use crate::member::settings::Settings;
+use crate::metrics::{Metrics, hex};
+use detcd_env::clock::{Clock, Mono};
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::rate_limiter::RateLimiter;
 use detcd_env::recorder;
+use detcd_env::recorder::Recorder;
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{InfoRequest, Member, PeerBatch, PeerClosed, PeerHeader};
 use detcd_raft::message::{Message, NodeId, Payload};
@@ -61,22 +64,37 @@ struct Peer {
     round_trip: Histogram,
 }
 
+/// What the connections read and report to.
+pub struct PeerHandles {
+    pub clock: Arc<dyn Clock>,
+    pub recorder: Arc<dyn Recorder>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub rng: Arc<SharedRng>,
+    pub state: Arc<State>,
+    pub inbox: mpsc::Sender<Event>,
+    /// Whether a caller or a watcher on this member waits for the next commit.
+    pub awaits_commit: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
 /// The other members, and how to reach them.
 pub struct Peers {
-    shared: Arc<Shared>,
+    handles: PeerHandles,
     dialer: Dialer,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// The versions of the other members, as far as they are known, and the level that each knows
     /// (`apply/operations.rs`).
     versions: Mutex<BTreeMap<NodeId, (String, u32)>>,
+    /// The last connection for calls to a leader.
+    leader: Mutex<Option<(NodeId, PeerClient<Channel>)>>,
     /// Checkpoints that are being sent to other members.
     pub transfers: Transfers,
 }
 
 impl Peers {
-    pub fn new(shared: Arc<Shared>, dialer: Dialer) -> Arc<Peers> {
-        let (peers, versions) = (Mutex::default(), Mutex::default());
-        Arc::new(Peers { shared, dialer, peers, versions, transfers: Transfers::default() })
+    pub fn new(handles: PeerHandles, dialer: Dialer) -> Arc<Peers> {
+        let (peers, versions, leader, transfers) = Default::default();
+        Arc::new(Peers { handles, dialer, peers, versions, leader, transfers })
     }
 
     /// The version of a member and the level that it knows, once it has told them.
@@ -95,7 +113,7 @@ impl Peers {
 
     /// Sets the addresses of a member, and replaces those known before.
     pub fn set(self: &Arc<Peers>, id: NodeId, urls: &[String]) {
-        if id == self.shared.member_id {
+        if id == self.handles.settings.member_id {
             return;
         }
         let mut peers = self.lock();
@@ -103,7 +121,7 @@ impl Peers {
             return;
         }
         let (queue, waiting) = mpsc::channel(QUEUE_MESSAGES);
-        let metrics = &self.shared.metrics;
+        let metrics = &self.handles.metrics;
         let sent = metrics.peer_sent_bytes_total.with_label_values(&[&hex(id)]);
         let round_trip = metrics.peer_round_trip_time_seconds.with_label_values(&[&hex(id)]);
         let awaits = Arc::new(AtomicBool::new(false));
@@ -118,7 +136,7 @@ impl Peers {
             refusals: RateLimiter::every(REFUSALS_LOG_INTERVAL),
         };
         let task = tokio::spawn(link.run(waiting));
-        let now = self.shared.env.clock.now();
+        let now = self.handles.clock.now();
         let mut peer = Peer {
             urls: urls.to_vec(),
             queue,
@@ -153,8 +171,22 @@ impl Peers {
     /// A separate connection to a member, for calls that do not belong to the message stream.
     pub fn client(&self, id: NodeId) -> Option<PeerClient<Channel>> {
         let urls = self.urls(id);
-        let at = self.shared.draw() as usize % urls.len().max(1);
-        self.dialer.dial(urls.get(at)?, self.shared.election_timeout)
+        let at = self.handles.rng.draw() as usize % urls.len().max(1);
+        self.dialer.dial(urls.get(at)?, self.handles.settings.election_timeout)
+    }
+
+    /// A connection to the leader, which calls share, and the header for requests to it.
+    pub fn leader_client(&self, leader: NodeId) -> Option<(PeerClient<Channel>, PeerHeader)> {
+        let mut last = self.leader.lock().expect("no holder of the connection panics");
+        if last.as_ref().is_none_or(|(id, _)| *id != leader) {
+            *last = Some((leader, self.client(leader)?));
+        }
+        last.as_ref().map(|(_, client)| (client.clone(), self.header(leader)))
+    }
+
+    /// Drops that connection after a failure, so that the next call chooses an address again.
+    pub fn forget_leader(&self) {
+        *self.leader.lock().expect("no holder of the connection panics") = None;
     }
 
     /// Removes a member and ends its task.
@@ -178,7 +210,7 @@ impl Peers {
         let full = match self.lock().get_mut(&to) {
             Some(peer) => {
                 if asks && peer.asked.is_none() {
-                    peer.asked = Some(self.shared.env.clock.now());
+                    peer.asked = Some(self.handles.clock.now());
                 }
                 peer.queue.try_send(message).is_err()
             }
@@ -200,12 +232,12 @@ impl Peers {
     /// Notes that a peer was heard from, which heartbeat it answers, and whether it waits for the
     /// next commit. Returns false if there is no such peer.
     pub fn heard(&self, id: NodeId, messages: &[Message], awaits: bool) -> bool {
-        let now = self.shared.env.clock.now();
+        let now = self.handles.clock.now();
         let responses = |m: &Message| matches!(m.payload, Payload::HeartbeatResponse { .. });
         let (was_lost, asked, round_trip) = {
             let mut peers = self.lock();
             let Some(peer) = peers.get_mut(&id) else { return false };
-            if now - peer.heard > self.shared.election_timeout {
+            if now - peer.heard > self.handles.settings.election_timeout {
                 peer.connected_since = None;
             }
             peer.connected_since.get_or_insert(now);
@@ -216,12 +248,12 @@ impl Peers {
             (std::mem::replace(&mut peer.lost, false), asked, peer.round_trip.clone())
         };
         if was_lost {
-            self.shared.env.recorder.record(&recorder::Event::PeerBack { peer: id });
+            self.handles.recorder.record(&recorder::Event::PeerBack { peer: id });
         }
         if let Some(asked) = asked {
             let took = now - asked;
             round_trip.observe(took.as_secs_f64());
-            self.shared.env.recorder.record(&recorder::Event::RoundTrip { peer: id, took });
+            self.handles.recorder.record(&recorder::Event::RoundTrip { peer: id, took });
         }
         true
     }
@@ -236,7 +268,7 @@ impl Peers {
             None => false,
         };
         if first {
-            self.shared.env.recorder.record(&recorder::Event::PeerLost { peer: id });
+            self.handles.recorder.record(&recorder::Event::PeerLost { peer: id });
         }
         self.report_unreachable(id);
     }
@@ -251,28 +283,28 @@ impl Peers {
             None => return,
         };
         if first {
-            let name = || self.shared.named(id);
+            let name = || self.handles.state.named(id);
             match was_connected {
                 true => tracing::warn!(member = name(), "another member refuses connections"),
                 false => tracing::info!(member = name(), "another member is not running yet"),
             }
-            self.shared.env.recorder.record(&recorder::Event::PeerGone { peer: id });
+            self.handles.recorder.record(&recorder::Event::PeerGone { peer: id });
         }
-        let _full = self.shared.inbox.try_send(Event::Gone(id));
+        let _full = self.handles.inbox.try_send(Event::Gone(id));
     }
 
     /// Another member says that this one was removed. It repeats this if the inbox is full now.
     fn told_of_removal(&self) {
-        let _full = self.shared.inbox.try_send(Event::Removed);
+        let _full = self.handles.inbox.try_send(Event::Removed);
     }
 
     /// How long a peer has been connected; `None` if it is silent.
     pub fn connected_for(&self, id: NodeId) -> Option<Duration> {
-        let now = self.shared.env.clock.now();
+        let now = self.handles.clock.now();
         let peers = self.lock();
         let peer = peers.get(&id)?;
         let since = peer.connected_since?;
-        (now - peer.heard <= self.shared.election_timeout).then(|| now - since)
+        (now - peer.heard <= self.handles.settings.election_timeout).then(|| now - since)
     }
 
     /// Whether a peer was heard from lately, and has not refused a connection since.
@@ -286,8 +318,8 @@ impl Peers {
 
     /// Reports a lost message to the core. If the inbox is full, only the next failure is reported.
     fn report_unreachable(&self, id: NodeId) {
-        self.shared.metrics.peer_sent_failures_total.with_label_values(&[&hex(id)]).inc();
-        let _full = self.shared.inbox.try_send(Event::Unreachable(id));
+        self.handles.metrics.peer_sent_failures_total.with_label_values(&[&hex(id)]).inc();
+        let _full = self.handles.inbox.try_send(Event::Unreachable(id));
     }
 
     /// The addresses of a member.
@@ -299,10 +331,10 @@ impl Peers {
     pub fn header(&self, to: NodeId) -> PeerHeader {
         PeerHeader {
             protocol_version: PROTOCOL_VERSION,
-            cluster_id: self.shared.cluster_id,
-            from: self.shared.member_id,
+            cluster_id: self.handles.settings.cluster_id,
+            from: self.handles.settings.member_id,
             to,
-            peer_urls: self.shared.peer_urls.clone(),
+            peer_urls: self.handles.settings.peer_urls.clone(),
         }
     }
 }
@@ -339,22 +371,22 @@ impl Link {
                     Some(first) => Some(first),
                     None => return,
                 },
-                () = self.peers.shared.env.clock.sleep(self.pause()) => None,
+                () = self.peers.handles.clock.sleep(self.pause()) => None,
             };
             queue = self.stream(first, queue).await;
             self.ask_after_it();
             // Messages queued for the broken stream are stale. Raft repeats those that matter.
             while queue.try_recv().is_ok() {}
             self.peers.lost(self.id);
-            let pause = self.peers.shared.election_timeout / 10;
-            self.peers.shared.env.clock.sleep(pause).await;
+            let pause = self.peers.handles.settings.election_timeout / 10;
+            self.peers.handles.clock.sleep(pause).await;
         }
     }
 
     /// The longest silence towards a peer. Members without messages for each other still send a
     /// sign of life, and learn this way when they are removed.
     fn pause(&self) -> Duration {
-        self.peers.shared.election_timeout / 2
+        self.peers.handles.settings.election_timeout / 2
     }
 
     /// Sends until the stream breaks or the peer has been silent for too long. Returns the queue.
@@ -370,7 +402,7 @@ impl Link {
         {
             let call = client.messages(batches);
             let mut call = std::pin::pin!(call);
-            let opened = self.peers.shared.env.clock.now();
+            let opened = self.peers.handles.clock.now();
             let mut pings_at = opened + self.pause();
             loop {
                 let look_at = pings_at.min(self.silent_at(opened));
@@ -380,9 +412,9 @@ impl Link {
                         self.ended(ended.map(|closed| closed.into_inner()));
                         break;
                     }
-                    () = self.peers.shared.env.clock.sleep_until(look_at) => {}
+                    () = self.peers.handles.clock.sleep_until(look_at) => {}
                 }
-                let now = self.peers.shared.env.clock.now();
+                let now = self.peers.handles.clock.now();
                 if now >= self.silent_at(opened) {
                     break;
                 }
@@ -396,11 +428,11 @@ impl Link {
     }
 
     fn ends(&self) -> Ends {
-        let shared = self.peers.shared.clone();
+        let peers = self.peers.clone();
         Ends {
-            clock: shared.env.clock.clone(),
+            clock: peers.handles.clock.clone(),
             peer_awaits: self.peer_awaits.clone(),
-            we_await: Box::new(move || shared.awaits_commit()),
+            we_await: Box::new(move || (peers.handles.awaits_commit)()),
             sent: self.sent.clone(),
         }
     }
@@ -412,19 +444,20 @@ impl Link {
             return;
         }
         let Some(mut client) = self.connect() else { return };
-        let (id, peers, shared) = (self.id, self.peers.clone(), self.peers.shared.clone());
+        let (id, peers) = (self.id, self.peers.clone());
         let header = Some(self.peers.header(id));
         self.request = Some(tokio::spawn(async move {
+            let handles = &peers.handles;
             for _ in 0..REQUESTS_MAX {
                 let response = tokio::select! {
                     biased;
                     response = client.info(InfoRequest { header: header.clone() }) => response,
-                    () = shared.env.clock.sleep(shared.election_timeout) => return,
+                    () = handles.clock.sleep(handles.settings.election_timeout) => return,
                 };
                 match response.map(|info| info.into_inner()) {
                     Ok(info) => {
-                        let ours = info.cluster_id == shared.cluster_id;
-                        if ours && info.removed.contains(&shared.member_id) {
+                        let ours = info.cluster_id == handles.settings.cluster_id;
+                        if ours && info.removed.contains(&handles.settings.member_id) {
                             peers.told_of_removal();
                         }
                         return;
@@ -435,11 +468,11 @@ impl Link {
                     Err(status) if status.code() == Code::FailedPrecondition => return,
                     // A process that is stopping may accept a connection and then reset it.
                     Err(status) => {
-                        let name = || shared.named(id);
+                        let name = || handles.state.named(id);
                         tracing::debug!(member = name(), %status, "another member did not answer");
                     }
                 }
-                shared.env.clock.sleep(shared.election_timeout / 40).await;
+                handles.clock.sleep(handles.settings.election_timeout / 40).await;
             }
         }));
     }
@@ -449,17 +482,18 @@ impl Link {
             Ok(closed) if closed.removed => self.peers.told_of_removal(),
             Ok(closed) if closed.reason.is_empty() => {}
             Ok(closed) => {
-                let (name, reason) = (|| self.peers.shared.named(self.id), closed.reason);
+                let (name, reason) = (|| self.peers.handles.state.named(self.id), closed.reason);
                 tracing::warn!(member = name(), reason, "another member closed the connection");
             }
             Err(status) if status.code() == Code::FailedPrecondition => {
-                if self.refusals.allows(self.peers.shared.env.clock.now()).is_some() {
-                    let (member, reason) = (self.peers.shared.named(self.id), status.message());
+                if self.refusals.allows(self.peers.handles.clock.now()).is_some() {
+                    let (member, reason) =
+                        (self.peers.handles.state.named(self.id), status.message());
                     tracing::warn!(member, reason, "another member refuses this one");
                 }
             }
             Err(status) => {
-                let name = || self.peers.shared.named(self.id);
+                let name = || self.peers.handles.state.named(self.id);
                 tracing::debug!(member = name(), %status, "the connection to a member broke");
             }
         }
@@ -470,13 +504,13 @@ impl Link {
     /// trying.
     fn silent_at(&self, opened: Mono) -> Mono {
         let heard = self.peers.last_heard(self.id).unwrap_or(opened).max(opened);
-        heard + self.peers.shared.election_timeout
+        heard + self.peers.handles.settings.election_timeout
     }
 
     /// The next of the peer's addresses.
     fn connect(&mut self) -> Option<PeerClient<Channel>> {
         let url = self.urls.get(self.next_url % self.urls.len().max(1))?;
         self.next_url += 1;
-        self.peers.dialer.dial(url, self.peers.shared.election_timeout)
+        self.peers.dialer.dial(url, self.peers.handles.settings.election_timeout)
     }
 }

@@ -12,7 +12,7 @@ use crate::random::SimRng;
 use crate::wire;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::{RETRYING_NODES, WAITERS_NODE};
-use detcd_server::service::handle::Caller;
+use detcd_server::service::permissions::Caller;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
@@ -88,7 +88,7 @@ impl Client {
         let (prefix, value) = (wire::bytes(&queue_key.queue.key), wire::bytes(&value));
         let lease = queue_key.lease;
         let call = self.cluster.within(member, |server| async move {
-            server.take_turn(&Caller::anonymous(), &prefix, lease, value).await
+            server.lock.queues.take_turn(&Caller::anonymous(), &prefix, lease, value, || ()).await
         });
         let call = call?;
         let call = async {

@@ -14,9 +14,9 @@ pub mod paths;
 
 use crate::api::audit::Origin;
 use crate::api::max_message_bytes;
+use crate::handle::Handle;
 use crate::http::grpc::{self, Services};
 use crate::member::budget::Budget;
-use crate::service::handle::Handle;
 use bytes::Bytes;
 use detcd_env::clock::Clock;
 use detcd_proto as pb;
@@ -66,12 +66,11 @@ impl Gateway {
             let found = service.methods().find(|found| found.name() == *method);
             (*path, found.expect("every method is there"))
         });
-        let shared = handle.shared();
         Gateway {
             methods: methods.collect(),
             bytes_max: JSON_PER_BYTE * max_message_bytes(handle),
-            budget: shared.json_requests.clone(),
-            clock: shared.env.clock.clone(),
+            budget: handle.budgets.json_requests.clone(),
+            clock: handle.clock.clone(),
             translator: Translator::default(),
         }
     }

@@ -1,0 +1,155 @@
+//! The way into a running server for its ports, the daemon, the simulator and tests.
+
+use crate::data_files::table::DataFileTable;
+use crate::member::budget::Budgets;
+use crate::member::checkpointing::Checkpointing;
+use crate::member::event::Event;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::pending::PendingTable;
+use crate::member::quarantine::Quarantine;
+use crate::member::removal::Removal;
+use crate::member::replicated::{Repairs, State, Writer};
+use crate::member::settings::Settings;
+use crate::member::status::RaftStatus;
+use crate::member::watchers::Watchers;
+use crate::metrics::Metrics;
+use crate::service::backup::Backups;
+use crate::service::consensus::Consensus;
+use crate::service::election::ElectionService;
+use crate::service::keep_alive::LeaseService;
+use crate::service::keep_alive_queue::KeepAlives;
+use crate::service::kv::KvService;
+use crate::service::lock::LockService;
+use crate::service::maintenance::MaintenanceService;
+use crate::service::queue_key::Abandoned;
+use crate::service::reconfigure::ClusterService;
+use crate::service::users::AuthService;
+use crate::service::watch_stream::WatchService;
+use crate::transport::streams::Peers;
+use detcd_env::clock::Clock;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+/// Builds a struct from clones of the listed handles, and from the fields after the semicolon. The
+/// handles are local variables, or fields of the value after `from`.
+macro_rules! wire {
+    ($type:ident from $source:ident: $($handle:ident),* $(; $($rest:tt)*)?) => {
+        $type { $($handle: $source.$handle.clone(),)* $($($rest)*)? }
+    };
+    ($type:ident: $($handle:ident),* $(; $($rest:tt)*)?) => {
+        $type { $($handle: $handle.clone(),)* $($($rest)*)? }
+    };
+}
+pub(crate) use wire;
+
+/// The services of one server, and what may be observed of it. No task or service has a `Handle`,
+/// and the ports keep only the parts that they use.
+#[derive(Clone)]
+pub struct Handle {
+    /// Ranges, puts, deletions, transactions and compactions.
+    pub kv: Arc<KvService>,
+    /// Grants, renews and revokes leases.
+    pub lease: Arc<LeaseService>,
+    /// Opens watch streams.
+    pub watch: Arc<WatchService>,
+    /// Lists and changes the members.
+    pub cluster: Arc<ClusterService>,
+    /// Status, alarms, hashes, backups and leadership transfers.
+    pub maintenance: Arc<MaintenanceService>,
+    /// Users, roles and tokens.
+    pub auth: Arc<AuthService>,
+    /// Takes and releases locks.
+    pub lock: Arc<LockService>,
+    /// Elections among clients.
+    pub election: Arc<ElectionService>,
+    /// The clock of this server.
+    pub clock: Arc<dyn Clock>,
+    /// Its ids, timeouts and limits.
+    pub settings: Arc<Settings>,
+    /// Its Prometheus metrics.
+    pub metrics: Arc<Metrics>,
+    /// Its state machine, to read.
+    pub state: Arc<State>,
+    /// Its role, its leader and the progress of its log.
+    pub status: Arc<RaftStatus>,
+    /// Whether it serves clients, and why it has stopped.
+    pub lifecycle: Arc<Lifecycle>,
+    /// Linearizable barriers and leadership transfers.
+    pub consensus: Arc<Consensus>,
+    /// The memory limits of its client port.
+    pub budgets: Arc<Budgets>,
+    /// What metrics and checkers look at, and where the simulator injects faults.
+    pub internals: Arc<Internals>,
+}
+
+/// The queues and files of a server.
+pub struct Internals {
+    pub repairs: Writer<Repairs>,
+    pub status: Arc<RaftStatus>,
+    pub quarantine: Arc<Quarantine>,
+    pub inbox: mpsc::Sender<Event>,
+    pub pending: Arc<PendingTable>,
+    pub watchers: Arc<Watchers>,
+    pub removal: Arc<Removal>,
+    pub checkpoints: Arc<Checkpointing>,
+    pub files: Arc<DataFileTable>,
+    pub peers: Arc<Peers>,
+    pub keep_alives: Arc<KeepAlives>,
+    pub abandoned: Arc<Abandoned>,
+    pub backups: Arc<Backups>,
+}
+
+/// Current queue lengths. Without any requests, all are 0 except `log_entries`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// Requests that wait for their outcome, and their bytes.
+    pub pending_requests: usize,
+    pub pending_bytes: usize,
+    /// Events in the inbox of the consensus task.
+    pub inbox: usize,
+    /// Linearizable reads that wait for their read index.
+    pub readers: usize,
+    /// Lease keep-alives that wait for the leader.
+    pub keep_alives: usize,
+    /// Places in lock and election queues whose callers have disconnected.
+    pub abandoned: usize,
+    /// Entries that are committed and not yet applied.
+    pub apply_lag: u64,
+    pub watch_streams: usize,
+    pub watchers: usize,
+    /// Revisions queued in watch streams.
+    pub watch_items: usize,
+    /// Entries of the log that are in memory.
+    pub log_entries: u64,
+    /// Checkpoints that are being sent to other members.
+    pub sent: usize,
+    /// Backups that are being made or hashed.
+    pub backups: usize,
+}
+
+impl Internals {
+    /// The current queue lengths of this member.
+    pub fn load(&self) -> Load {
+        let (pending_requests, pending_bytes) = {
+            let pending = self.pending.lock();
+            (pending.len(), pending.bytes())
+        };
+        let watch = self.watchers.hub().stats();
+        let view = self.status.view();
+        Load {
+            pending_requests,
+            pending_bytes,
+            inbox: self.inbox.max_capacity() - self.inbox.capacity(),
+            readers: view.readers,
+            keep_alives: self.keep_alives.count(),
+            abandoned: self.abandoned.count(),
+            apply_lag: view.commit.saturating_sub(view.applied),
+            watch_streams: watch.streams,
+            watchers: watch.watchers,
+            watch_items: watch.pending,
+            log_entries: view.log_entries,
+            sent: self.peers.transfers.count(),
+            backups: self.backups.running.get(),
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Decides whether the data of this member is trusted, and checks its memory for corruption.
+
+use super::lifecycle::Lifecycle;
+use super::replicated::{Repairs, State, Writer};
+use super::state::Change;
+use super::status::RaftStatus;
+use super::watchers::Watchers;
+use crate::metrics::Metrics;
+use detcd_env::clock::Clock;
+use detcd_env::recorder::{Integrity, Recorder};
+use detcd_env::{recorder, yield_now};
+use detcd_state::mvcc::revision::Revision;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Records checked in one step, while the state is locked.
+const STEP_RECORDS: usize = 512;
+
+/// Puts this member into quarantine, and takes it out again.
+pub struct Quarantine {
+    pub clock: Arc<dyn Clock>,
+    pub recorder: Arc<dyn Recorder>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub repairs: Writer<Repairs>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub watchers: Arc<Watchers>,
+}
+
+impl Quarantine {
+    /// Sets whether the data of this member is trusted. A quarantine ends all watchers.
+    pub fn set_integrity(&self, integrity: Integrity) {
+        if self.lifecycle.integrity() == integrity {
+            return;
+        }
+        self.lifecycle.change_state(Change::Data(integrity));
+        let index = self.status.view().applied;
+        self.recorder.record(&recorder::Event::Integrity { integrity, index });
+        match integrity {
+            Integrity::Trusted => tracing::info!(index, "the state of this member is trusted"),
+            Integrity::Unverified => {}
+            Integrity::Quarantined => {
+                tracing::error!(
+                    index,
+                    "the state of this member is damaged: quarantined until it is rebuilt"
+                );
+                self.metrics.quarantines_total.inc();
+                let revision = self.state.revision();
+                self.watchers.hub().end_all(revision);
+            }
+        }
+    }
+
+    /// Checks every value in memory against its digest, once per interval; runs until the server
+    /// stops. Values on disk are checked whenever they are read.
+    pub async fn recheck(self: Arc<Self>, interval: Duration) {
+        if interval.is_zero() {
+            return;
+        }
+        while self.lifecycle.stop_reason().is_none() {
+            self.clock.sleep(interval).await;
+            self.recheck_once().await;
+        }
+    }
+
+    /// Checks all records once. Damage that is found also changes the state hash.
+    pub async fn recheck_once(&self) {
+        let swaps = self.state.swaps();
+        let mut next = Some(Revision::default());
+        let mut corruption = 0_u64;
+        while let Some(from) = next {
+            {
+                let state = self.state.read();
+                if self.state.swaps() != swaps {
+                    return;
+                }
+                let step = state.store.recheck(from, STEP_RECORDS);
+                corruption = corruption.wrapping_add(step.corruption);
+                next = step.next;
+            }
+            yield_now().await;
+        }
+        {
+            let mut state = self.repairs.write();
+            if self.state.swaps() != swaps {
+                return;
+            }
+            state.set_corruption(corruption);
+            if corruption == 0 {
+                return;
+            }
+            // The hashes noted so far are not those of the damaged data in memory.
+            let mut hashes = self.state.hashes();
+            hashes.clear();
+            if !state.is_within_entry() {
+                hashes.note(state.applied().index, state.state_hash());
+            }
+        }
+        tracing::error!("a value in the memory of this member has changed by itself");
+        self.set_integrity(Integrity::Quarantined);
+    }
+}

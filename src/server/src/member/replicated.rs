@@ -1,0 +1,277 @@
+//! The lock around the state machine, and the rights to change it.
+//!
+//! Any task may read through a [`State`]. A change needs a [`Writer`], whose type says which part
+//! it may change. Only the applier has the writer for the replicated part.
+
+use super::hash_history::HashHistory;
+use super::lock_order::{Lock, Ordered};
+use super::naming::describe;
+use super::settings::Settings;
+use detcd_env::clock::Clock;
+use detcd_env::locks::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use detcd_env::signal::Signal;
+use detcd_env::yield_now;
+use detcd_raft::message::NodeId;
+use detcd_state::apply::machine::StateMachine;
+use detcd_state::apply::permission::Authorizer;
+use detcd_state::auth::identity::Identity;
+use detcd_state::lease::{Grant, LeaderOptions, RenewError, Renewed};
+use detcd_state::mvcc::range::Creations;
+use detcd_state::mvcc::record::{Location, Swept};
+use detcd_state::mvcc::revision::Revision;
+use std::marker::PhantomData;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Read access to the state machine of a member.
+pub struct State {
+    machine: RwLock<StateMachine>,
+    hashes: Mutex<HashHistory>,
+    swaps: Signal<u64>,
+    clock: Arc<dyn Clock>,
+    settings: Arc<Settings>,
+}
+
+impl State {
+    /// Locks the state machine for reading. Never hold the guard across an await.
+    pub fn read(&self) -> ReadGuard<'_> {
+        let lock = || self.machine.read().expect("no holder of the state panics and goes on");
+        Guard { machine: Ordered::take(Lock::State, lock), state: self, part: PhantomData }
+    }
+
+    fn write<P>(&self) -> WriteGuard<'_, P> {
+        let lock = || self.machine.write().expect("no holder of the state panics and goes on");
+        Guard { machine: Ordered::take(Lock::State, lock), state: self, part: PhantomData }
+    }
+
+    /// The state between two entries, for a checkpoint or a comparison. An entry that touches many
+    /// keys is applied in several steps, and between those steps the state is half changed.
+    pub async fn between_entries(&self) -> ReadGuard<'_> {
+        loop {
+            {
+                let state = self.read();
+                if !state.is_within_entry() {
+                    return state;
+                }
+            }
+            yield_now().await;
+        }
+    }
+
+    /// Whether this member has applied its own removal.
+    pub fn is_removed(&self) -> bool {
+        self.read().members.is_removed(self.settings.member_id)
+    }
+
+    /// The data of this member; `None` if it is lost, or does not list this member.
+    pub fn known(&self) -> Option<Known<'_>> {
+        let state = self.read();
+        let is_known = !state.is_lost() && state.members.get(self.settings.member_id).is_some();
+        is_known.then_some(Known(state))
+    }
+
+    /// The current revision of the store.
+    pub fn revision(&self) -> i64 {
+        self.read().store.revision()
+    }
+
+    /// A member as a text, for example `m2 http://10.0.0.2:2380 (8e9e05c52164694d)`. This locks the
+    /// state for reading.
+    pub fn named(&self, id: NodeId) -> String {
+        describe(id, self.read().members.get(id), &self.settings.configured)
+    }
+
+    /// The state hashes after the latest entries.
+    pub fn hashes(&self) -> Ordered<MutexGuard<'_, HashHistory>> {
+        let lock = || self.hashes.lock().expect("no holder of the hashes panics and goes on");
+        Ordered::take(Lock::Hashes, lock)
+    }
+
+    /// How often an installed snapshot has replaced the whole state.
+    pub fn swaps(&self) -> u64 {
+        self.swaps.get()
+    }
+
+    /// Caches what a read has found: the next query for the first or last of these keys is fast.
+    pub fn cache_queues(&self, found: Vec<Creations>) {
+        if !found.is_empty() {
+            let mut state = self.write::<Everything>();
+            found.into_iter().for_each(|found| state.store.keep_queue(found));
+        }
+    }
+}
+
+/// The data of a member that has joined its cluster, locked for reading.
+///
+/// The placeholder of a member that has no data yet, or has lost it, has no users and no voters.
+/// That must not be taken for "authentication is off" or "nobody agrees".
+pub struct Known<'a>(ReadGuard<'a>);
+
+impl Known<'_> {
+    /// Decides what a caller may do now.
+    pub fn authorizer<'a>(&'a self, who: &'a Identity) -> Authorizer<'a> {
+        self.0.authorizer(who)
+    }
+
+    /// The voters; there is at least one.
+    pub fn voters(&self) -> Vec<NodeId> {
+        self.0.members.voters()
+    }
+}
+
+/// The lock on the state machine. When it is released, it reports the work done to the clock.
+pub struct Guard<'a, G: Deref<Target = StateMachine>, P> {
+    machine: Ordered<G>,
+    state: &'a State,
+    part: PhantomData<P>,
+}
+
+/// The state, locked for reading.
+pub type ReadGuard<'a> = Guard<'a, RwLockReadGuard<'a, StateMachine>, ()>;
+/// The state, locked for changes of the part `P`.
+pub type WriteGuard<'a, P> = Guard<'a, RwLockWriteGuard<'a, StateMachine>, P>;
+
+impl<G: Deref<Target = StateMachine>, P> Deref for Guard<'_, G, P> {
+    type Target = StateMachine;
+
+    fn deref(&self) -> &StateMachine {
+        &self.machine
+    }
+}
+
+impl<G: Deref<Target = StateMachine>, P> Drop for Guard<'_, G, P> {
+    fn drop(&mut self) {
+        let records = self.machine.store.take_work();
+        if records > 0 {
+            self.state.clock.worked(records);
+        }
+    }
+}
+
+/// The right to change the part `P` of the state.
+#[derive(Clone)]
+pub struct Writer<P>(Arc<State>, PhantomData<P>);
+
+impl<P> Writer<P> {
+    pub fn write(&self) -> WriteGuard<'_, P> {
+        self.0.write()
+    }
+}
+
+/// All of the state. It is not `Clone`, so a member has one such writer.
+pub struct Everything;
+
+impl Writer<Everything> {
+    /// Takes a state machine that was just recovered from the newest checkpoint.
+    pub fn new(machine: StateMachine, clock: Arc<dyn Clock>, settings: Arc<Settings>) -> Self {
+        // Loading the state blocked no other task, so this work is not reported to the clock.
+        machine.store.take_work();
+        let (applied, mut hashes) = (machine.applied().index, HashHistory::default());
+        if !machine.is_lost() && applied > 0 {
+            hashes.note(applied, machine.state_hash());
+        }
+        let (machine, hashes, swaps) = (RwLock::new(machine), Mutex::new(hashes), Signal::new(0));
+        Writer(Arc::new(State { machine, hashes, swaps, clock, settings }), PhantomData)
+    }
+
+    pub fn reader(&self) -> Arc<State> {
+        self.0.clone()
+    }
+
+    /// A writer for one of the parts that are not replicated.
+    pub fn part<P: Clone>(&self) -> Writer<P> {
+        Writer(self.0.clone(), PhantomData)
+    }
+}
+
+impl DerefMut for WriteGuard<'_, Everything> {
+    fn deref_mut(&mut self) -> &mut StateMachine {
+        &mut self.machine
+    }
+}
+
+impl WriteGuard<'_, Everything> {
+    /// Replaces the state machine by a snapshot, and returns the old one.
+    pub fn replace(&mut self, new: StateMachine) -> StateMachine {
+        self.state.swaps.update(|swaps| *swaps += 1);
+        std::mem::replace(&mut self.machine, new)
+    }
+}
+
+/// The deadlines of leases, which only a leader has. The methods are those of `Lessor`.
+#[derive(Clone)]
+pub struct LeaseDeadlines;
+
+impl WriteGuard<'_, LeaseDeadlines> {
+    pub fn promote(&mut self, now: Duration, options: LeaderOptions) {
+        self.machine.lessor.promote(now, options);
+    }
+
+    pub fn demote(&mut self) {
+        self.machine.lessor.demote();
+    }
+
+    pub fn renew(&mut self, id: i64, now: Duration) -> Result<Renewed, RenewError> {
+        self.machine.lessor.renew(id, now)
+    }
+
+    pub fn expired(&mut self, now: Duration, max: usize) -> Vec<Grant> {
+        self.machine.lessor.expired(now, max)
+    }
+
+    pub fn not_expired(&mut self, grants: &[Grant]) {
+        self.machine.lessor.not_expired(grants);
+    }
+
+    pub fn due_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(Grant, i64)> {
+        self.machine.lessor.due_checkpoints(now, max)
+    }
+
+    pub fn not_checkpointed(&mut self, grants: impl Iterator<Item = Grant>) {
+        self.machine.lessor.not_checkpointed(grants);
+    }
+}
+
+/// Where values are stored, and whether compacted records still are. No read shows either. The
+/// methods are those of `Store`.
+#[derive(Clone)]
+pub struct Records;
+
+impl WriteGuard<'_, Records> {
+    /// Returns whether more records are to be removed, and those that were.
+    pub fn compact_step(&mut self, max_records: usize) -> (bool, Vec<Swept>) {
+        (self.machine.store.compact_step(max_records), self.machine.store.take_swept())
+    }
+
+    pub fn relocate(&mut self, revision: Revision, location: Location) {
+        self.machine.store.relocate(revision, location);
+    }
+
+    pub fn moved(&mut self, revision: Revision, location: Location) {
+        self.machine.store.moved(revision, location);
+    }
+}
+
+/// The corruption of this member's copy. The methods are those of `Store` and `StateMachine`.
+#[derive(Clone)]
+pub struct Repairs;
+
+impl WriteGuard<'_, Repairs> {
+    pub fn heal(&mut self, revision: Revision, value: &[u8]) -> bool {
+        self.machine.store.heal(revision, value)
+    }
+
+    pub fn set_corruption(&mut self, corruption: u64) {
+        self.machine.store.set_corruption(corruption);
+    }
+
+    pub fn lose(&mut self) {
+        self.machine.lose();
+    }
+
+    /// The simulator's fault of memory.
+    pub fn flip_bit(&mut self, from: i64, nth: usize) -> Option<Revision> {
+        self.machine.store.flip_bit(from, nth)
+    }
+}

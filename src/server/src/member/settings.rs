@@ -1,0 +1,103 @@
+//! The settings of a running member. They never change.
+
+use detcd_raft::message::NodeId;
+use detcd_state::membership::Members;
+use std::time::Duration;
+
+/// The identity of a member, its timeouts and its limits.
+pub struct Settings {
+    pub name: String,
+    pub cluster_id: u64,
+    pub member_id: NodeId,
+    pub limits: Limits,
+    pub election_timeout: Duration,
+    /// The addresses at which the other members reach this one.
+    pub peer_urls: Vec<String>,
+    /// The operations that this member knows (`apply/operations.rs`).
+    pub feature_version: u32,
+    /// The members as the settings of this process name them, for log lines.
+    pub configured: Members,
+    /// The shortest TTL that a lease can get.
+    pub lease_ttl_secs_min: i64,
+    /// How often a leader replicates the remaining TTL of long leases.
+    pub lease_checkpoint_interval: Duration,
+}
+
+impl Settings {
+    /// How long a request may wait for consensus: etcd's `ServerConfig.ReqTimeout`.
+    pub fn request_timeout(&self) -> Duration {
+        Duration::from_secs(5) + 2 * self.election_timeout
+    }
+}
+
+/// Limits on requests and their answers.
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// The most operations in one list of a transaction.
+    pub max_txn_ops: usize,
+    /// The most keys in the ranges that the compares of one transaction read. Its largest range
+    /// does not count.
+    pub max_compared_keys: u64,
+    /// The most bytes of one request, as encoded in the log.
+    pub max_request_bytes: usize,
+    /// The most requests on this member that may wait for their outcome at once.
+    pub max_pending_requests: usize,
+    /// The most bytes of these waiting requests.
+    pub max_pending_bytes: usize,
+    /// The most linearizable reads on this member that may wait for their read index at once.
+    pub max_waiting_reads: usize,
+    /// The most entries that may be committed and not yet applied. Beyond it, requests are refused.
+    pub max_apply_lag: u64,
+    /// The most keys read or changed in one step, while the state is locked.
+    pub apply_step_keys: usize,
+    /// The most bytes of keys and values in one answer.
+    pub max_response_bytes: usize,
+    /// The most bytes of answers that clients have not read yet, over all calls.
+    pub max_unsent_bytes: usize,
+    /// The most bytes of JSON requests that are being read or answered, over all clients.
+    pub max_json_bytes: usize,
+    /// The most bytes of long gRPC requests that are still arriving, over all calls.
+    pub max_arriving_bytes: usize,
+    /// The most bytes for open calls. The first few of each connection do not count.
+    pub max_open_call_bytes: usize,
+    /// The most revisions queued in a watch stream, beside a few for each of its watchers.
+    pub watch_queue_items: usize,
+    /// Changes read from history in one step, for watchers that lag behind.
+    pub catch_up_changes: usize,
+    /// Records of a backup that are read in one step, while the state is locked.
+    pub backup_chunk_records: usize,
+    /// Bytes of one piece of a backup.
+    pub backup_chunk_bytes: usize,
+    /// Unary requests that take longer are logged.
+    pub slow_request: Duration,
+    /// Applies that take longer are logged, and counted.
+    pub slow_apply: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            max_txn_ops: 128,
+            max_compared_keys: 100_000,
+            max_request_bytes: 1_572_864,
+            max_pending_requests: 20_000,
+            max_pending_bytes: 256 << 20,
+            max_waiting_reads: 100_000,
+            apply_step_keys: 4_096,
+            // The longest message that etcd sends and that its clients accept.
+            max_response_bytes: i32::MAX as usize,
+            max_apply_lag: 50_000,
+            max_unsent_bytes: 512 << 20,
+            max_json_bytes: 64 << 20,
+            max_arriving_bytes: 512 << 20,
+            max_open_call_bytes: 1 << 30,
+            watch_queue_items: 1_024,
+            catch_up_changes: 250,
+            backup_chunk_records: 128,
+            // The size of the pieces that etcd sends.
+            backup_chunk_bytes: 32 << 10,
+            slow_request: Duration::from_millis(300),
+            slow_apply: Duration::from_millis(100),
+        }
+    }
+}

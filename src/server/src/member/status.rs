@@ -1,0 +1,79 @@
+//! What a member knows of consensus, and the response headers that report it.
+
+use super::replicated::State;
+use super::settings::Settings;
+use detcd_env::clock::Mono;
+use detcd_env::locks::Mutex;
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb::ResponseHeader;
+use detcd_raft::message::{Index, NodeId, Term};
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// This member's view of consensus: its role, the leader, and the progress of the log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct View {
+    pub term: Term,
+    /// 0 when no leader is known.
+    pub leader: NodeId,
+    pub is_leader: bool,
+    pub is_learner: bool,
+    pub last_index: Index,
+    pub commit: Index,
+    pub applied: Index,
+    /// Linearizable reads that wait for their read index.
+    pub readers: usize,
+    /// Entries of the log that are in memory.
+    pub log_entries: u64,
+    /// Since when no leader has been known. Meaningless while a leader is known.
+    pub leaderless_since: Mono,
+}
+
+/// The latest [`View`]. The consensus task and the applier update it.
+pub struct RaftStatus {
+    settings: Arc<Settings>,
+    state: Arc<State>,
+    view: Mutex<View>,
+    /// Wakes the transfers that pause until an entry is applied.
+    pub next_apply: Notify,
+}
+
+impl RaftStatus {
+    pub fn new(settings: Arc<Settings>, state: Arc<State>) -> RaftStatus {
+        let view = Mutex::new(View { applied: state.read().applied().index, ..View::default() });
+        RaftStatus { settings, state, view, next_apply: Notify::new() }
+    }
+
+    pub fn view(&self) -> View {
+        *self.view.lock().expect("no holder of the view panics and goes on")
+    }
+
+    pub fn update(&self, update: impl FnOnce(&mut View)) {
+        update(&mut self.view.lock().expect("no holder of the view panics and goes on"));
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.view().leader != 0
+    }
+
+    /// Returns an error if this member is a learner.
+    pub fn check_voter(&self) -> Result<()> {
+        if self.view().is_learner { Err(Error::NotSupportedForLearner) } else { Ok(()) }
+    }
+
+    /// The response header for the current revision.
+    pub fn header(&self) -> ResponseHeader {
+        self.header_at(self.state.revision())
+    }
+
+    /// The response header for this revision.
+    pub fn header_at(&self, revision: i64) -> ResponseHeader {
+        let Settings { cluster_id, member_id, .. } = *self.settings;
+        ResponseHeader { cluster_id, member_id, revision, raft_term: self.view().term }
+    }
+
+    /// Fills in the fields that the apply path does not know: this member's id and the term.
+    pub fn complete(&self, header: &mut Option<ResponseHeader>) {
+        *header = Some(self.header_at(header.map_or(0, |header| header.revision)));
+    }
+}

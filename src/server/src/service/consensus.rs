@@ -1,0 +1,47 @@
+//! Sends events to the consensus task, and waits for its responses.
+
+use crate::member::event::Event;
+use crate::member::lifecycle::Lifecycle;
+use detcd_proto::error::{Error, Result};
+use detcd_raft::message::NodeId;
+use std::sync::Arc;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot};
+
+/// The callers' end of the inbox of the consensus task.
+pub struct Consensus {
+    pub lifecycle: Arc<Lifecycle>,
+    pub inbox: mpsc::Sender<Event>,
+}
+
+impl Consensus {
+    /// Waits until this member has applied everything that was committed at the time of the call.
+    ///
+    /// # Errors
+    /// `NoLeader` when no leader was known during the whole request timeout; `Timeout` when one
+    /// was.
+    pub async fn linearizable_barrier(&self) -> Result<()> {
+        self.lifecycle.check_running()?;
+        let (reply, response) = oneshot::channel();
+        self.send(Event::Read(reply)).await?;
+        response.await.map_err(|_| Error::Stopped)?.map(|_| ())
+    }
+
+    /// Transfers leadership to a member. With 0 the leader chooses the member.
+    pub async fn transfer_leadership(&self, target: NodeId) -> Result<()> {
+        let (done, response) = oneshot::channel();
+        self.send(Event::TransferLeader { target, done }).await?;
+        response.await.map_err(|_| Error::Stopped)?
+    }
+
+    pub async fn send(&self, event: Event) -> Result<()> {
+        match self.inbox.try_send(event) {
+            Ok(()) => Ok(()),
+            Err(TrySendError::Full(event)) => {
+                let sent = Box::pin(self.inbox.send(event)).await;
+                sent.map_err(|_| Error::Stopped)
+            }
+            Err(TrySendError::Closed(_)) => Err(Error::Stopped),
+        }
+    }
+}

@@ -1,0 +1,368 @@
+//! The KV service: ranges, puts, deletions, transactions and compactions.
+
+use super::consensus::Consensus;
+use super::permissions::{Caller, next_step};
+use super::proposer::Proposer;
+use crate::data_files::table::DataFileTable;
+use crate::member::budget::Budgets;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::removal::Removal;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
+use crate::member::status::RaftStatus;
+use crate::metrics::Metrics;
+use detcd_env::clock::Clock;
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb::{self as api, ResponseHeader, request_op, response_op};
+use detcd_proto::mvccpb;
+use detcd_state::apply::admission;
+use detcd_state::apply::machine::StateMachine;
+use detcd_state::apply::operations::Needs;
+use detcd_state::apply::outcome::Response;
+use detcd_state::apply::request::Op;
+use detcd_state::auth::identity::Identity;
+use detcd_state::mvcc::range::RangeCursor;
+use detcd_state::mvcc::response::PendingResponse;
+use std::sync::Arc;
+
+/// The most keys that a read takes in one step, while the state is locked.
+const CHUNK_KEYS: usize = 512;
+
+/// Reads and writes keys.
+pub struct KvService {
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub removal: Arc<Removal>,
+    pub files: Arc<DataFileTable>,
+    pub budgets: Arc<Budgets>,
+    pub consensus: Arc<Consensus>,
+    pub proposer: Arc<Proposer>,
+}
+
+impl KvService {
+    /// Reads a range of keys, in bounded steps at one pinned revision.
+    pub async fn range(
+        &self,
+        caller: &Caller,
+        request: api::RangeRequest,
+    ) -> Result<api::RangeResponse> {
+        let begun = self.clock.now();
+        let response = self.read_range(caller, request).await;
+        let success = if response.is_ok() { "true" } else { "false" };
+        let took = (self.clock.now() - begun).as_secs_f64();
+        let durations = &self.metrics.range_duration_seconds;
+        durations.with_label_values(&[success]).observe(took);
+        self.proposer.observe("Range", begun, response.is_ok());
+        response
+    }
+
+    async fn read_range(
+        &self,
+        caller: &Caller,
+        request: api::RangeRequest,
+    ) -> Result<api::RangeResponse> {
+        self.admit_read(caller, request.serializable).await?;
+        self.metrics.mvcc_range_total.inc();
+        let latest = request.revision <= 0;
+        let open = |state: &StateMachine| {
+            state.auth.may_read(&caller.who, &request.key, &request.range_end)?;
+            state.check_readable()?;
+            PendingResponse::to_range(&state.store, request.clone())
+        };
+        match self.read(&caller.who, open, latest).await? {
+            (revision, response_op::Response::ResponseRange(mut response)) => {
+                response.header = Some(self.status.header_at(revision));
+                Ok(response)
+            }
+            (_, other) => unreachable!("a range was answered with {other:?}"),
+        }
+    }
+
+    /// Reads an answer at one revision, and returns both. A read of the latest revision may start
+    /// again at a later one. `open` authorizes the caller before it looks at anything else.
+    async fn read(
+        &self,
+        who: &Identity,
+        open: impl Fn(&StateMachine) -> Result<PendingResponse>,
+        latest: bool,
+    ) -> Result<(i64, response_op::Response)> {
+        loop {
+            let (revision, response) = {
+                let state = self.state.read();
+                self.lifecycle.check_trusted()?;
+                let mut response = open(&state)?;
+                let revision = state.store.revision();
+                match response.read_on(&state.store, &mut CHUNK_KEYS.clone()) {
+                    Ok(true) => return Ok((revision, response.finish())),
+                    Ok(false) | Err(Error::Unreadable) => response.pin(&state.store),
+                    Err(error) => return Err(error),
+                }
+                (revision, response)
+            };
+            // Most reads end above. Without the box, they would all carry the memory for this.
+            match Box::pin(self.read_on(response, Some(who))).await {
+                // A snapshot was installed meanwhile, and its history starts after this revision.
+                Err(Error::Compacted) if latest => {}
+                response => return response.map(|response| (revision, response)),
+            }
+        }
+    }
+
+    /// Reads the rest of an answer, in steps between which other tasks run. A reader is refused
+    /// once permissions have changed.
+    ///
+    /// The answer to a write has no `reader`. It is cut when it gets too long, never refused: after
+    /// an error the client would believe that its write was not applied.
+    async fn read_on(
+        &self,
+        mut response: PendingResponse,
+        reader: Option<&Identity>,
+    ) -> Result<response_op::Response> {
+        let mut share = self.budgets.responses.take(0);
+        let mut counted = 0;
+        loop {
+            detcd_env::yield_now().await;
+            let step = |state: &StateMachine| {
+                self.lifecycle.check_trusted()?;
+                reader.map_or(Ok(()), |who| state.auth.is_unchanged(who))?;
+                response.read_on(&state.store, &mut CHUNK_KEYS.clone())
+            };
+            let is_done = self.when_readable(step).await?;
+            self.state.cache_queues(response.take_creations());
+            if is_done {
+                return Ok(response.finish());
+            }
+            let bytes = response.bytes();
+            share.grow(bytes - std::mem::replace(&mut counted, bytes));
+            let too_much = match () {
+                () if bytes > self.settings.limits.max_response_bytes => Error::AnswerTooLarge,
+                // A single answer may take the whole memory budget for answers.
+                () if self.budgets.responses.is_full_beside(&share) => Error::TooManyRequests,
+                () => continue,
+            };
+            if reader.is_some() {
+                return Err(too_much);
+            }
+            response.cut();
+        }
+    }
+
+    /// Opens a range that is read in chunks. The header is that of the whole answer.
+    pub async fn open_range(
+        &self,
+        caller: &Caller,
+        request: &api::RangeRequest,
+    ) -> Result<(RangeCursor, ResponseHeader)> {
+        self.admit_read(caller, request.serializable).await?;
+        let state = self.state.read();
+        self.lifecycle.check_trusted()?;
+        state.auth.may_read(&caller.who, &request.key, &request.range_end)?;
+        state.check_readable()?;
+        let header = self.status.header_at(state.store.revision());
+        let mut cursor = state.store.open_range(request)?;
+        // The client decides how fast it reads, so the range must not hold up compaction.
+        cursor.unpin();
+        Ok((cursor, header))
+    }
+
+    /// The next keys of a range; `None` at the end.
+    ///
+    /// # Errors
+    /// `Compacted` when the revision of the range was compacted meanwhile; a refusal when the
+    /// caller may no longer read the keys of `request`.
+    pub async fn next_chunk(
+        &self,
+        caller: &Caller,
+        request: &api::RangeRequest,
+        cursor: &mut RangeCursor,
+        max_keys: usize,
+        max_bytes: usize,
+    ) -> Result<Option<Vec<mvccpb::KeyValue>>> {
+        self.when_readable(|state| {
+            self.lifecycle.check_trusted()?;
+            state.auth.may_read(&caller.who.for_long(), &request.key, &request.range_end)?;
+            state.store.next_chunk(cursor, max_keys, max_bytes)
+        })
+        .await
+    }
+
+    /// Repeats `read` until all values that it needs are readable, for at most the request timeout.
+    /// A value may have to be fetched from the disk, or from another member if its block is
+    /// damaged.
+    ///
+    /// # Errors
+    /// The errors of `read`; `Timeout` when the disk took too long.
+    async fn when_readable<T>(
+        &self,
+        mut read: impl FnMut(&StateMachine) -> Result<T>,
+    ) -> Result<T> {
+        let mut read = || read(&self.state.read());
+        let response = read();
+        if !matches!(response, Err(Error::Unreadable)) {
+            return response;
+        }
+        let until = self.clock.now() + self.settings.request_timeout();
+        loop {
+            let round = self.files.corruption.round();
+            let response = tokio::select! {
+                biased;
+                response = self.files.when_fetched(&mut read) => response,
+                () = self.clock.sleep_until(until) => return Err(Error::Timeout),
+            };
+            match response {
+                Err(Error::Unreadable) if self.clock.now() < until => {
+                    self.files.repaired_since(round, &*self.clock, until).await;
+                }
+                response => return response,
+            }
+        }
+    }
+
+    async fn admit_read(&self, caller: &Caller, serializable: bool) -> Result<()> {
+        self.lifecycle.check_running()?;
+        self.lifecycle.check_trusted()?;
+        let view = self.status.view();
+        if view.is_learner && !serializable {
+            return Err(Error::NotSupportedForLearner);
+        }
+        if caller.require_leader && view.leader == 0 {
+            return Err(Error::NoLeader);
+        }
+        if !serializable {
+            self.consensus.linearizable_barrier().await?;
+        }
+        next_step(&*self.clock, &caller.who).await;
+        Ok(())
+    }
+
+    pub async fn put(&self, caller: &Caller, request: api::PutRequest) -> Result<api::PutResponse> {
+        match self.write(caller, Op::Put(request)).await? {
+            response_op::Response::ResponsePut(mut response) => {
+                self.status.complete(&mut response.header);
+                Ok(response)
+            }
+            other => unreachable!("a put was answered with {other:?}"),
+        }
+    }
+
+    pub async fn delete_range(
+        &self,
+        caller: &Caller,
+        request: api::DeleteRangeRequest,
+    ) -> Result<api::DeleteRangeResponse> {
+        match self.write(caller, Op::DeleteRange(request)).await? {
+            response_op::Response::ResponseDeleteRange(mut response) => {
+                self.status.complete(&mut response.header);
+                Ok(response)
+            }
+            other => unreachable!("a deletion was answered with {other:?}"),
+        }
+    }
+
+    /// Runs a transaction. One that only reads does not go through the log.
+    pub async fn txn(&self, caller: &Caller, request: api::TxnRequest) -> Result<api::TxnResponse> {
+        let reply = match reads_only(&request) {
+            Some(serializable) => {
+                admission::check_txn(&request, self.settings.limits.max_txn_ops)?;
+                self.admit_read(caller, serializable).await?;
+                let latest = ranges(&request).all(|range| range.revision <= 0);
+                let open = |state: &StateMachine| {
+                    state.authorizer(&caller.who).check(&Needs::Txn(&request))?;
+                    state.check_readable()?;
+                    self.proposer.check_compares(state, &request)?;
+                    Ok(PendingResponse::to_txn(&state.store, request.clone()))
+                };
+                self.read(&caller.who, open, latest).await?.1
+            }
+            None => self.write(caller, Op::Txn(request)).await?,
+        };
+        match reply {
+            response_op::Response::ResponseTxn(mut response) => {
+                self.status.complete(&mut response.header);
+                Ok(response)
+            }
+            other => unreachable!("a transaction was answered with {other:?}"),
+        }
+    }
+
+    /// Writes keys, and reads the previous or current values that the answer contains.
+    async fn write(&self, caller: &Caller, op: Op) -> Result<response_op::Response> {
+        let Response::Written(response) = self.proposer.propose(caller, op).await? else {
+            unreachable!("a write of keys is answered as one")
+        };
+        if response.is_complete() {
+            return Ok(response.finish());
+        }
+        Box::pin(self.read_on(*response, None)).await.map_err(|error| match error {
+            // The write is applied, but this member can't read its result.
+            Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,
+            error => error,
+        })
+    }
+
+    /// Compacts the history up to a revision. With `physical`, waits until the records are removed.
+    pub async fn compact(
+        &self,
+        caller: &Caller,
+        request: api::CompactionRequest,
+    ) -> Result<api::CompactionResponse> {
+        let physical = request.physical;
+        let revision = request.revision;
+        let mut response = match self.proposer.propose(caller, Op::Compaction(request)).await? {
+            Response::Compaction(response) => response,
+            other => unreachable!("a compaction was answered with {other:?}"),
+        };
+        if physical {
+            let done = self.removal.wait_done(revision);
+            let stopped = self.lifecycle.stopped();
+            tokio::select! {
+                biased;
+                _ = done => {}
+                _ = stopped => return Err(Error::Stopped),
+            }
+        }
+        self.status.complete(&mut response.header);
+        Ok(response)
+    }
+}
+
+/// Whether a transaction only reads, and if so, whether it is serializable. It is serializable if
+/// all its ranges are; a transaction with compares alone is not. A nested transaction counts as a
+/// write, as in etcd (`etcdserver/txn`, `IsTxnReadonly`).
+fn reads_only(request: &api::TxnRequest) -> Option<bool> {
+    let operations = request.success.len() + request.failure.len();
+    let has_writes = ranges(request).count() < operations;
+    let is_serializable = ranges(request).all(|range| range.serializable) && operations > 0;
+    (!has_writes).then_some(is_serializable)
+}
+
+/// The ranges among the operations of a transaction, from `success` and `failure`.
+fn ranges(request: &api::TxnRequest) -> impl Iterator<Item = &api::RangeRequest> {
+    let operations = request.success.iter().chain(&request.failure);
+    operations.filter_map(|op| match &op.request {
+        Some(request_op::Request::RequestRange(range)) => Some(range),
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compares_alone_are_read_from_the_present() {
+        let range = |serializable| api::RangeRequest { serializable, ..Default::default() };
+        let op = |request| api::RequestOp { request: Some(request) };
+        let read = |serializable| op(request_op::Request::RequestRange(range(serializable)));
+        let txn = |success| api::TxnRequest { success, ..Default::default() };
+        assert_eq!(reads_only(&txn(vec![])), Some(false));
+        assert_eq!(reads_only(&txn(vec![read(true)])), Some(true));
+        assert_eq!(reads_only(&txn(vec![read(true), read(false)])), Some(false));
+        let nested = op(request_op::Request::RequestTxn(txn(vec![])));
+        assert_eq!(reads_only(&txn(vec![read(true), nested])), None);
+    }
+}

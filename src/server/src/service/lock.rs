@@ -1,0 +1,40 @@
+//! The Lock service: the first key in the queue of a name holds the lock.
+
+use super::kv::KvService;
+use super::permissions::Caller;
+use super::recipes::{KeyQueues, queue_prefix};
+use bytes::Bytes;
+use detcd_proto::error::Result;
+use detcd_proto::etcdserverpb::DeleteRangeRequest;
+use detcd_proto::prefix_end;
+use detcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockResponse};
+use std::sync::Arc;
+
+/// Takes and releases locks.
+pub struct LockService {
+    pub kv: Arc<KvService>,
+    pub queues: Arc<KeyQueues>,
+}
+
+impl LockService {
+    /// Waits for the lock, and calls `on_wait` if another caller holds it. Returns `None` if the
+    /// lease has ended meanwhile.
+    pub async fn lock(
+        &self,
+        caller: &Caller,
+        request: LockRequest,
+        on_wait: impl FnOnce(),
+    ) -> Result<Option<LockResponse>> {
+        let prefix = queue_prefix(&request.name);
+        let keys = (&prefix[..], &prefix_end(&prefix)[..]);
+        let lease = self.queues.session_lease(caller, request.lease, keys).await?;
+        let entered = self.queues.take_turn(caller, &prefix, lease, Bytes::new(), on_wait).await?;
+        Ok(entered.map(|turn| LockResponse { header: Some(turn.header), key: turn.queue_key.key }))
+    }
+
+    /// Releases the lock that `key` holds, or leaves its queue.
+    pub async fn unlock(&self, caller: &Caller, key: Bytes) -> Result<UnlockResponse> {
+        let request = DeleteRangeRequest { key, ..Default::default() };
+        Ok(UnlockResponse { header: self.kv.delete_range(caller, request).await?.header })
+    }
+}

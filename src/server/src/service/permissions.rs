@@ -1,0 +1,115 @@
+//! The caller of a request, and the checks of its permissions before anything is proposed.
+
+use super::consensus::Consensus;
+use crate::member::authenticator::Authenticator;
+use crate::member::replicated::State;
+use crate::member::status::RaftStatus;
+use detcd_env::clock::Clock;
+use detcd_proto::error::{Error, Result};
+use detcd_state::apply::operations::Needs;
+use detcd_state::apply::permission::Authorizer;
+use detcd_state::auth::identity::Identity;
+use std::sync::Arc;
+
+/// The sender of a request, and what they want beside it.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    pub who: Identity,
+    /// The client wants an error at once when there is no leader (`hasleader` metadata).
+    pub require_leader: bool,
+}
+
+impl Caller {
+    /// This member itself.
+    pub fn server() -> Caller {
+        Caller { who: Identity::Server, require_leader: false }
+    }
+
+    /// The same caller in a long call; see `Identity::for_long`.
+    pub fn for_long(&self) -> Caller {
+        Caller { who: self.who.for_long(), ..*self }
+    }
+
+    /// Somebody who does not say who they are.
+    pub fn anonymous() -> Caller {
+        Caller { who: Identity::Anonymous, require_leader: false }
+    }
+}
+
+/// Authorizes callers by the users and roles in the state.
+pub struct Permissions {
+    pub clock: Arc<dyn Clock>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub authenticator: Arc<Authenticator>,
+    pub consensus: Arc<Consensus>,
+}
+
+impl Permissions {
+    /// Checks a permission. A member that lags behind may not know the newest ones, so it refuses
+    /// only after it has caught up.
+    pub async fn check(
+        &self,
+        caller: &Caller,
+        is_permitted: impl Fn(&Authorizer) -> Result<()>,
+    ) -> Result<()> {
+        next_step(&*self.clock, &caller.who).await;
+        let check =
+            || is_permitted(&self.state.known().ok_or(Error::NotServing)?.authorizer(&caller.who));
+        if check().is_ok() {
+            return Ok(());
+        }
+        Box::pin(self.consensus.linearizable_barrier()).await?;
+        check()
+    }
+
+    /// Checks that the caller has the role `root`. Passes if authentication is off.
+    ///
+    /// A member that lags behind may not know that a token or a role is gone, so it catches up
+    /// first. Without a leader it decides by what it knows: a backup must be possible then.
+    pub async fn check_admin(&self, caller: &Caller) -> Result<()> {
+        if matches!(caller.who, Identity::User(_)) && self.status.has_leader() {
+            let caught_up = Box::pin(self.consensus.linearizable_barrier()).await;
+            caught_up
+                .or_else(|error| if self.status.has_leader() { Err(error) } else { Ok(()) })?;
+        }
+        self.check(caller, |authorizer| authorizer.check(&Needs::Admin)).await
+    }
+
+    /// Checks that the caller is a user. Passes if authentication is off.
+    pub async fn check_user(&self, caller: &Caller) -> Result<()> {
+        self.check(caller, |authorizer| authorizer.check(&Needs::User)).await
+    }
+
+    /// Completes with the refusal as soon as a long call is no longer permitted. `who` comes from
+    /// `Identity::for_long`.
+    pub async fn refused(
+        &self,
+        who: &Identity,
+        check: impl Fn(&Authorizer) -> Result<()>,
+    ) -> Error {
+        let changes = &self.authenticator.changes;
+        loop {
+            let seen = changes.get();
+            let checked = check(&self.state.read().authorizer(who));
+            if let Err(refusal) = checked {
+                return refusal;
+            }
+            changes.wait_for(|changes| *changes != seen).await;
+        }
+    }
+}
+
+/// Must be awaited between two steps of a call that look at shared data. Calls run on other
+/// threads than the ring, so that data may change in between. The simulator changes it here.
+///
+/// The tasks of this member share a thread, and their proposals enter the log in the order in
+/// which they decide on them (`lease_driver`). So they are not interrupted.
+pub async fn next_step(clock: &dyn Clock, who: &Identity) {
+    if *who == Identity::Server {
+        return;
+    }
+    if let Some(pause) = clock.interruption() {
+        clock.sleep(pause).await;
+    }
+}

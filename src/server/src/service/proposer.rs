@@ -1,0 +1,219 @@
+//! Checks a request, proposes it, and waits until this member has applied it.
+//!
+//! A new kind of operation goes into the log only once every member knows it, so that members can
+//! be upgraded one by one. The levels are in `apply/operations.rs`.
+
+use super::consensus::Consensus;
+use super::permissions::{Caller, Permissions, next_step};
+use crate::member::event::Event;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::pending::PendingTable;
+use crate::member::replicated::State;
+use crate::member::settings::Settings;
+use crate::member::space::Space;
+use crate::member::status::RaftStatus;
+use crate::metrics::Metrics;
+use crate::transport::streams::Peers;
+use detcd_env::clock::{Clock, Mono};
+use detcd_proto::error::{Error, Result};
+use detcd_proto::etcdserverpb as api;
+use detcd_proto::raftpb;
+use detcd_proto::raftpb::{ClusterVersion, InfoRequest};
+use detcd_raft::message::NodeId;
+use detcd_state::apply::admission;
+use detcd_state::apply::machine::StateMachine;
+use detcd_state::apply::operations::{self, Needs};
+use detcd_state::apply::outcome::Response;
+use detcd_state::apply::permission::Authorizer;
+use detcd_state::apply::request::{self, Op};
+use detcd_state::auth::identity::Identity;
+use futures::future::join_all;
+use prost::Message;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// Puts requests into the log.
+pub struct Proposer {
+    pub clock: Arc<dyn Clock>,
+    pub settings: Arc<Settings>,
+    pub metrics: Arc<Metrics>,
+    pub state: Arc<State>,
+    pub status: Arc<RaftStatus>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub pending: Arc<PendingTable>,
+    pub space: Arc<Space>,
+    pub peers: Arc<Peers>,
+    pub consensus: Arc<Consensus>,
+    pub permissions: Arc<Permissions>,
+}
+
+impl Proposer {
+    /// Puts a request into the log and waits until this member has applied it.
+    ///
+    /// # Errors
+    /// A refusal by the state machine; `TooManyRequests` when too many requests wait; `NoLeader`
+    /// when the request was never sent to a leader; `Timeout` when its outcome is unknown.
+    pub async fn propose(&self, caller: &Caller, op: Op) -> Result<Response> {
+        // This check comes first, as in etcd, so that a malformed request always gets the same
+        // error.
+        admission::admit(&op, self.settings.limits.max_txn_ops)?;
+        self.admit_write(caller)?;
+        let operation = operations::of(&op);
+        if operation.touches_data {
+            self.lifecycle.check_trusted()?;
+        }
+        // Apply can tell an ended token only where it checks the revision: for keys.
+        let is_of_keys = matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_));
+        if caller.who.has_token() && !is_of_keys {
+            Box::pin(self.consensus.linearizable_barrier()).await?;
+        }
+        // Apply decides. This keeps strangers from the log, and from the checks below: their
+        // errors depend on the data, and the quota raises an alarm.
+        let is_permitted = |authorizer: &Authorizer| {
+            authorizer.check(&operation.needs)?;
+            // Apply lets anybody run a transaction that names no key.
+            if is_of_keys { authorizer.check(&Needs::User) } else { Ok(()) }
+        };
+        self.permissions.check(caller, is_permitted).await?;
+        next_step(&*self.clock, &caller.who).await;
+        if let Op::Txn(request) = &op {
+            self.check_compares(&self.state.read(), request)?;
+        }
+        let live_bytes = self.state.read().store.live_bytes();
+        self.space.admit(live_bytes, operation.cost.bytes())?;
+        self.propose_checked(&caller.who, op).await
+    }
+
+    /// Proposes a request of this member itself, without the checks of `propose` for learners,
+    /// overload, damaged state, the quota and permissions.
+    pub async fn propose_own(&self, op: Op) -> Result<Response> {
+        admission::admit(&op, self.settings.limits.max_txn_ops)?;
+        self.propose_checked(&Identity::Server, op).await
+    }
+
+    async fn propose_checked(&self, who: &Identity, op: Op) -> Result<Response> {
+        let (kind, begun) = (operations::of(&op).name, self.clock.now());
+        let response = self.propose_once(who, op).await;
+        self.observe(kind, begun, response.is_ok());
+        response
+    }
+
+    async fn propose_once(&self, who: &Identity, op: Op) -> Result<Response> {
+        self.lifecycle.check_running()?;
+        let feature_version = operations::of(&op).feature_version;
+        // Every version knows the operations of level 1.
+        if feature_version > 1 {
+            Box::pin(self.await_feature_version(feature_version)).await?;
+        }
+        let bytes = raftpb::Request { id: u64::MAX, op: None, ..Default::default() }.encoded_len()
+            + op.encoded_len();
+        if bytes > self.settings.limits.max_request_bytes {
+            return Err(Error::RequestTooLarge);
+        }
+        let (id, response) = self.enter(bytes)?;
+        next_step(&*self.clock, who).await;
+        // A member does not repeat its own requests: what it decided as the leader of one term may
+        // be wrong in the next.
+        let again = *who != Identity::Server;
+        self.consensus
+            .send(Event::Propose { id, data: request::encode(id, who, op), again })
+            .await?;
+        response.await.map_err(|_| Error::Stopped)?
+    }
+
+    pub fn admit_write(&self, caller: &Caller) -> Result<()> {
+        self.lifecycle.check_running()?;
+        let view = self.status.view();
+        if view.is_learner {
+            return Err(Error::NotSupportedForLearner);
+        }
+        if caller.require_leader && view.leader == 0 {
+            return Err(Error::NoLeader);
+        }
+        if view.commit > view.applied + self.settings.limits.max_apply_lag {
+            return Err(Error::TooManyRequests);
+        }
+        Ok(())
+    }
+
+    /// Refuses a transaction whose compares read too many keys. Every member evaluates the compares
+    /// before it writes, and later writes wait for that.
+    pub fn check_compares(&self, state: &StateMachine, request: &api::TxnRequest) -> Result<()> {
+        let compared = state.store.compared_keys(request);
+        let is_bounded = compared <= self.settings.limits.max_compared_keys;
+        if is_bounded { Ok(()) } else { Err(Error::TooManyOps) }
+    }
+
+    pub fn enter(&self, bytes: usize) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
+        let mut pending = self.pending.lock();
+        // A server that stops answers everybody in this table once, so nobody may enter it later.
+        self.lifecycle.check_running()?;
+        // Read under the lock, so that a later request never has an earlier deadline.
+        let deadline = self.clock.now() + self.settings.request_timeout();
+        pending.enter(bytes, deadline)
+    }
+
+    /// Counts how long a request has taken.
+    pub fn observe(&self, kind: &str, begun: Mono, is_ok: bool) {
+        let took = (self.clock.now() - begun).as_secs_f64();
+        let labels = [kind, if is_ok { "true" } else { "false" }];
+        self.metrics.request_duration_seconds.with_label_values(&labels).observe(took);
+    }
+
+    /// Makes sure that every member knows the operations of a level. If the cluster has not noted
+    /// that yet, the others are asked now.
+    ///
+    /// # Errors
+    /// `NotCapable` when a member is older than that, or does not answer.
+    pub async fn await_feature_version(&self, feature_version: u32) -> Result<()> {
+        if self.settings.feature_version < feature_version {
+            return Err(Error::NotCapable);
+        }
+        if self.state.read().members.feature_version() >= feature_version {
+            return Ok(());
+        }
+        for (other, known) in self.ask_feature_versions().await {
+            if known.is_none_or(|known| known < feature_version) {
+                let member = self.state.named(other);
+                tracing::warn!(
+                    member,
+                    ?known,
+                    feature_version,
+                    "refused a request: another member is too old for it, or does not answer"
+                );
+                return Err(Error::NotCapable);
+            }
+        }
+        // The version of the cluster stays as it is.
+        let raise = Op::ClusterVersion(ClusterVersion { version: String::new(), feature_version });
+        Box::pin(self.propose_checked(&Identity::Server, raise)).await.map(|_| ())
+    }
+
+    /// The highest level that every member knows; 0 if one of them does not answer.
+    pub async fn common_feature_version(&self) -> u32 {
+        let others = self.ask_feature_versions().await.into_iter();
+        others.map(|(_, known)| known.unwrap_or(0)).fold(self.settings.feature_version, u32::min)
+    }
+
+    /// The level that each other member knows; `None` for one that does not answer.
+    async fn ask_feature_versions(&self) -> Vec<(NodeId, Option<u32>)> {
+        let me = self.settings.member_id;
+        let others: Vec<NodeId> = {
+            let state = self.state.read();
+            state.members.iter().map(|member| member.id).filter(|id| *id != me).collect()
+        };
+        let responses = join_all(others.iter().map(|other| self.ask_feature_version(*other))).await;
+        others.into_iter().zip(responses).collect()
+    }
+
+    /// The level that another member knows; `None` if it does not answer.
+    async fn ask_feature_version(&self, other: NodeId) -> Option<u32> {
+        let mut client = self.peers.client(other)?;
+        let request = client.info(InfoRequest { header: Some(self.peers.header(other)) });
+        tokio::select! {
+            biased;
+            info = request => info.ok().map(|info| info.into_inner().feature_version),
+            () = self.clock.sleep(self.settings.election_timeout) => None,
+        }
+    }
+}

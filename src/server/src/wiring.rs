@@ -1,0 +1,389 @@
+//! Builds the handles of a member once, and gives each task and service those that it uses.
+
+use super::checkpoints::checkpoint_dir;
+use super::handle::{Handle, Internals, wire};
+use super::peer_service::PeerService;
+use crate::background::auto_compactor::AutoCompactor;
+use crate::background::publish::Publisher;
+use crate::background::quorum::QuorumLog;
+use crate::background::space_driver::SpaceDriver;
+use crate::background::state_check::{Rebuild, StateChecker};
+use crate::background::versions::VersionMonitor;
+use crate::checkpoints::checkpointer::{CheckpointHandles, Checkpointer};
+use crate::checkpoints::hint_writer::HintWriter;
+use crate::checkpoints::repair::Repairer;
+use crate::checkpoints::scrub::Scrubber;
+use crate::checkpoints::snapshots::Snapshots;
+use crate::data_files::table::DataFileTable;
+use crate::member::authenticator::Authenticator;
+use crate::member::budget::Budgets;
+use crate::member::checkpointing::Checkpointing;
+use crate::member::event::Event;
+use crate::member::halt_file::HaltFile;
+use crate::member::lifecycle::Lifecycle;
+use crate::member::pending::PendingTable;
+use crate::member::quarantine::Quarantine;
+use crate::member::removal::Removal;
+use crate::member::replicated::{Everything, LeaseDeadlines, Records, Repairs, State, Writer};
+use crate::member::rng::SharedRng;
+use crate::member::settings::Settings;
+use crate::member::space::{Space, SpaceParts};
+use crate::member::state::Findings;
+use crate::member::status::RaftStatus;
+use crate::member::throttle::Throttler;
+use crate::member::tokens::Tokens;
+use crate::member::watchers::Watchers;
+use crate::metrics::Metrics;
+use crate::node::applier::Applier;
+use crate::node::compactor::Compactor;
+use crate::node::leave::Leave;
+use crate::node::log_writer::LogWriter;
+use crate::node::raft_node::{Node, NodeHandles, Outlets, election_ticks};
+use crate::node::ticker::{TICKS_PER_HEARTBEAT, Ticker};
+use crate::node::violations::Violations;
+use crate::service::backup::Backups;
+use crate::service::consensus::Consensus;
+use crate::service::election::ElectionService;
+use crate::service::keep_alive::LeaseService;
+use crate::service::keep_alive_queue::KeepAlives;
+use crate::service::kv::KvService;
+use crate::service::lease_driver::LeaseDriver;
+use crate::service::lock::LockService;
+use crate::service::maintenance::MaintenanceService;
+use crate::service::permissions::Permissions;
+use crate::service::proposer::Proposer;
+use crate::service::queue_key::Abandoned;
+use crate::service::recipes::KeyQueues;
+use crate::service::reconfigure::ClusterService;
+use crate::service::users::AuthService;
+use crate::service::watch_stream::WatchService;
+use crate::startup::first_state::first_state;
+use crate::startup::recovery::Recovery;
+use crate::startup::server_config::ServerConfig;
+use crate::transport::prober::Prober;
+use crate::transport::streams::{PeerHandles, Peers, REFUSALS_LOG_INTERVAL};
+use detcd_env::clock::Clock;
+use detcd_env::disk::Disk;
+use detcd_env::passwords::Passwords;
+use detcd_env::rate_limiter::RateLimiter;
+use detcd_env::recorder::Recorder;
+use detcd_env::secrets::Secrets;
+use detcd_env::signal::Signal;
+use detcd_env::{Env, wakes};
+use detcd_raft::core::RaftCore;
+use detcd_raft::state::Config;
+use detcd_state::membership::Members;
+use detcd_state::watch::hub::{Hub, HubOptions};
+use detcd_storage::data_dir::DataDir;
+use detcd_storage::reserve::Reserve;
+use detcd_storage::wal::Wal;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+/// The most events that wait for the consensus task.
+const INBOX_EVENTS: usize = 4096;
+
+/// The parts of a member whose tasks have been spawned.
+pub struct Running {
+    pub handle: Handle,
+    pub peer_service: PeerService,
+    pub quorum_log: QuorumLog,
+    pub tasks: Vec<JoinHandle<()>>,
+    /// Keeps the data directory locked while the server lives.
+    pub _data_dir: DataDir,
+}
+
+/// The handles to choose from. This exists only during the start, and no task sees it.
+struct Handles {
+    clock: Arc<dyn Clock>,
+    disk: Arc<dyn Disk>,
+    secrets: Arc<dyn Secrets>,
+    recorder: Arc<dyn Recorder>,
+    settings: Arc<Settings>,
+    metrics: Arc<Metrics>,
+    rng: Arc<SharedRng>,
+    state: Arc<State>,
+    deadlines: Writer<LeaseDeadlines>,
+    records: Writer<Records>,
+    repairs: Writer<Repairs>,
+    status: Arc<RaftStatus>,
+    lifecycle: Arc<Lifecycle>,
+    quarantine: Arc<Quarantine>,
+    inbox: mpsc::Sender<Event>,
+    pending: Arc<PendingTable>,
+    space: Arc<Space>,
+    authenticator: Arc<Authenticator>,
+    watchers: Arc<Watchers>,
+    removal: Arc<Removal>,
+    checkpoints: Arc<Checkpointing>,
+    files: Arc<DataFileTable>,
+    budgets: Arc<Budgets>,
+    throttler: Arc<Throttler>,
+    peers: Arc<Peers>,
+    consensus: Arc<Consensus>,
+    permissions: Arc<Permissions>,
+    proposer: Arc<Proposer>,
+    keep_alives: Arc<KeepAlives>,
+    abandoned: Arc<Abandoned>,
+    backups: Arc<Backups>,
+    lease_driver: Arc<LeaseDriver>,
+}
+
+/// Spawns the tasks of a member. Their order, and that of random draws, is part of each simulation.
+pub fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Running {
+    let settings = Arc::new(config.settings(&recovery));
+    let findings = first_state(&recovery, &config, &*env.recorder);
+    let Recovery { data_dir, wal, state, core, files, next, remotes, .. } = recovery;
+    let (inbox, events) = mpsc::channel(INBOX_EVENTS);
+    let writer = Writer::new(state, env.clock.clone(), settings.clone());
+    let disk = (&data_dir, config.space(&env, &data_dir, &wal), files);
+    let handles = Handles::new(&config, &env, settings, (&writer, findings), disk, inbox);
+    let peers = &handles.peers;
+    peers.set_all(&handles.state.read().members.iter().cloned().collect::<Vec<_>>());
+    for remote in remotes {
+        peers.set(remote.id, &remote.peer_urls);
+    }
+    let core = RaftCore::new(config.core_config(handles.settings.member_id, env.seed), core);
+    let (services, peer_service) = handles.services();
+
+    let (log, jobs) = mpsc::unbounded_channel();
+    let (apply, apply_jobs) = mpsc::unbounded_channel();
+    let (offers, offered) = mpsc::channel(1);
+    let (rebuilds, wishes) = mpsc::channel(1);
+    let checkpointer = wire!(CheckpointHandles from handles: clock, disk, recorder, settings,
+        metrics, state, records, status, lifecycle, quarantine, inbox, space, removal, checkpoints,
+        files, peers);
+    let checkpointer = Checkpointer::new(Arc::new(checkpointer), next);
+    let (file, logged) = (HaltFile::new(&data_dir.beside_wal()), RateLimiter::default());
+    let violations = wire!(Violations from handles: clock, disk, settings, metrics, state,
+        lifecycle; file, logged);
+    let leave = wire!(Leave from handles: clock, settings, state, lifecycle, peers);
+    let violations = Arc::new(violations);
+    let outlets = Outlets { peers: peers.clone(), log, apply, offers, violations, leave };
+    let node = wire!(NodeHandles from handles: clock, recorder, settings, metrics, rng, state,
+        deadlines, status, lifecycle, pending, checkpoints);
+    let node = Node::new(core, node, outlets, config.membership);
+    let log_writer = wire!(LogWriter from handles: clock, recorder, settings, metrics, lifecycle,
+        inbox, space, peers; wal, jobs, put_off: Default::default());
+    let applier = wire!(Applier from handles: clock, recorder, settings, metrics, state, status,
+        lifecycle, quarantine, inbox, pending, space, authenticator, watchers, removal, checkpoints,
+        files; writer);
+    let compactor = wire!(Compactor from handles: clock, metrics, records, removal, files);
+    let mut tasks = vec![
+        tokio::spawn(wakes::batched(Box::pin(node.run(events)))),
+        tokio::spawn(log_writer.run()),
+        tokio::spawn(applier.run(apply_jobs)),
+        tokio::spawn(compactor.run()),
+        tokio::spawn(checkpoint_dir::run(checkpointer, offered, wishes)),
+    ];
+    tasks.extend(handles.spawn_background(config, &services, rebuilds));
+    let quorum_log = wire!(QuorumLog from handles: clock, settings, state, status, lifecycle,
+        peers);
+    Running { handle: services, peer_service, quorum_log, tasks, _data_dir: data_dir }
+}
+
+impl Handles {
+    fn new(
+        config: &ServerConfig,
+        env: &Env,
+        settings: Arc<Settings>,
+        (writer, findings): (&Writer<Everything>, Findings),
+        (data_dir, space, files): (&DataDir, Space, Arc<DataFileTable>),
+        inbox: mpsc::Sender<Event>,
+    ) -> Handles {
+        let Env { clock, disk, secrets, recorder, seed } = env;
+        let metrics = Arc::new(Metrics::new());
+        metrics.quota_backend_bytes.set(config.quota_bytes);
+        let (state, space) = (writer.reader(), Arc::new(space));
+        let (deadlines, records) = (writer.part::<LeaseDeadlines>(), writer.part::<Records>());
+        let repairs = writer.part::<Repairs>();
+        let rng = Arc::new(SharedRng::new(*seed));
+        let pending = Arc::new(PendingTable::new(&settings, rng.draw()));
+        let status = Arc::new(RaftStatus::new(settings.clone(), state.clone()));
+        let lifecycle = Arc::new(Lifecycle::new(findings, metrics.clone(), recorder.clone()));
+        let authenticator = Arc::new(config.authenticator());
+        let budgets = Arc::new(Budgets::new(&config.limits));
+        let hub = Hub::new(config.hub_options(*seed), state.revision());
+        let watchers = Arc::new(Watchers::new(hub));
+        let removal = Removal::new(state.read().store.compact_revision());
+        let (dir, applied) = (data_dir.checkpoint_dir(), status.view().applied);
+        let checkpoints = Arc::new(Checkpointing::new(config.checkpoints, dir, applied));
+        let (keep_alives, abandoned) = (Arc::<KeepAlives>::default(), Arc::<Abandoned>::default());
+        let awaits_commit = {
+            let (pending, status, watchers) = (pending.clone(), status.clone(), watchers.clone());
+            Box::new(move || {
+                let has_callers = !pending.lock().is_empty() || status.view().readers > 0;
+                has_callers || watchers.hub().watchers() > 0
+            })
+        };
+        let peers = wire!(PeerHandles: clock, recorder, settings, metrics, rng, state, inbox;
+            awaits_commit);
+        let peers = Peers::new(peers, config.dialer.clone());
+        let quarantine = Arc::new(wire!(Quarantine: clock, recorder, metrics, state, repairs,
+            status, lifecycle, watchers));
+        let throttler = Arc::new(wire!(Throttler: clock, status, checkpoints));
+        let consensus = Arc::new(wire!(Consensus: lifecycle, inbox));
+        let permissions = Arc::new(wire!(Permissions: clock, state, status, authenticator,
+            consensus));
+        let proposer = wire!(Proposer: clock, settings, metrics, state, status, lifecycle, pending,
+            space, peers, consensus, permissions);
+        let proposer = Arc::new(proposer);
+        let lease_driver = Arc::new(wire!(LeaseDriver: clock, metrics, state, deadlines, status,
+            lifecycle, consensus, proposer));
+        let backups = Arc::new(wire!(Backups: clock, settings, state, lifecycle, removal, files,
+            throttler; running: Signal::new(0)));
+        wire!(Handles: clock, disk, secrets, recorder, settings, metrics, rng, state, deadlines,
+            records, repairs, status, lifecycle, quarantine, inbox, pending, space, authenticator,
+            watchers, removal, checkpoints, files, budgets, throttler, peers, consensus,
+            permissions, proposer, keep_alives, abandoned, backups, lease_driver)
+    }
+
+    /// The services for clients, and the one for the other members.
+    fn services(&self) -> (Handle, PeerService) {
+        let kv = Arc::new(wire!(KvService from self: clock, settings, metrics, state, status,
+            lifecycle, removal, files, budgets, consensus, proposer));
+        let lease = Arc::new(wire!(LeaseService from self: clock, settings, rng, state, status,
+            lifecycle, peers, consensus, permissions, proposer, keep_alives, lease_driver));
+        let watch = Arc::new(wire!(WatchService from self: clock, settings, metrics, state,
+            status, lifecycle, watchers, files));
+        let cluster = Arc::new(wire!(ClusterService from self: clock, settings, metrics, state,
+            status, lifecycle, peers, consensus, permissions, proposer));
+        let maintenance = Arc::new(wire!(MaintenanceService from self: clock, metrics, state,
+            status, space, consensus, permissions, proposer, backups));
+        let auth = Arc::new(wire!(AuthService from self: clock, secrets, state, status,
+            authenticator, consensus, permissions, proposer));
+        let queues = Arc::new(wire!(KeyQueues from self: permissions, abandoned; kv: kv.clone(),
+            lease: lease.clone(), watch: watch.clone()));
+        let lock = Arc::new(LockService { kv: kv.clone(), queues: queues.clone() });
+        let election = Arc::new(wire!(ElectionService from self: permissions;
+            queues: queues.clone()));
+        let snapshots = Arc::new(wire!(Snapshots from self: clock, disk, settings, metrics,
+            lifecycle, inbox, checkpoints, files, throttler, peers));
+        let refusals = Arc::new(RateLimiter::every(REFUSALS_LOG_INTERVAL));
+        let peer_service = wire!(PeerService from self: clock, settings, metrics, state, status,
+            lifecycle, inbox, files, peers, lease_driver; cluster: cluster.clone(), snapshots,
+            refusals);
+        let internals = Arc::new(wire!(Internals from self: repairs, status, quarantine, inbox,
+            pending, watchers, removal, checkpoints, files, peers, keep_alives, abandoned,
+            backups));
+        let handle = wire!(Handle from self: clock, settings, metrics, state, status, lifecycle,
+            consensus, budgets; kv, lease, watch, cluster, maintenance, auth, lock, election,
+            internals);
+        (handle, peer_service)
+    }
+
+    fn spawn_background(
+        &self,
+        config: ServerConfig,
+        services: &Handle,
+        rebuilds: mpsc::Sender<Rebuild>,
+    ) -> Vec<JoinHandle<()>> {
+        let hint_writer = wire!(HintWriter from self: clock, disk, space, checkpoints, files);
+        let repairer = wire!(Repairer from self: clock, recorder, settings, metrics, state, repairs,
+            status, lifecycle, quarantine, watchers, checkpoints, files, peers);
+        let scrubber = wire!(Scrubber from self: clock, disk, recorder, metrics, checkpoints,
+            files);
+        let ticker = wire!(Ticker from self: clock, metrics, status, inbox);
+        let prober = wire!(Prober from self: clock, settings, metrics, state, lifecycle, peers);
+        let checker = wire!(StateChecker from self: clock, settings, state, status, lifecycle,
+            quarantine, inbox, peers, consensus, proposer; rebuilds, progress: Default::default());
+        let space_driver = wire!(SpaceDriver from self: clock, recorder, settings, metrics, state,
+            status, lifecycle, inbox, space, proposer);
+        let publisher = wire!(Publisher from self: clock, settings, state, status, lifecycle,
+            consensus, proposer; client_urls: config.advertise_client_urls);
+        let versions = wire!(VersionMonitor from self: clock, settings, state, status, lifecycle,
+            peers, proposer);
+
+        let compactor = wire!(AutoCompactor from self: clock, recorder, state, status, lifecycle;
+            kv: services.kv.clone());
+        let tick = Duration::from_millis(config.heartbeat_ms) / TICKS_PER_HEARTBEAT;
+        vec![
+            tokio::spawn(hint_writer.run()),
+            tokio::spawn(repairer.run()),
+            tokio::spawn(scrubber.run()),
+            tokio::spawn(ticker.run(tick)),
+            tokio::spawn(prober.run()),
+            tokio::spawn(checker.run()),
+            tokio::spawn(services.watch.clone().catch_up()),
+            tokio::spawn(self.lease_driver.clone().run()),
+            tokio::spawn(space_driver.run()),
+            tokio::spawn(services.lease.clone().run()),
+            tokio::spawn(services.lock.queues.clone().run()),
+            tokio::spawn(publisher.clone().run()),
+            tokio::spawn(publisher.catch_up()),
+            tokio::spawn(self.quarantine.clone().recheck(config.corrupt_check_interval)),
+            tokio::spawn(versions.run(config.rollback_time)),
+            tokio::spawn(compactor.run(config.auto_compaction)),
+        ]
+    }
+}
+
+impl ServerConfig {
+    fn hub_options(&self, seed: u64) -> HubOptions {
+        HubOptions {
+            queue_items: self.limits.watch_queue_items,
+            fragment_bytes: self.limits.max_request_bytes + (512 << 10),
+            progress_interval: self.progress_notify_interval,
+            seed,
+            ..HubOptions::default()
+        }
+    }
+
+    fn space(&self, env: &Env, data_dir: &DataDir, wal: &Wal) -> Space {
+        Space::new(SpaceParts {
+            disk: env.disk.clone(),
+            dir: data_dir.wal_dir(),
+            quota_bytes: self.quota_bytes,
+            segment_bytes: self.segment_bytes,
+            next_segment_bytes: wal.next_segment_bytes(),
+            reserve: Reserve::new(env.disk.clone(), data_dir.reserve_path()),
+            reserve_bytes: self.reserve_bytes,
+            reserve_bytes_min: self.reserve_bytes_min,
+        })
+    }
+
+    fn settings(&self, recovery: &Recovery) -> Settings {
+        let configured = Members::bootstrap(&self.initial_cluster, &self.initial_cluster_token);
+        Settings {
+            name: self.name.clone(),
+            cluster_id: recovery.cluster_id,
+            member_id: recovery.member_id,
+            limits: self.limits.clone(),
+            election_timeout: Duration::from_millis(self.election_ms),
+            peer_urls: self.advertise_peer_urls.clone(),
+            feature_version: self.feature_version,
+            // A joining member was told of further ones.
+            configured: Members::of(configured.iter().chain(&recovery.remotes).cloned()),
+            lease_ttl_secs_min: self.lease_ttl_secs_min(),
+            lease_checkpoint_interval: self.lease_checkpoint_interval,
+        }
+    }
+
+    fn authenticator(&self) -> Authenticator {
+        Authenticator {
+            tokens: Tokens::new(self.token_ttl),
+            signer: self.signer.clone(),
+            passwords: Passwords::new(self.bcrypt_cost),
+            changes: Default::default(),
+        }
+    }
+
+    fn core_config(&self, id: u64, seed: u64) -> Config {
+        Config {
+            id,
+            election_ticks: election_ticks(self.election_ms, self.heartbeat_ms),
+            heartbeat_ticks: TICKS_PER_HEARTBEAT,
+            max_append_bytes: 1 << 20,
+            max_inflight_messages: 512,
+            max_inflight_bytes: 64 << 20,
+            pre_vote: self.pre_vote,
+            initial_tick_advance: self.initial_tick_advance,
+            check_quorum: true,
+            seed: seed ^ id,
+            max_uncommitted_bytes: 512 << 20,
+            max_ready_bytes: 16 << 20,
+        }
+    }
+}
