@@ -14,9 +14,9 @@ use detcd_proto::etcdserverpb::{
 };
 use detcd_server::handle::Handle;
 use detcd_server::server::Server;
+use detcd_server::service::key_queues::queue_prefix;
 use detcd_server::service::permissions::Caller;
-use detcd_server::service::recipes::queue_prefix;
-use detcd_server::service::watch_stream::WatchSession;
+use detcd_server::service::watch::WatchSession;
 use detcd_server::startup::server_config::ServerConfig;
 use detcd_state::auth::identity::Identity;
 use futures::FutureExt;

@@ -35,10 +35,10 @@
 //! | `ring/violations` | only in a member whose log can't be trusted: stops it for good |
 //! | `peers/streams` | one for each other member: keeps a stream to it open |
 //! | `peers/prober` | measures round trips, and asks the others for their versions |
-//! | `calls/keep_alive` | renews leases in batches, on the leader or through it |
+//! | `service/lease` | renews leases in batches, on the leader or through it |
 //! | `calls/lease_driver` | on the leader: revokes expired leases, replicates remaining TTLs |
-//! | `calls/recipes` | deletes the lock and election keys of callers that disconnected |
-//! | `calls/watch_stream`, `catch_up` | feeds watchers that lag behind from the history |
+//! | `service/key_queues` | deletes the lock and election keys of callers that disconnected |
+//! | `service/watch`, `catch_up` | feeds watchers that lag behind from the history |
 //! | `calls/backup` | one for each backup, while it is sent |
 //! | `checkpoints/run_dir` | owns the directory of runs: takes, installs and rewrites checkpoints |
 //! | `checkpoints/outliner` | writes what the next start needs to know of the values on disk |

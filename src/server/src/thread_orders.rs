@@ -11,7 +11,7 @@ use crate::handle::Handle;
 use crate::member::settings::Limits;
 use crate::server::Server;
 use crate::service::permissions::Caller;
-use crate::service::watch_stream::WatchSession;
+use crate::service::watch::WatchSession;
 use crate::startup::server_config::ServerConfig;
 use bytes::Bytes;
 use detcd_env::Env;

@@ -3,8 +3,8 @@
 use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::metrics::Call;
+use crate::service::cluster::ClusterService;
 use crate::service::permissions::Caller;
-use crate::service::reconfigure::ClusterService;
 use detcd_config::url::Url;
 use detcd_proto::detcd::raft;
 use detcd_proto::error::Error;

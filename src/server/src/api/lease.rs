@@ -5,7 +5,7 @@ use crate::api::interceptor::{Interceptor, proof, split};
 use crate::handle::Handle;
 use crate::member::lifecycle::Lifecycle;
 use crate::metrics::Call;
-use crate::service::keep_alive::LeaseService;
+use crate::service::lease::LeaseService;
 use crate::service::permissions::Caller;
 use detcd_proto::etcdserverpb::lease_server::Lease;
 use detcd_proto::etcdserverpb::{

@@ -5,7 +5,7 @@ use crate::api::interceptor::{Interceptor, proof, split};
 use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::permissions::Caller;
-use crate::service::watch_stream::{WatchService, WatchSession};
+use crate::service::watch::{WatchService, WatchSession};
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::watch_server::Watch;
 use detcd_proto::etcdserverpb::{WatchRequest, WatchResponse};

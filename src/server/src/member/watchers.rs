@@ -22,7 +22,7 @@ impl Watchers {
     }
 
     /// Wakes the task that sends events from history to watchers that lag behind
-    /// (`calls/watch_stream`).
+    /// (`service/watch`).
     pub fn wake(&self) {
         self.behind.notify_one();
     }

@@ -1,8 +1,8 @@
 //! The Election service: the first key in the queue of a name is the leader.
 
+use super::key_queues::{KeyQueues, queue_prefix};
 use super::permissions::{Caller, Permissions};
 use super::queue_key::QueueKey;
-use super::recipes::{KeyQueues, queue_prefix};
 use bytes::Bytes;
 use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::ResponseHeader;

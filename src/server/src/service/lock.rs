@@ -1,8 +1,8 @@
 //! The Lock service: the first key in the queue of a name holds the lock.
 
+use super::key_queues::{KeyQueues, queue_prefix};
 use super::kv::KvService;
 use super::permissions::Caller;
-use super::recipes::{KeyQueues, queue_prefix};
 use bytes::Bytes;
 use detcd_proto::error::Result;
 use detcd_proto::etcdserverpb::DeleteRangeRequest;

@@ -6,11 +6,11 @@
 //! works as a fencing token: it differs each time that the same lease enters the queue. (etcd,
 //! `client/v3/concurrency`, `mutex.go` and `election.go`.)
 
-use super::keep_alive::LeaseService;
 use super::kv::KvService;
+use super::lease::LeaseService;
 use super::permissions::{Caller, Permissions};
 use super::queue_key::{Abandoned, Claim, QueueKey};
-use super::watch_stream::{WatchService, WatchSession};
+use super::watch::{WatchService, WatchSession};
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
