@@ -13,12 +13,8 @@ use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutReq
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{PeerBatch, PeerHeader};
 use detcd_server::http;
-use detcd_server::http::host_policy::HostPolicy;
-use detcd_server::http::listener::{HttpListener, Options};
-use detcd_server::http::threads::Threads;
-use detcd_server::member::settings::Limits;
-use detcd_server::server::Server;
-use detcd_server::startup::server_config::ServerConfig;
+use detcd_server::http::{HostPolicy, HttpListener, Options, Threads};
+use detcd_server::{Limits, Server, ServerConfig};
 use futures::StreamExt;
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -12,12 +12,7 @@ use detcd_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     PutRequest, RangeRequest, WatchCreateRequest, WatchResponse,
 };
-use detcd_server::handle::Handle;
-use detcd_server::server::Server;
-use detcd_server::service::key_queues::queue_prefix;
-use detcd_server::service::permissions::Caller;
-use detcd_server::service::watch::WatchSession;
-use detcd_server::startup::server_config::ServerConfig;
+use detcd_server::{Caller, Handle, Server, ServerConfig, WatchSession, queue_prefix};
 use detcd_state::auth::identity::Identity;
 use futures::FutureExt;
 use std::future::Future;

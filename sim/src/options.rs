@@ -2,8 +2,7 @@
 //! printed with every plan, and can be edited.
 
 use crate::random::SimRng;
-use detcd_server::member::checkpointing::CheckpointOptions;
-use detcd_server::member::settings::Limits;
+use detcd_server::{CheckpointOptions, Limits};
 use detcd_state::lease::CHECKPOINT_INTERVAL;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

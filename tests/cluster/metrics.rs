@@ -3,7 +3,7 @@
 use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, leader, put, put_request, wait_writable};
 use detcd_proto::etcdserverpb as pb;
-use detcd_server::metrics::NAMES;
+use detcd_server::METRIC_NAMES;
 use pb::alarm_request::AlarmAction;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
@@ -187,7 +187,8 @@ async fn every_declared_metric_moves_or_is_known_not_to() {
         survivors.iter().for_each(|url| found.extend(moved(&get(url, "/metrics"))));
         let known = |name: &&&str| ALWAYS_ZERO.contains(*name) || NOT_HERE.contains(*name);
         let still = |name: &&&str| !found.contains(**name);
-        let missing: Vec<_> = NAMES.iter().filter(still).filter(|name| !known(name)).collect();
+        let missing: Vec<_> =
+            METRIC_NAMES.iter().filter(still).filter(|name| !known(name)).collect();
         if missing.is_empty() || begin.elapsed() > LIMIT {
             break missing;
         }

@@ -9,10 +9,8 @@ use detcd_env::mem_disk::MemDisk;
 use detcd_env::recorder::NoRecorder;
 use detcd_env::secrets::SeededSecrets;
 use detcd_proto::etcdserverpb::AlarmRequest;
-use detcd_server::http::grpc::{self, Services};
-use detcd_server::server::Server;
-use detcd_server::service::permissions::Caller;
-use detcd_server::startup::server_config::ServerConfig;
+use detcd_server::http::{Services, respond};
+use detcd_server::{Caller, Server, ServerConfig};
 use detcd_storage::restore::{BackupFile, RestoreOptions, restore};
 use futures::poll;
 use http_body_util::{BodyExt, Full};
@@ -150,7 +148,7 @@ impl Machine {
         let request = request.header("content-type", "application/grpc").body(body);
         let request = request.expect("a path and a body make a request");
         let reply = async {
-            let response = grpc::respond(&services, request).await;
+            let response = respond(&services, request).await;
             let (head, body) = response.into_parts();
             let body = body.collect().await?;
             let status = Status::from_header_map(&head.headers);

@@ -7,7 +7,7 @@
 
 use super::{Guarantee, Violation};
 use crate::time::Nanos;
-use detcd_server::handle::Load;
+use detcd_server::Load;
 
 /// The queues and tasks of one member at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,30 +1,15 @@
 //! The way into a running server for its ports, the daemon, the simulator and tests.
 
 use crate::data_files::table::DataFileTable;
-use crate::member::budget::Budgets;
-use crate::member::checkpointing::Checkpointing;
-use crate::member::event::Event;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::pending::PendingTable;
-use crate::member::quarantine::Quarantine;
-use crate::member::removal::Removal;
-use crate::member::replicated::{Repairs, State, Writer};
-use crate::member::settings::Settings;
-use crate::member::status::RaftStatus;
-use crate::member::watchers::Watchers;
+use crate::member::{
+    Budgets, Checkpointing, Event, Lifecycle, PendingTable, Quarantine, RaftStatus, Removal,
+    Repairs, Settings, State, Watchers, Writer,
+};
 use crate::metrics::Metrics;
-use crate::service::auth::AuthService;
-use crate::service::backup::Backups;
-use crate::service::cluster::ClusterService;
-use crate::service::consensus::Consensus;
-use crate::service::election::ElectionService;
-use crate::service::keep_alive_queue::KeepAlives;
-use crate::service::kv::KvService;
-use crate::service::lease::LeaseService;
-use crate::service::lock::LockService;
-use crate::service::maintenance::MaintenanceService;
-use crate::service::queue_key::Abandoned;
-use crate::service::watch::WatchService;
+use crate::service::{
+    Abandoned, AuthService, Backups, ClusterService, Consensus, ElectionService, KeepAlives,
+    KvService, LeaseService, LockService, MaintenanceService, WatchService,
+};
 use crate::transport::streams::Peers;
 use detcd_env::clock::Clock;
 use std::sync::Arc;

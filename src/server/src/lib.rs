@@ -1,31 +1,59 @@
 //! One member of a detcd cluster: its tasks, its services, and the daemon around them.
+//!
+//! [`Server::start`] recovers a member from its disk and spawns its tasks. [`Server::handle`] gives
+//! its services, which take etcd's request messages and a [`Caller`], and fail with
+//! `detcd_proto::error::Error`. `daemon::main` adds flags, ports, TLS and signals; the simulator
+//! uses [`serve_clients`] and [`serve_peers`] instead. `server.rs` lists all tasks and limits.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `data_files` | reads values that are on the disk and not in memory |
+//! | `member` | the handles that tasks share: settings, the state, the Raft status, budgets |
+//! | `transport`, `peer_service` | the connections to the other members, and from them |
+//! | `node` | the tasks that propose, write and apply entries |
+//! | `service`, `api` | the services that clients call, and their gRPC adapters |
+//! | `background` | what a member does by itself: alarms, versions, compactions, comparisons |
+//! | `checkpoints` | writes, sends, receives and repairs checkpoints |
+//! | `startup`, `wiring` | recovery and joining; then each task gets the handles that it uses |
 
-pub mod api;
-/// The work that a member does by itself.
-pub mod background;
-/// Writes, sends, receives and repairs checkpoints.
-pub mod checkpoints;
+mod api;
+mod background;
+mod checkpoints;
 #[cfg(not(madsim))]
 pub mod daemon;
-/// Reads values that are on the disk and not in memory.
-pub mod data_files;
-pub mod handle;
+mod data_files;
+mod handle;
 #[cfg(not(madsim))]
 pub mod http;
-/// The data that all tasks of one member share.
-pub mod member;
-pub mod metrics;
-/// The tasks that propose, write and apply entries.
-pub mod node;
-/// The gRPC service for the other members.
-pub mod peer_service;
-pub mod server;
-/// The calls of clients.
-pub mod service;
-/// Everything that happens before the tasks run.
-pub mod startup;
+mod member;
+mod metrics;
+mod node;
+mod peer_service;
+mod server;
+mod service;
+mod startup;
 #[cfg(all(test, feature = "shuttle"))]
 mod thread_orders;
-/// The connections to the other members.
-pub mod transport;
+mod transport;
 mod wiring;
+
+// To start a member.
+pub use api::serve_clients;
+pub use member::{CheckpointOptions, Limits, StopReason};
+pub use node::reconfig_check::MembershipOptions;
+pub use peer_service::PeerService;
+pub use server::{Server, serve_peers};
+pub use startup::{server_config::ServerConfig, start_error::StartError};
+
+// To call it.
+pub use handle::Handle;
+pub use service::{AuthService, ClusterService, ElectionService, KvService, LeaseService};
+pub use service::{Caller, LockService, MaintenanceService, WatchService, WatchSession};
+
+// For tests and the simulator: its internals, and its gRPC services without a transport.
+pub use api::{cluster::ClusterApi, election::ElectionApi, interceptor::Interceptor, kv::KvApi};
+pub use api::{lease::LeaseApi, lock::LockApi, maintenance::MaintenanceApi};
+pub use handle::{Internals, Load};
+pub use member::Event;
+pub use metrics::NAMES as METRIC_NAMES;
+pub use service::queue_prefix;

@@ -3,14 +3,9 @@
 use crate::checkpoints::snapshots::Outgoing;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::data_files::table::DataFileTable;
-use crate::member::event::Event;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::status::RaftStatus;
+use crate::member::{Event, Lifecycle, RaftStatus, Settings, State};
 use crate::metrics::{Metrics, hex};
-use crate::service::cluster::ClusterService;
-use crate::service::lease_driver::LeaseDriver;
+use crate::service::{ClusterService, LeaseDriver};
 use crate::transport::streams::{NO_STATE, PROTOCOL_VERSION, Peers};
 use crate::transport::wire;
 use detcd_env::clock::Clock;

@@ -3,55 +3,39 @@
 //! `Server::start` reads the disk, and `wiring` gives each task and service the handles that it
 //! uses. Callers get a `Handle` with the services.
 //!
-//! # Rooms
-//!
-//! Each folder is a room. A room imports only from rooms above it in this table; `tests/tidy.rs`
-//! checks this. The files directly in this folder use all rooms.
-//!
-//! | room | contents |
-//! |---|---|
-//! | `runs/` | reads values that are on the disk and not in memory |
-//! | `member/` | the handles that tasks share: settings, the state, the Raft status, budgets |
-//! | `peers/` | connections to the other members, and the messages on them |
-//! | `ring/` | the way of an entry: proposed, written to the log, applied |
-//! | `calls/` | the services that clients call, one type each |
-//! | `startup/` | everything before the tasks run: recovery, joining, restoring a backup |
-//! | `upkeep/` | what a member does by itself: alarms, versions, compactions, comparisons |
-//! | `checkpoints/` | writes, sends, receives and repairs checkpoints |
-//!
 //! # Tasks
 //!
 //! Each task runs from the start to the end of the server, if nothing else is said.
 //!
 //! | task | what it does |
 //! |---|---|
-//! | `ring/node` | owns the Raft core; its inbox is the complete input of consensus |
-//! | `ring/log_writer` | owns the write-ahead log; makes one batch at a time durable |
-//! | `ring/log_remover` | deletes segments of the log that checkpoints have replaced |
-//! | `ring/applier` | applies committed entries, notifies watchers, answers callers |
-//! | `ring/compactor` | removes compacted records from memory |
-//! | `ring/ticker` | turns the clock into ticks for the core |
-//! | `ring/leave` | only in a removed member: stops it when the others no longer need its vote |
-//! | `ring/violations` | only in a member whose log can't be trusted: stops it for good |
-//! | `peers/streams` | one for each other member: keeps a stream to it open |
-//! | `peers/prober` | measures round trips, and asks the others for their versions |
+//! | `node/raft_node` | owns the Raft core; its inbox is the complete input of consensus |
+//! | `node/log_writer` | owns the write-ahead log; makes one batch at a time durable |
+//! | `node/log_remover` | deletes segments of the log that checkpoints have replaced |
+//! | `node/applier` | applies committed entries, notifies watchers, answers callers |
+//! | `node/compactor` | removes compacted records from memory |
+//! | `node/ticker` | turns the clock into ticks for the core |
+//! | `node/leave` | only in a removed member: stops it when the others no longer need its vote |
+//! | `node/violations` | only in a member whose log can't be trusted: stops it for good |
+//! | `transport/streams` | one for each other member: keeps a stream to it open |
+//! | `transport/prober` | measures round trips, and asks the others for their versions |
 //! | `service/lease` | renews leases in batches, on the leader or through it |
-//! | `calls/lease_driver` | on the leader: revokes expired leases, replicates remaining TTLs |
+//! | `service/lease_driver` | on the leader: revokes expired leases, replicates remaining TTLs |
 //! | `service/key_queues` | deletes the lock and election keys of callers that disconnected |
 //! | `service/watch`, `catch_up` | feeds watchers that lag behind from the history |
-//! | `calls/backup` | one for each backup, while it is sent |
-//! | `checkpoints/run_dir` | owns the directory of runs: takes, installs and rewrites checkpoints |
-//! | `checkpoints/outliner` | writes what the next start needs to know of the values on disk |
+//! | `service/backup` | one for each backup, while it is sent |
+//! | `checkpoints/checkpoint_dir` | takes, installs and rewrites checkpoints, one at a time |
+//! | `checkpoints/hint_writer` | writes what the next start needs to know of the values on disk |
 //! | `checkpoints/repair` | fetches damaged values from other members |
 //! | `checkpoints/scrub` | reads all runs again and again to find damage |
-//! | `upkeep/publish` | publishes this member's name and client URLs, and then ends |
-//! | `upkeep/publish`, `catch_up` | finds out when this member has caught up and may serve |
-//! | `upkeep/versions` | on the leader: raises the cluster version |
-//! | `upkeep/auto_compactor` | on the leader: requests compactions |
-//! | `upkeep/space_driver` | checks the quota and the disk, and raises the alarm NOSPACE |
-//! | `upkeep/state_check` | compares this member's state with those of the others |
+//! | `background/publish` | publishes this member's name and client URLs, and then ends |
+//! | `background/publish`, `catch_up` | finds out when this member has caught up |
+//! | `background/versions` | on the leader: raises the cluster version |
+//! | `background/auto_compactor` | on the leader: requests compactions |
+//! | `background/space_driver` | checks the quota and the disk, and raises the alarm NOSPACE |
+//! | `background/state_check` | compares this member's state with those of the others |
 //! | `member/quarantine` | checks the values in memory (`--corrupt-check-time`) |
-//! | `upkeep/quorum` | logs which members are missing; only the daemon starts it |
+//! | `background/quorum` | logs which members are missing; only the daemon starts it |
 //!
 //! Some short tasks come and go: one writes the key of a Lock or Campaign call, one asks why a
 //! stream to another member broke, one frees the memory of a very large change.
@@ -92,7 +76,7 @@
 //! | cached blocks of runs | 16 MiB | the least recently used block is dropped |
 //! | blocks read from the disk at once | 64 | the next reader waits |
 //! | offers of a snapshot from the leader | 1 | dropped; the leader offers again |
-//! | log kept for a checkpoint in transfer | see `peers/transfers` | the transfer is given up |
+//! | log kept for a checkpoint in transfer | see `transport/transfers` | the transfer is given up |
 //! | requests to rebuild this member | 1 | dropped; the next comparison asks again |
 //! | messages for one peer | 4,096 | dropped and reported; Raft sends again |
 //! | batches in a peer's stream | HTTP/2 flow control | they wait in the queue above |
@@ -102,10 +86,10 @@
 //!
 //! - Open files and sockets: the limit of the process. Without a free one, the log and the
 //!   checkpoints wait and log a warning.
-//! - Client connections (`detcd_connections`, `places`): that limit less 310 and the open runs.
+//! - Client connections (`detcd_connections`, `permits`): that limit less 310 and the open runs.
 //!   Another 16 may make one plain HTTP request, such as `/metrics`. All further ones are closed
 //!   (`detcd_refused_connections_total`).
-//! - Connections of members 128, of probes 16 (`places`). Further ones are closed.
+//! - Connections of members 128, of probes 16 (`permits`). Further ones are closed.
 //! - A connection without a request is closed after a minute (`connection`).
 //! - Request headers: 16 KiB (`http2`); in HTTP/1 64 KiB and 30 seconds (`settings`).
 //! - Bytes that a connection reads before other connections run: 32 KiB (`http2`).
@@ -116,18 +100,17 @@
 //!   together, which is about 65,000 calls. Further ones are refused with `REFUSED_STREAM`
 //!   (`detcd_refused_calls_total`).
 //! - Requests of more than 16 KiB that are still arriving (`detcd_arriving_request_bytes`,
-//!   `arriving`): 512 MiB together. Beyond that `too many requests`.
+//!   `request_body`): 512 MiB together. Beyond that `too many requests`.
 //! - One message: `--max-request-bytes` plus 512 KiB; `received message larger than max`.
-//! - Peer calls that have not identified their caller (`detcd_opening_peer_calls`, `opening`):
+//! - Peer calls that have not identified their caller (`detcd_opening_peer_calls`, `peer_call_body`):
 //!   1,000, with 64 KiB and 10 seconds each. Further ones are refused.
 //! - JSON requests (`detcd_gateway_request_bytes`): 64 MiB together, and a minute each. Long ones
 //!   are converted one at a time. Beyond that `too many requests`.
-//! - Answers that clients have not read (`detcd_unsent_answer_bytes`, `unsent`): 512 MiB together.
+//! - Answers that clients have not read (`detcd_unsent_answer_bytes`, `response_body`): 512 MiB together.
 //!   Then reads wait up to 5 seconds before `too many requests`, and unread answers are dropped.
 
 use crate::handle::Handle;
-use crate::member::lifecycle::StopReason;
-use crate::member::state::{Calls, Change};
+use crate::member::{Calls, Change, StopReason};
 use crate::peer_service::PeerService;
 use crate::startup;
 use crate::startup::recovery::recover;

@@ -8,10 +8,9 @@
 //! `cargo xtask nightly thread-orders` runs them.
 
 use crate::handle::Handle;
-use crate::member::settings::Limits;
+use crate::member::Limits;
 use crate::server::Server;
-use crate::service::permissions::Caller;
-use crate::service::watch::WatchSession;
+use crate::service::{Caller, WatchSession};
 use crate::startup::server_config::ServerConfig;
 use bytes::Bytes;
 use detcd_env::Env;

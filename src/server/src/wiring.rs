@@ -15,24 +15,11 @@ use crate::checkpoints::repair::Repairer;
 use crate::checkpoints::scrub::Scrubber;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::data_files::table::DataFileTable;
-use crate::member::authenticator::Authenticator;
-use crate::member::budget::Budgets;
-use crate::member::checkpointing::Checkpointing;
-use crate::member::event::Event;
-use crate::member::halt_file::HaltFile;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::pending::PendingTable;
-use crate::member::quarantine::Quarantine;
-use crate::member::removal::Removal;
-use crate::member::replicated::{Everything, LeaseDeadlines, Records, Repairs, State, Writer};
-use crate::member::rng::SharedRng;
-use crate::member::settings::Settings;
-use crate::member::space::{Space, SpaceParts};
-use crate::member::state::Findings;
-use crate::member::status::RaftStatus;
-use crate::member::throttle::Throttler;
-use crate::member::tokens::Tokens;
-use crate::member::watchers::Watchers;
+use crate::member::{
+    Authenticator, Budgets, Checkpointing, Event, Everything, Findings, HaltFile, LeaseDeadlines,
+    Lifecycle, PendingTable, Quarantine, RaftStatus, Records, Removal, Repairs, Settings,
+    SharedRng, Space, SpaceParts, State, Throttler, Tokens, Watchers, Writer,
+};
 use crate::metrics::Metrics;
 use crate::node::applier::Applier;
 use crate::node::compactor::Compactor;
@@ -41,22 +28,11 @@ use crate::node::log_writer::LogWriter;
 use crate::node::raft_node::{Node, NodeHandles, Outlets, election_ticks};
 use crate::node::ticker::{TICKS_PER_HEARTBEAT, Ticker};
 use crate::node::violations::Violations;
-use crate::service::auth::AuthService;
-use crate::service::backup::Backups;
-use crate::service::cluster::ClusterService;
-use crate::service::consensus::Consensus;
-use crate::service::election::ElectionService;
-use crate::service::keep_alive_queue::KeepAlives;
-use crate::service::key_queues::KeyQueues;
-use crate::service::kv::KvService;
-use crate::service::lease::LeaseService;
-use crate::service::lease_driver::LeaseDriver;
-use crate::service::lock::LockService;
-use crate::service::maintenance::MaintenanceService;
-use crate::service::permissions::Permissions;
-use crate::service::proposer::Proposer;
-use crate::service::queue_key::Abandoned;
-use crate::service::watch::WatchService;
+use crate::service::{
+    Abandoned, AuthService, Backups, ClusterService, Consensus, ElectionService, KeepAlives,
+    KeyQueues, KvService, LeaseDriver, LeaseService, LockService, MaintenanceService, Permissions,
+    Proposer, WatchService,
+};
 use crate::startup::first_state::first_state;
 use crate::startup::recovery::Recovery;
 use crate::startup::server_config::ServerConfig;

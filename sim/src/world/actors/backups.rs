@@ -12,7 +12,7 @@ use crate::wire;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::BACKUP_NODES;
 use detcd_env::mem_disk::MemDisk;
-use detcd_server::handle::Handle;
+use detcd_server::Handle;
 use detcd_state::mvcc::record::{Record, Value};
 use detcd_storage::restore::{BackupFile, RestoreOptions, restore};
 use std::collections::BTreeMap;
@@ -100,11 +100,7 @@ async fn compact_meanwhile(cluster: Cluster, number: u64, after_ms: u64) {
 /// Reads a whole backup. Returns it with the revision that the member had reached when it began, or
 /// nothing if the backup ended early.
 async fn pull(server: &Handle, slow_ms: u64, rng: &mut SimRng) -> Option<(i64, Vec<u8>)> {
-    let mut pieces = server
-        .maintenance
-        .backup(&detcd_server::service::permissions::Caller::anonymous())
-        .await
-        .ok()?;
+    let mut pieces = server.maintenance.backup(&detcd_server::Caller::anonymous()).await.ok()?;
     let begun = server.state.revision();
     // Some readers are slow, so that the state changes a lot between the first piece and the last.
     let slow = rng.chance(500);

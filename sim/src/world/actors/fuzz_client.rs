@@ -21,13 +21,9 @@ use detcd_proto::v3electionpb::LeaderRequest;
 use detcd_proto::v3electionpb::election_client::ElectionClient;
 use detcd_proto::v3electionpb::election_server::Election as _;
 use detcd_proto::v3lockpb::lock_server::Lock as _;
-use detcd_server::api::cluster::ClusterApi;
-use detcd_server::api::election::ElectionApi;
-use detcd_server::api::interceptor::Interceptor;
-use detcd_server::api::kv::KvApi;
-use detcd_server::api::lease::LeaseApi;
-use detcd_server::api::lock::LockApi;
-use detcd_server::api::maintenance::MaintenanceApi;
+use detcd_server::{
+    ClusterApi, ElectionApi, Interceptor, KvApi, LeaseApi, LockApi, MaintenanceApi,
+};
 use futures::stream::{self, StreamExt};
 use prost::Message;
 use prost_reflect::DynamicMessage;

@@ -22,7 +22,7 @@ use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use detcd_server::service::watch::WatchSession;
+use detcd_server::WatchSession;
 use detcd_state::auth::identity::Identity;
 use std::time::Duration;
 use tokio::sync::mpsc;

@@ -6,7 +6,7 @@ use crate::checker::raft::Fact;
 use crate::fault::Fault;
 use crate::world::harness::cluster::Cluster;
 use bytes::Bytes;
-use detcd_server::handle::Handle;
+use detcd_server::Handle;
 use detcd_state::mvcc::record::Value;
 use detcd_state::mvcc::revision::Revision;
 use detcd_storage::data_file::Stored;

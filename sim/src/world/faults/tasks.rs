@@ -9,7 +9,7 @@ use crate::world::actors::slow_disk;
 use crate::world::actors::{burst, lease_probe, membership, stale_read_probe};
 use crate::world::harness::cluster::Cluster;
 use crate::world::probes::durable_images;
-use detcd_server::service::permissions::Caller;
+use detcd_server::Caller;
 use detcd_timeline::record::What;
 use madsim::task::NodeId;
 use std::time::Duration;

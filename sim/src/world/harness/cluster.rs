@@ -19,12 +19,10 @@ use crate::world::event_log::{EventLog, SharedEventLog};
 use detcd_config::settings::AutoCompaction;
 use detcd_env::Env;
 use detcd_env::secrets::SeededSecrets;
-use detcd_server::api::serve_clients;
-use detcd_server::handle::Handle as ServerHandle;
-use detcd_server::member::settings::Limits;
-use detcd_server::node::reconfig_check::MembershipOptions;
-use detcd_server::server::{Server, serve_peers};
-use detcd_server::startup::server_config::ServerConfig;
+use detcd_server::{
+    Handle as ServerHandle, Limits, MembershipOptions, Server, ServerConfig, serve_clients,
+    serve_peers,
+};
 use detcd_state::membership::member_id;
 use detcd_timeline::record::{Loss, Lost, What};
 use futures::FutureExt;

@@ -2,7 +2,7 @@
 //! not know the operations on users, and are upgraded when they start again.
 
 use crate::options::Options;
-use detcd_server::startup::server_config::ServerConfig;
+use detcd_server::ServerConfig;
 use detcd_state::apply::operations;
 use std::time::Duration;
 

@@ -24,8 +24,7 @@ use crate::world::harness::waiting::{agreed_leader, limit, wait_until};
 use crate::world::probes::bounds;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use detcd_proto::etcdserverpb::maintenance_server::Maintenance;
-use detcd_server::api::interceptor::Interceptor;
-use detcd_server::api::maintenance::MaintenanceApi;
+use detcd_server::{Interceptor, MaintenanceApi};
 use detcd_timeline::record::What;
 use std::time::Duration;
 

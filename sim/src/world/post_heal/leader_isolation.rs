@@ -11,7 +11,7 @@ use crate::random::SimRng;
 use crate::world::actors::client::Caller;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::waiting::wait_for_leader;
-use detcd_server::handle::Handle;
+use detcd_server::Handle;
 use detcd_state::apply::operations::PROPOSALS_OF_ONE_TERM;
 use std::time::Duration;
 

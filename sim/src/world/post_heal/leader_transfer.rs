@@ -4,7 +4,7 @@ use crate::fault::Fault;
 use crate::options::Mode;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::waiting::wait_for_leader;
-use detcd_server::service::permissions::Caller;
+use detcd_server::Caller;
 use std::time::Duration;
 
 /// The number of attempts. The leader may change for other reasons meanwhile.

@@ -10,8 +10,7 @@ use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::OVERLOAD_NODE;
 use crate::world::harness::waiting::wait_for_leader;
 use detcd_proto::etcdserverpb::LeaseRevokeRequest;
-use detcd_server::handle::Handle;
-use detcd_server::service::permissions::Caller;
+use detcd_server::{Caller, Handle};
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@ use crate::options::Mode;
 use crate::random::SimRng;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
-use detcd_server::service::permissions::Caller;
+use detcd_server::Caller;
 use std::time::Duration;
 
 /// Lets the leader hand over just after a follower has ended, if the plan has leadership transfers.

@@ -5,7 +5,7 @@ use crate::fault::Fault;
 use crate::plan::Plan;
 use crate::world::actors::backups;
 use crate::world::harness::cluster::Cluster;
-use detcd_server::handle::Load;
+use detcd_server::Load;
 use std::time::Duration;
 
 /// The time between two samples.

@@ -10,9 +10,9 @@ pub mod rules;
 pub mod subject;
 
 use crate::handle::{Handle, wire};
-use crate::member::replicated::State;
+use crate::member::State;
 use crate::metrics::{CODES, Metrics};
-use crate::service::consensus::Consensus;
+use crate::service::Consensus;
 use bytes::Bytes;
 use detcd_env::clock::{Clock, Mono};
 use detcd_env::line_file::LineFile;

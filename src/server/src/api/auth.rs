@@ -3,8 +3,7 @@
 use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::metrics::Call;
-use crate::service::auth::AuthService;
-use crate::service::permissions::Caller;
+use crate::service::{AuthService, Caller};
 use base64::Engine;
 use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb as api;

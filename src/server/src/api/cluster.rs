@@ -3,8 +3,7 @@
 use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::metrics::Call;
-use crate::service::cluster::ClusterService;
-use crate::service::permissions::Caller;
+use crate::service::{Caller, ClusterService};
 use detcd_config::url::Url;
 use detcd_proto::detcd::raft;
 use detcd_proto::error::Error;
@@ -17,6 +16,7 @@ use detcd_proto::etcdserverpb::{
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
+/// The gRPC adapter of [`ClusterService`].
 pub struct ClusterApi {
     interceptor: Arc<Interceptor>,
     service: Arc<ClusterService>,
@@ -28,6 +28,7 @@ pub struct ClusterApi {
 }
 
 impl ClusterApi {
+    /// Takes its service from `handle`.
     pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> ClusterApi {
         let call = |name| interceptor.call("etcdserverpb.Cluster", name);
         ClusterApi {

@@ -3,8 +3,7 @@
 use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::metrics::Call;
-use crate::service::election::ElectionService;
-use crate::service::permissions::Caller;
+use crate::service::{Caller, ElectionService};
 use detcd_proto::status::to_codeless_status as to_status;
 use detcd_proto::v3electionpb::election_server::Election;
 use detcd_proto::v3electionpb::{
@@ -22,6 +21,7 @@ const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
 const MISSING_LEADER_KEY: &str = "\"leader\" field must be provided";
 
+/// The gRPC adapter of [`ElectionService`].
 pub struct ElectionApi {
     interceptor: Arc<Interceptor>,
     service: Arc<ElectionService>,
@@ -33,6 +33,7 @@ pub struct ElectionApi {
 }
 
 impl ElectionApi {
+    /// Takes its service from `handle`.
     pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> ElectionApi {
         let call = |name| interceptor.call("v3electionpb.Election", name);
         ElectionApi {

@@ -1,8 +1,7 @@
 //! The gRPC health service: whether this server accepts requests.
 
 use crate::api::interceptor::Interceptor;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::state::Calls;
+use crate::member::{Calls, Lifecycle};
 use crate::metrics::Call;
 use detcd_proto::health::health_check_response::ServingStatus;
 use detcd_proto::health::health_server::Health;

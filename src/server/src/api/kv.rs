@@ -4,8 +4,7 @@ use crate::api::audit::subject::Audited;
 use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::metrics::Call;
-use crate::service::kv::KvService;
-use crate::service::permissions::Caller;
+use crate::service::{Caller, KvService};
 use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::kv_server::Kv;
 use detcd_proto::etcdserverpb::{
@@ -27,6 +26,7 @@ const FIRST_CHUNK_KEYS: usize = 10;
 /// The most keys in one chunk, so that a chunk does not delay writes for long.
 const CHUNK_KEYS_MAX: usize = 10_000;
 
+/// The gRPC adapter of [`KvService`].
 pub struct KvApi {
     pub interceptor: Arc<Interceptor>,
     pub service: Arc<KvService>,
@@ -39,6 +39,7 @@ pub struct KvApi {
 }
 
 impl KvApi {
+    /// Takes its service from `handle`.
     pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> KvApi {
         let call = |name| interceptor.call("etcdserverpb.KV", name);
         KvApi {

@@ -3,10 +3,9 @@
 use crate::api::audit::Origin;
 use crate::api::interceptor::{Interceptor, proof, split};
 use crate::handle::Handle;
-use crate::member::lifecycle::Lifecycle;
+use crate::member::Lifecycle;
 use crate::metrics::Call;
-use crate::service::lease::LeaseService;
-use crate::service::permissions::Caller;
+use crate::service::{Caller, LeaseService};
 use detcd_proto::etcdserverpb::lease_server::Lease;
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -24,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 /// the requests.
 const ALIVES_UNDER_WAY: usize = 256;
 
+/// The gRPC adapter of [`LeaseService`].
 pub struct LeaseApi {
     interceptor: Arc<Interceptor>,
     service: Arc<LeaseService>,
@@ -35,6 +35,7 @@ pub struct LeaseApi {
 }
 
 impl LeaseApi {
+    /// Takes its service from `handle`.
     pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> LeaseApi {
         let call = |name| interceptor.call("etcdserverpb.Lease", name);
         LeaseApi {

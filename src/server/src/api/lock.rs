@@ -3,8 +3,7 @@
 use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::metrics::Call;
-use crate::service::lock::LockService;
-use crate::service::permissions::Caller;
+use crate::service::{Caller, LockService};
 use detcd_proto::status::to_codeless_status as to_status;
 use detcd_proto::v3lockpb::lock_server::Lock;
 use detcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
@@ -14,6 +13,7 @@ use tonic::{Request, Response, Status};
 /// etcd's text for a caller whose lease expired while it waited. etcd's table has no code for it.
 const SESSION_EXPIRED: &str = "mutex: session is expired";
 
+/// The gRPC adapter of [`LockService`].
 pub struct LockApi {
     interceptor: Arc<Interceptor>,
     service: Arc<LockService>,
@@ -22,6 +22,7 @@ pub struct LockApi {
 }
 
 impl LockApi {
+    /// Takes its service from `handle`.
     pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> LockApi {
         let call = |name| interceptor.call("v3lockpb.Lock", name);
         LockApi {

@@ -2,11 +2,9 @@
 
 use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
-use crate::member::replicated::State;
+use crate::member::State;
 use crate::metrics::Call;
-use crate::service::backup::{Piece, Pieces};
-use crate::service::maintenance::MaintenanceService;
-use crate::service::permissions::Caller;
+use crate::service::{Caller, MaintenanceService, Piece, Pieces};
 use detcd_proto::etcdserverpb::maintenance_server::Maintenance;
 use detcd_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest,
@@ -23,6 +21,7 @@ use tonic::{Request, Response, Status};
 /// The storage version of a backup, which the client prints.
 const BACKUP_VERSION: &str = "3.5.0";
 
+/// The gRPC adapter of [`MaintenanceService`].
 pub struct MaintenanceApi {
     interceptor: Arc<Interceptor>,
     service: Arc<MaintenanceService>,
@@ -37,6 +36,7 @@ pub struct MaintenanceApi {
 }
 
 impl MaintenanceApi {
+    /// Takes its service from `handle`.
     pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> MaintenanceApi {
         let call = |name| interceptor.call("etcdserverpb.Maintenance", name);
         MaintenanceApi {

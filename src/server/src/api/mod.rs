@@ -1,9 +1,8 @@
 //! The gRPC services of the client port, one file per service.
 //!
-//! Each call first passes `front`, which reads its metadata and counts it. Its service then
-//! checks the request and does the work. `status` turns errors into etcd's codes and
-//! texts. The simulator serves these services with `serve_clients`, and the real server with
-//! `http/`.
+//! Each call first passes `interceptor`, which reads its metadata and counts it. The service
+//! in `service/` then does the work. The simulator serves these adapters with `serve_clients`, and
+//! the daemon with `http/`.
 
 pub mod audit;
 pub mod auth;

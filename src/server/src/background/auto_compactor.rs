@@ -4,11 +4,8 @@
 //! Every member records revisions, so that a new leader knows the past ones. Only the leader
 //! compacts.
 
-use crate::member::lifecycle::Lifecycle;
-use crate::member::replicated::State;
-use crate::member::status::RaftStatus;
-use crate::service::kv::KvService;
-use crate::service::permissions::Caller;
+use crate::member::{Lifecycle, RaftStatus, State};
+use crate::service::{Caller, KvService};
 use detcd_config::settings::AutoCompaction;
 use detcd_env::clock::Clock;
 use detcd_env::recorder;

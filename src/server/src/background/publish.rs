@@ -1,14 +1,9 @@
 //! Publishes this member's name and client URLs to the cluster, and the first cluster version.
 //! Then the member catches up with its leader, and is ready for clients.
 
-use crate::member::lifecycle::Lifecycle;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::state::Change;
-use crate::member::status::RaftStatus;
+use crate::member::{Change, Lifecycle, RaftStatus, Settings, State};
 use crate::metrics::CLUSTER_VERSION;
-use crate::service::consensus::Consensus;
-use crate::service::proposer::Proposer;
+use crate::service::{Consensus, Proposer};
 use detcd_env::clock::Clock;
 use detcd_proto::raftpb::{ClusterVersion, MemberAttributes};
 use detcd_state::apply::request::Op;

@@ -1,9 +1,6 @@
 //! Logs which members are missing while there is no leader.
 
-use crate::member::lifecycle::Lifecycle;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::status::RaftStatus;
+use crate::member::{Lifecycle, RaftStatus, Settings, State};
 use crate::transport::streams::Peers;
 use detcd_env::clock::Clock;
 use detcd_raft::message::NodeId;

@@ -1,15 +1,9 @@
 //! Acts on the quota and the disk space: raises and disarms this member's NOSPACE alarm, disarms
 //! the alarms of removed members, and transfers leadership when the disk is full.
 
-use crate::member::event::Event;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::space::Space;
-use crate::member::status::RaftStatus;
+use crate::member::{Event, Lifecycle, RaftStatus, Settings, Space, State};
 use crate::metrics::Metrics;
-use crate::service::permissions::Caller;
-use crate::service::proposer::Proposer;
+use crate::service::{Caller, Proposer};
 use detcd_env::clock::Clock;
 use detcd_env::recorder;
 use detcd_env::recorder::Recorder;

@@ -14,14 +14,8 @@
 //! A member that started without a state (`lost_state`) is rebuilt first, from any other member.
 //! One that is still joining knows no voters, and compares nothing.
 
-use crate::member::event::Event;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::quarantine::Quarantine;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::status::RaftStatus;
-use crate::service::consensus::Consensus;
-use crate::service::proposer::Proposer;
+use crate::member::{Event, Lifecycle, Quarantine, RaftStatus, Settings, State};
+use crate::service::{Consensus, Proposer};
 use crate::transport::streams::{NO_STATE, Peers};
 use detcd_env::clock::Clock;
 use detcd_env::recorder::Integrity;

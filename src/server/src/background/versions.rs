@@ -7,13 +7,8 @@
 //! read. A new cluster begins with the level of its members (`publish`). After an upgrade the level
 //! rises by itself, but late: until then, members can go back to their earlier version.
 
-use crate::member::lifecycle::Lifecycle;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::status::RaftStatus;
-use crate::service::maintenance::Version;
-use crate::service::permissions::Caller;
-use crate::service::proposer::Proposer;
+use crate::member::{Lifecycle, RaftStatus, Settings, State};
+use crate::service::{Caller, Proposer, Version};
 use crate::transport::streams::Peers;
 use detcd_env::clock::Clock;
 use detcd_proto::ETCD_VERSION;

@@ -5,7 +5,7 @@
 use super::checkpointer::Checkpointer;
 use super::installer;
 use crate::background::state_check::Rebuild;
-use crate::member::lifecycle::{Lifecycle, StopReason};
+use crate::member::{Lifecycle, StopReason};
 use detcd_raft::ready::SnapshotOffer;
 use detcd_storage::error::StorageError;
 use tokio::sync::mpsc;

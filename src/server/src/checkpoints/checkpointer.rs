@@ -11,15 +11,10 @@
 use crate::data_files::hint_file;
 use crate::data_files::load::positions;
 use crate::data_files::table::{DataFileTable, to_revision};
-use crate::member::checkpointing::Checkpointing;
-use crate::member::event::Event;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::quarantine::Quarantine;
-use crate::member::removal::Removal;
-use crate::member::replicated::{Records, State, WriteGuard, Writer};
-use crate::member::settings::Settings;
-use crate::member::space::Space;
-use crate::member::status::RaftStatus;
+use crate::member::{
+    Checkpointing, Event, Lifecycle, Quarantine, RaftStatus, Records, Removal, Settings, Space,
+    State, WriteGuard, Writer,
+};
 use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
 use detcd_env::clock::{Clock, Mono};

@@ -3,8 +3,7 @@
 
 use crate::data_files::hint_file;
 use crate::data_files::table::DataFileTable;
-use crate::member::checkpointing::Checkpointing;
-use crate::member::space::Space;
+use crate::member::{Checkpointing, Space};
 use detcd_env::clock::Clock;
 use detcd_env::disk::Disk;
 use detcd_env::pace::Pace;

@@ -16,7 +16,7 @@
 use super::checkpointer::{CheckpointHandles, Checkpointer};
 use crate::background::state_check::Rebuild;
 use crate::data_files::restore::Loader;
-use crate::member::event::{Event, Swap};
+use crate::member::{Event, Swap};
 use crate::metrics::hex;
 use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::recorder::{self, Transfer as Step};

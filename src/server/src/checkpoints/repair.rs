@@ -18,13 +18,10 @@
 
 use super::checkpointer::Checkpointer;
 use crate::data_files::table::{DataFileTable, to_position};
-use crate::member::checkpointing::Checkpointing;
-use crate::member::lifecycle::{Lifecycle, StopReason};
-use crate::member::quarantine::Quarantine;
-use crate::member::replicated::{Repairs, State, Writer};
-use crate::member::settings::Settings;
-use crate::member::status::RaftStatus;
-use crate::member::watchers::Watchers;
+use crate::member::{
+    Checkpointing, Lifecycle, Quarantine, RaftStatus, Repairs, Settings, State, StopReason,
+    Watchers, Writer,
+};
 use crate::metrics::Metrics;
 use crate::startup::lost_state::alone;
 use crate::transport::streams::Peers;

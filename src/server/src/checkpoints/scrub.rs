@@ -2,7 +2,7 @@
 //! other members still have the data.
 
 use crate::data_files::table::DataFileTable;
-use crate::member::checkpointing::Checkpointing;
+use crate::member::Checkpointing;
 use crate::metrics::Metrics;
 use detcd_env::clock::Clock;
 use detcd_env::disk::Disk;

@@ -3,14 +3,10 @@
 //! The transfer is one stream of bytes: the length of the manifest, the manifest, and its runs one
 //! after the other. It is cut into pieces with a checksum each. To resume an interrupted transfer,
 //! the receiver names the checkpoint and the number of bytes that it has. While a checkpoint is
-//! being sent, its files and the log after it are kept (`peers/transfers.rs`).
+//! being sent, its files and the log after it are kept (`transport/transfers.rs`).
 
 use crate::data_files::table::DataFileTable;
-use crate::member::checkpointing::Checkpointing;
-use crate::member::event::Event;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::settings::Settings;
-use crate::member::throttle::{Pause, Throttle, Throttler};
+use crate::member::{Checkpointing, Event, Lifecycle, Pause, Settings, Throttle, Throttler};
 use crate::metrics::{Metrics, hex};
 use crate::transport::streams::Peers;
 use bytes::{BufMut, Bytes, BytesMut};

@@ -35,7 +35,7 @@ where
     }
 }
 
-/// The place in the code, as in `ring/node.rs:120`.
+/// The place in the code, as in `node/reads.rs:120`.
 fn caller(file: &str, line: u32) -> String {
     let parts: Vec<&str> = file.split(['/', '\\']).collect();
     format!("{}:{line}", parts[parts.len().saturating_sub(2)..].join("/"))

@@ -4,7 +4,7 @@ use crate::api::kv::Frequent;
 use crate::http::handshake::shown;
 use crate::http::listener::{HttpListener, Role, is_grpc, is_grpc_type};
 use crate::http::unary::{self, Rest};
-use crate::member::budget::Share;
+use crate::member::Share;
 use detcd_env::clock::Mono;
 use detcd_env::signal::Signal;
 use detcd_env::wakes;

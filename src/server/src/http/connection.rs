@@ -6,7 +6,7 @@ use crate::http::gateway::paths::behind_prefix;
 use crate::http::listener::{HttpListener, is_grpc};
 use crate::http::permits::ConnectionPermit;
 use crate::http::settings;
-use crate::member::state::Calls;
+use crate::member::Calls;
 use detcd_env::clock::{Clock, Mono};
 use detcd_env::signal::Signal;
 use detcd_net::http2::driver::Driver;

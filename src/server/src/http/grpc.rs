@@ -14,7 +14,7 @@ use crate::api::max_message_bytes;
 use crate::api::watch::WatchApi;
 use crate::handle::Handle;
 use crate::http::offload;
-use crate::member::budget::Budget;
+use crate::member::Budget;
 use detcd_env::clock::Clock;
 use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::auth_server::AuthServer;

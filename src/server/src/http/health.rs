@@ -1,15 +1,9 @@
 //! The health checks. Their names are those of etcd's probes.
 
 use crate::handle::Internals;
-use crate::member::budget::Budgets;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::state::{Calls, MemberState};
-use crate::member::status::RaftStatus;
+use crate::member::{Budgets, Calls, Lifecycle, MemberState, RaftStatus, Settings, State};
 use crate::metrics::Metrics;
-use crate::service::kv::KvService;
-use crate::service::permissions::Caller;
+use crate::service::{Caller, KvService};
 use detcd_proto::etcdserverpb::{AlarmType, RangeRequest};
 use detcd_proto::status::to_status;
 use std::sync::Arc;

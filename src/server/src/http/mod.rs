@@ -6,30 +6,34 @@
 //! (`gateway`). Any other request is plain HTTP (`plain`): health, metrics or version.
 //! There is no router and no middleware, because every request would pay for them.
 
-pub mod calls;
-pub mod connection;
-pub mod framing;
-pub mod gateway;
-pub mod grpc;
-pub mod handshake;
-pub mod health;
-pub mod host_policy;
-pub mod listener;
-pub mod offload;
-pub mod peer_call_body;
-pub mod permits;
-pub mod plain;
-pub mod process;
-pub mod request_body;
-pub mod response_body;
-pub mod resumed;
-pub mod settings;
-pub mod starting;
-pub mod threads;
-pub mod unary;
+mod calls;
+mod connection;
+mod framing;
+mod gateway;
+mod grpc;
+mod handshake;
+mod health;
+mod host_policy;
+mod listener;
+mod offload;
+mod peer_call_body;
+mod permits;
+mod plain;
+mod process;
+mod request_body;
+mod response_body;
+mod resumed;
+mod settings;
+pub(crate) mod starting;
+mod threads;
+mod unary;
+
+pub use grpc::{Services, respond};
+pub use host_policy::HostPolicy;
+pub use listener::{HttpListener, Options};
+pub use threads::Threads;
 
 use crate::http::connection::DRAIN;
-use crate::http::listener::HttpListener;
 use crate::http::permits::ConnectionPermit;
 use detcd_net::tls::listener::{Accepted, Listener};
 use std::future::Future;

@@ -2,8 +2,8 @@
 
 use crate::http::health::{self, Check, Pages};
 use crate::http::process;
-use crate::member::state::MemberState;
-use crate::service::maintenance::{db_size, storage_version};
+use crate::member::MemberState;
+use crate::service::{db_size, storage_version};
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::etcdserverpb::AlarmType;
 use http_body_util::Full;

@@ -4,7 +4,7 @@
 //! ends. Without a limit, a client could fill the memory with messages that lack their last byte.
 
 use crate::http::framing::Unfinished;
-use crate::member::budget::{Budget, Share};
+use crate::member::{Budget, Share};
 use bytes::Bytes;
 use detcd_proto::error::Error;
 use detcd_proto::status::to_status;

@@ -5,7 +5,7 @@
 //! room. Answers whose clients read nothing are then dropped, so that a client that has stopped
 //! reading delays others for `STALLED` at most.
 
-use crate::member::budget::{Budget, Share};
+use crate::member::{Budget, Share};
 use bytes::Bytes;
 use detcd_env::clock::Clock;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};

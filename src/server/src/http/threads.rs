@@ -4,7 +4,7 @@
 //! state under a lock, and reaches the tasks of the ring through their queues. So reads,
 //! permissions, and the encoding of answers and events do not delay consensus.
 //!
-//! The section "Threads" in `server/mod.rs` says what calls and tasks may rely on.
+//! The section "Threads" in `server.rs` says what calls and tasks may rely on.
 
 use detcd_env::wakes;
 use std::io;

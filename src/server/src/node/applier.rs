@@ -3,18 +3,10 @@
 use super::apply_metrics;
 use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
-use crate::member::authenticator::Authenticator;
-use crate::member::checkpointing::Checkpointing;
-use crate::member::event::{Event, Installed, Swap};
-use crate::member::lifecycle::{Lifecycle, StopReason};
-use crate::member::pending::PendingTable;
-use crate::member::quarantine::Quarantine;
-use crate::member::removal::Removal;
-use crate::member::replicated::{Everything, State, Writer};
-use crate::member::settings::Settings;
-use crate::member::space::Space;
-use crate::member::status::RaftStatus;
-use crate::member::watchers::Watchers;
+use crate::member::{
+    Authenticator, Checkpointing, Event, Everything, Installed, Lifecycle, PendingTable,
+    Quarantine, RaftStatus, Removal, Settings, Space, State, StopReason, Swap, Watchers, Writer,
+};
 use crate::metrics::Metrics;
 use detcd_env::clock::Clock;
 use detcd_env::recorder::{self, Integrity, Recorder};

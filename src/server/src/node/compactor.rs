@@ -1,8 +1,7 @@
 //! Removes compacted records from memory.
 
 use crate::data_files::table::DataFileTable;
-use crate::member::removal::Removal;
-use crate::member::replicated::{Records, Writer};
+use crate::member::{Records, Removal, Writer};
 use crate::metrics::Metrics;
 use detcd_env::clock::Clock;
 use detcd_env::pace::Pace;

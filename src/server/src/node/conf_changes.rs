@@ -2,7 +2,7 @@
 //! connected and how much of the log a learner has, so only the leader judges a change.
 
 use super::reconfig_check::{Health, MembershipOptions, check};
-use crate::member::event::MemberChange;
+use crate::member::MemberChange;
 use crate::node::raft_node::{Node, NodeHandles};
 use crate::transport::streams::Peers;
 use detcd_env::recorder;

@@ -1,8 +1,6 @@
 //! Stops a removed member, once the others can go on without it.
 
-use crate::member::lifecycle::{Lifecycle, StopReason};
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
+use crate::member::{Lifecycle, Settings, State, StopReason};
 use crate::transport::streams::Peers;
 use detcd_env::clock::Clock;
 use detcd_proto::raftpb::{InfoRequest, InfoResponse, Member};

@@ -1,7 +1,7 @@
 //! Deletes released log segments in a separate task. Deleting a segment takes some ten
 //! milliseconds, and no write should wait for that.
 
-use crate::member::lifecycle::{Lifecycle, StopReason};
+use crate::member::{Lifecycle, StopReason};
 use detcd_storage::wal::Detached;
 use std::sync::Arc;
 use tokio::sync::mpsc;

@@ -5,10 +5,7 @@
 //! task.
 
 use super::log_remover::LogRemover;
-use crate::member::event::Event;
-use crate::member::lifecycle::{Lifecycle, StopReason};
-use crate::member::settings::Settings;
-use crate::member::space::Space;
+use crate::member::{Event, Lifecycle, Settings, Space, StopReason};
 use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
 use detcd_env::clock::Clock;

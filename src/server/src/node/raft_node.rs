@@ -11,15 +11,10 @@ use super::reconfig_check::MembershipOptions;
 use super::rounds::Rounds;
 use super::ticker::TICKS_PER_HEARTBEAT;
 use super::violations::Violations;
-use crate::member::checkpointing::Checkpointing;
-use crate::member::event::{Event, Installed, MemberChange};
-use crate::member::lifecycle::Lifecycle;
-use crate::member::pending::PendingTable;
-use crate::member::replicated::{LeaseDeadlines, State, Writer};
-use crate::member::rng::SharedRng;
-use crate::member::settings::Settings;
-use crate::member::state::Change;
-use crate::member::status::RaftStatus;
+use crate::member::{
+    Change, Checkpointing, Event, Installed, LeaseDeadlines, Lifecycle, MemberChange, PendingTable,
+    RaftStatus, Settings, SharedRng, State, Writer,
+};
 use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
 use crate::transport::transfers::{Moment, TIMEOUT_ELECTIONS};

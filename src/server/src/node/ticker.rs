@@ -1,7 +1,6 @@
 //! Turns the member's clock into ticks of the consensus core.
 
-use crate::member::event::Event;
-use crate::member::status::RaftStatus;
+use crate::member::{Event, RaftStatus};
 use crate::metrics::Metrics;
 use detcd_env::clock::Clock;
 use std::sync::Arc;

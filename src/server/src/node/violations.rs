@@ -1,11 +1,7 @@
 //! Tells the operator of the broken guarantees that the Raft core has found, and stops a member
 //! whose log can't be trusted.
 
-use crate::member::halt_file::HaltFile;
-use crate::member::lifecycle::{Lifecycle, StopReason};
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::state::Change;
+use crate::member::{Change, HaltFile, Lifecycle, Settings, State, StopReason};
 use crate::metrics::Metrics;
 use detcd_env::clock::Clock;
 use detcd_env::disk::Disk;

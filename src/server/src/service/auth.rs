@@ -3,9 +3,7 @@
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
-use crate::member::authenticator::Authenticator;
-use crate::member::replicated::State;
-use crate::member::status::RaftStatus;
+use crate::member::{Authenticator, RaftStatus, State};
 use detcd_env::clock::Clock;
 use detcd_env::passwords::PASSWORD_BYTES_MAX;
 use detcd_env::secrets::Secrets;

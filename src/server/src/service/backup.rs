@@ -7,11 +7,7 @@
 //! the open pages of a tree.
 
 use crate::data_files::table::{DataFileTable, to_position};
-use crate::member::lifecycle::Lifecycle;
-use crate::member::removal::{Removal, RemovalPin};
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::throttle::{Pause, Throttle, Throttler};
+use crate::member::{Lifecycle, Pause, Removal, RemovalPin, Settings, State, Throttle, Throttler};
 use bytes::Bytes;
 use detcd_env::clock::Clock;
 use detcd_env::signal::Signal;

@@ -1,15 +1,11 @@
 //! Membership changes, which a client may request from any member. Any member but the leader
 //! forwards the request to the leader, with its caller. The leader authorizes the caller, checks
-//! the change and proposes it (`ring/conf_changes.rs`).
+//! the change and proposes it (`node/conf_changes.rs`).
 
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
-use crate::member::event::{Event, MemberChange};
-use crate::member::lifecycle::Lifecycle;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::status::RaftStatus;
+use crate::member::{Event, Lifecycle, MemberChange, RaftStatus, Settings, State};
 use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
 use detcd_env::clock::{Clock, Mono};
@@ -74,11 +70,13 @@ impl ClusterService {
         Ok((member, members))
     }
 
+    /// Removes a member, and returns those that are left.
     pub async fn remove(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
         let member = Member { id, ..Default::default() };
         self.change_members(caller, ConfChangeKind::Remove, member).await
     }
 
+    /// Makes a learner a voter, once it has nearly all of the log.
     pub async fn promote(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
         let member = Member { id, ..Default::default() };
         let promoted = self.change_members(caller, ConfChangeKind::Promote, member).await;

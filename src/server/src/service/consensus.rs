@@ -1,7 +1,6 @@
 //! Sends events to the consensus task, and waits for its responses.
 
-use crate::member::event::Event;
-use crate::member::lifecycle::Lifecycle;
+use crate::member::{Event, Lifecycle};
 use detcd_proto::error::{Error, Result};
 use detcd_raft::message::NodeId;
 use std::sync::Arc;

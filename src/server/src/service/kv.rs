@@ -4,12 +4,7 @@ use super::consensus::Consensus;
 use super::permissions::{Caller, next_step};
 use super::proposer::Proposer;
 use crate::data_files::table::DataFileTable;
-use crate::member::budget::Budgets;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::removal::Removal;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::status::RaftStatus;
+use crate::member::{Budgets, Lifecycle, RaftStatus, Removal, Settings, State};
 use crate::metrics::Metrics;
 use detcd_env::clock::Clock;
 use detcd_proto::error::{Error, Result};
@@ -239,6 +234,7 @@ impl KvService {
         Ok(())
     }
 
+    /// Writes one key. After `Timeout` the outcome of any write is unknown.
     pub async fn put(&self, caller: &Caller, request: api::PutRequest) -> Result<api::PutResponse> {
         match self.write(caller, Op::Put(request)).await? {
             response_op::Response::ResponsePut(mut response) => {
@@ -249,6 +245,7 @@ impl KvService {
         }
     }
 
+    /// Deletes a range of keys, in one revision.
     pub async fn delete_range(
         &self,
         caller: &Caller,

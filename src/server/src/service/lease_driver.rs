@@ -8,9 +8,7 @@
 use super::consensus::Consensus;
 use super::permissions::Caller;
 use super::proposer::Proposer;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::replicated::{LeaseDeadlines, State, Writer};
-use crate::member::status::RaftStatus;
+use crate::member::{LeaseDeadlines, Lifecycle, RaftStatus, State, Writer};
 use crate::metrics::Metrics;
 use detcd_env::clock::Clock;
 use detcd_proto::error::{Error, Result};

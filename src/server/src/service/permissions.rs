@@ -1,9 +1,7 @@
 //! The caller of a request, and the checks of its permissions before anything is proposed.
 
 use super::consensus::Consensus;
-use crate::member::authenticator::Authenticator;
-use crate::member::replicated::State;
-use crate::member::status::RaftStatus;
+use crate::member::{Authenticator, RaftStatus, State};
 use detcd_env::clock::Clock;
 use detcd_proto::error::{Error, Result};
 use detcd_state::apply::operations::Needs;

@@ -5,13 +5,7 @@
 
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions, next_step};
-use crate::member::event::Event;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::pending::PendingTable;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::space::Space;
-use crate::member::status::RaftStatus;
+use crate::member::{Event, Lifecycle, PendingTable, RaftStatus, Settings, Space, State};
 use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
 use detcd_env::clock::{Clock, Mono};

@@ -2,12 +2,7 @@
 
 use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::lock_order::Ordered;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
-use crate::member::status::RaftStatus;
-use crate::member::watchers::Watchers;
+use crate::member::{Lifecycle, Ordered, RaftStatus, Settings, State, Watchers};
 use crate::metrics::Metrics;
 use detcd_env::clock::{Clock, Mono};
 use detcd_env::locks::MutexGuard;

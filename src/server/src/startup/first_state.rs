@@ -2,7 +2,7 @@
 
 use super::recovery::Recovery;
 use super::server_config::ServerConfig;
-use crate::member::state::Findings;
+use crate::member::Findings;
 use detcd_env::recorder::{self, Integrity, Recorder};
 use detcd_raft::message::{Entry, EntryKind};
 use detcd_state::apply::request;

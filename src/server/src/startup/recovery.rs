@@ -9,7 +9,7 @@ use super::start_error::StartError;
 use crate::data_files::hint_file::HintFiles;
 use crate::data_files::restore::restore;
 use crate::data_files::table::DataFileTable;
-use crate::member::halt_file::HaltFile;
+use crate::member::HaltFile;
 use detcd_env::Env;
 use detcd_env::recorder::{self, Recorder};
 use detcd_proto::raftpb::{self, ConfChangeKind};

@@ -1,7 +1,6 @@
 //! The settings with which a server starts, and their defaults.
 
-use crate::member::checkpointing::CheckpointOptions;
-use crate::member::settings::Limits;
+use crate::member::{CheckpointOptions, Limits};
 use crate::node::reconfig_check::MembershipOptions;
 use crate::transport::dialer::Dialer;
 use detcd_config::settings::AutoCompaction;

@@ -5,9 +5,7 @@
 //! only the network and the response time of the other member.
 
 use super::streams::Peers;
-use crate::member::lifecycle::Lifecycle;
-use crate::member::replicated::State;
-use crate::member::settings::Settings;
+use crate::member::{Lifecycle, Settings, State};
 use crate::metrics::{Metrics, hex};
 use detcd_env::clock::Clock;
 use detcd_proto::raftpb::InfoRequest;

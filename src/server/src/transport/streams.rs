@@ -7,10 +7,7 @@
 use super::dialer::Dialer;
 use super::outbox::{Ends, Outbox};
 use super::transfers::Transfers;
-use crate::member::event::Event;
-use crate::member::replicated::State;
-use crate::member::rng::SharedRng;
-use crate::member::settings::Settings;
+use crate::member::{Event, Settings, SharedRng, State};
 use crate::metrics::{Metrics, hex};
 use detcd_env::clock::{Clock, Mono};
 use detcd_env::locks::{Mutex, MutexGuard};

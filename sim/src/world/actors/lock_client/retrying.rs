@@ -12,7 +12,7 @@ use crate::random::SimRng;
 use crate::wire;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::{RETRYING_NODES, WAITERS_NODE};
-use detcd_server::service::permissions::Caller;
+use detcd_server::Caller;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;

@@ -1,7 +1,7 @@
 //! The keys, users and members that each request touches, for the audit log; never a value or a
 //! password.
 
-use crate::service::key_queues::queue_prefix;
+use crate::service::queue_prefix;
 use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::etcdserverpb::request_op::Request;

@@ -1,7 +1,7 @@
 //! Converts messages between JSON, as protobuf defines it, and gRPC frames.
 
 use crate::http::framing::{self, PREFIX_BYTES};
-use crate::member::budget::{Budget, Share};
+use crate::member::{Budget, Share};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use detcd_proto::error::Error;
 use detcd_proto::status::to_status;

@@ -16,7 +16,7 @@ use crate::api::audit::Origin;
 use crate::api::max_message_bytes;
 use crate::handle::Handle;
 use crate::http::grpc::{self, Services};
-use crate::member::budget::Budget;
+use crate::member::Budget;
 use bytes::Bytes;
 use detcd_env::clock::Clock;
 use detcd_proto as pb;
