@@ -226,6 +226,9 @@ impl Checkpointer {
             }
             (state.image(), state.state_hash(), self.handles.removal.pin(), bytes)
         };
+        let (index, newest) = (image.applied.index, self.index);
+        // The log before the newest checkpoint may be deleted.
+        assert!(index >= newest, "a checkpoint at {index} would follow one at {newest}");
         if image.revision > self.revision {
             match self.write_file(&image).await? {
                 Written::DataFile(file) => self.handles.files.append(file),
@@ -246,7 +249,7 @@ impl Checkpointer {
         let manifest = Manifest { files: self.handles.files.metas(), ..self.manifest(&image) };
         self.store(&manifest).await?;
         let took = self.handles.clock.now() - started;
-        let (index, revision) = (manifest.applied_index, manifest.revision);
+        let revision = manifest.revision;
         self.handles.metrics.snap_save_total_duration_seconds.observe(took.as_secs_f64());
         tracing::debug!(index, revision, ?took, "took a checkpoint");
         let files = manifest.files.len();
@@ -306,6 +309,7 @@ impl Checkpointer {
 
     /// Writes the records since the last checkpoint as a run, and opens it.
     async fn write_file(&mut self, image: &Image) -> Result<Written, StorageError> {
+        assert!(self.handles.removal.pins() > 0, "revision {} is not pinned", image.revision);
         let mut next = Some(Revision::new(self.revision + 1, 0));
         let (id, format) = (self.next_file(), self.format());
         if format == Format::Compressed {

@@ -344,6 +344,7 @@ async fn fetch(
 /// damaged.
 fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMachine> {
     let (received, loader) = transfer.manifest.zip(transfer.loader).expect("it is whole");
+    assert_eq!(transfer.files.len(), received.files.len(), "data files received, and named");
     transfer.files.into_iter().for_each(|file| handles.files.open(file));
     let Manifest { revision, compact_revision, .. } = received;
     let store = loader.finish(Restored { revision, compact_revision });
@@ -395,6 +396,8 @@ async fn put_in_place(
     if !sent || swapped.await.is_err() {
         return Ok(());
     }
+    let applied = handles.status.view().applied;
+    assert!(applied >= index, "the snapshot at {index} is installed, but applied is {applied}");
     tracing::info!(index, revision = image.revision, "snapshot installed");
     let bytes = handles.checkpoints.applied_bytes();
     owner.evicted = Revision::default();

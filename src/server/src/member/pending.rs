@@ -89,7 +89,9 @@ impl Pending {
     /// again, if that leader has lost it.
     pub fn sent(&mut self, id: u64, term: Term, request: Option<Bytes>) {
         if let Some(waiting) = self.waiting.get_mut(&id) {
-            waiting.sent = Some(Sent { term, request });
+            let before = waiting.sent.replace(Sent { term, request }).map(|sent| sent.term);
+            // It could be applied twice.
+            assert_eq!(before, None, "request {id} is sent in term {term} and is not known lost");
         }
     }
 
@@ -129,6 +131,7 @@ impl Pending {
     pub fn respond(&mut self, id: u64, result: Result<Response>) {
         if let Some(waiting) = self.waiting.remove(&id) {
             self.bytes -= waiting.bytes;
+            assert!(self.bytes == 0 || !self.is_empty(), "{} bytes of no request", self.bytes);
             // The caller may be gone; then the answer is dropped.
             let _gone = waiting.reply.send(result);
         }

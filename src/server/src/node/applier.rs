@@ -111,13 +111,17 @@ impl Applier {
                 yield_now().await;
             }
         }
+        assert!(under_way.is_none(), "an entry is half applied after {} entries", entries.len());
         true
     }
 
     /// Notes that the entries up to `index` are applied. `bytes` is the size of those added by this
     /// call.
     fn note_applied(&self, index: Index, bytes: u64) {
-        self.status.update(|view| view.applied = index);
+        self.status.update(|view| {
+            assert!(index >= view.applied, "applied goes back from {} to {index}", view.applied);
+            view.applied = index;
+        });
         self.status.next_apply.notify_waiters();
         self.checkpoints.applied(index, bytes);
         if !self.lifecycle.is_quarantined() && self.checkpoints.is_due() {
@@ -235,6 +239,7 @@ impl Applier {
             };
             *under_way = None;
             done += 1;
+            assert_eq!(state.applied().index, entry.index, "the state is at another entry");
             let took = self.clock.now() - begun;
             apply_metrics::count(&self.metrics, &outcome, took, self.settings.limits.slow_apply);
             let state_hash = state.state_hash();

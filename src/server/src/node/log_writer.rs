@@ -96,6 +96,8 @@ impl LogWriter {
         let started = self.clock.now();
         let mut batch = self.gather(first);
         let seq = batch.last().expect("a batch holds at least one write").seq;
+        // The core takes `seq` to mean that all writes before it are durable too.
+        assert!(batch.is_sorted_by(|a, b| a.seq < b.seq), "the writes up to {seq} are reordered");
         let mut after = Vec::new();
         let mut records = Vec::with_capacity(batch.len());
         for write in &mut batch {

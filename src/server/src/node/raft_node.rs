@@ -179,6 +179,8 @@ impl Node {
             Event::Removed => self.leave(),
             Event::Tick => self.tick(),
             Event::Persisted { seq } => {
+                let oldest = self.writing.front().map(|(oldest, _)| *oldest);
+                assert!(oldest.is_some_and(|oldest| oldest <= seq), "{seq} synced, not {oldest:?}");
                 while self.writing.pop_front_if(|(oldest, _)| *oldest <= seq).is_some() {}
                 self.core.persisted(seq);
             }
@@ -309,6 +311,9 @@ impl Node {
     }
 
     fn applied(&mut self, index: u64, conf_changes: Vec<raftpb::ConfChange>) {
+        // Reads are released below, and must find these entries in the state.
+        let visible = self.handles.status.view().applied;
+        assert!(index <= visible, "entry {index} is reported, but only {visible} is applied");
         for change in conf_changes {
             if let Some(change) = request::core_change(&change) {
                 self.core.apply_conf_change(&change);
@@ -510,10 +515,12 @@ impl Node {
             let ready = self.core.ready();
             self.hand_out_one(ready);
         }
+        let (readers, most) = (self.reads.count(), self.handles.settings.limits.max_waiting_reads);
+        assert!(readers <= most, "{readers} reads wait, and the limit is {most}");
         self.handles.status.update(|view| {
             view.last_index = self.core.last_index();
             view.commit = self.core.commit_index();
-            view.readers = self.reads.count();
+            view.readers = readers;
             view.log_entries = self.core.last_index() + 1 - self.core.first_index();
         });
         self.handles.metrics.proposals_committed_total.set(self.core.commit_index() as i64);
@@ -556,6 +563,7 @@ impl Node {
         let now = self.handles.clock.now();
         let before = self.handles.status.view();
         let is_leader = role == RoleKind::Leader;
+        assert!(!is_leader || leader == self.core.id(), "the leader of {term} follows {leader:x}");
         self.handles.status.update(|view| {
             if before.leader != 0 && leader == 0 {
                 view.leaderless_since = now;
