@@ -109,20 +109,9 @@ impl VersionMonitor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::maintenance::check_downgrade;
-    use detcd_proto::error::Error;
 
     fn version(text: &str) -> Version {
         Version::parse(text).expect("a version")
-    }
-
-    #[test]
-    fn versions_have_two_numbers_or_three() {
-        assert_eq!(version("3.6"), version("3.6.5"));
-        assert!(version("3.10") > version("3.6"));
-        for other in ["", "3", "3.", "v3.5", "3.5.0.1", "3.5.0-rc.0"] {
-            assert_eq!(Version::parse(other), None, "{other}");
-        }
     }
 
     #[test]
@@ -134,21 +123,5 @@ mod tests {
         assert_eq!(wanted(new, None, &[Some(new), Some(old)]), new);
         assert_eq!(wanted(new, Some(old), &[Some(new)]), old);
         assert_eq!(wanted(old, Some(old), &[Some(new)]), old);
-    }
-
-    #[test]
-    fn a_downgrade_goes_one_minor_down_and_one_at_a_time() {
-        let now = version("3.6");
-        assert_eq!(check_downgrade(now, Some(version("3.5")), false), Ok(()));
-        assert_eq!(
-            check_downgrade(now, Some(version("3.5")), true),
-            Err(Error::DowngradeInProcess)
-        );
-        for far in ["3.4", "3.6", "3.7", "2.5"] {
-            let checked = check_downgrade(now, Some(version(far)), true);
-            assert_eq!(checked, Err(Error::InvalidDowngradeTarget), "{far}");
-        }
-        assert_eq!(check_downgrade(now, None, true), Ok(()));
-        assert_eq!(check_downgrade(now, None, false), Err(Error::NoInflightDowngrade));
     }
 }

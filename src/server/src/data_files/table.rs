@@ -247,19 +247,6 @@ pub fn to_revision(revision: RecordRevision) -> Revision {
     Revision::new(revision.main, revision.sub)
 }
 
-/// Converts a record of a run to one of the store.
-pub fn to_record(record: stored::Record) -> Record {
-    Record {
-        revision: Revision::new(record.main, record.sub),
-        tombstone: record.tombstone,
-        key: record.key,
-        create_revision: record.create_revision,
-        version: record.version,
-        lease: record.lease,
-        value: Value::Resident(record.value),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

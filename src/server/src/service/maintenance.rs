@@ -245,11 +245,7 @@ impl fmt::Display for Version {
 }
 
 /// Whether a downgrade to `target` can start, or can be cancelled if `target` is `None`.
-pub fn check_downgrade(
-    current: Version,
-    target: Option<Version>,
-    is_under_way: bool,
-) -> Result<()> {
+fn check_downgrade(current: Version, target: Option<Version>, is_under_way: bool) -> Result<()> {
     match target {
         None if !is_under_way => Err(Error::NoInflightDowngrade),
         None => Ok(()),
@@ -267,5 +263,34 @@ mod tests {
     fn an_empty_database_has_the_size_of_a_new_one_of_etcd() {
         assert_eq!((db_size(0), db_size(10)), (20_480, 20_490));
         assert_eq!(db_size(u64::MAX), i64::MAX);
+    }
+
+    fn version(text: &str) -> Version {
+        Version::parse(text).expect("a version")
+    }
+
+    #[test]
+    fn versions_have_two_numbers_or_three() {
+        assert_eq!(version("3.6"), version("3.6.5"));
+        assert!(version("3.10") > version("3.6"));
+        for other in ["", "3", "3.", "v3.5", "3.5.0.1", "3.5.0-rc.0"] {
+            assert_eq!(Version::parse(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_downgrade_goes_one_minor_down_and_one_at_a_time() {
+        let now = version("3.6");
+        assert_eq!(check_downgrade(now, Some(version("3.5")), false), Ok(()));
+        assert_eq!(
+            check_downgrade(now, Some(version("3.5")), true),
+            Err(Error::DowngradeInProcess)
+        );
+        for far in ["3.4", "3.6", "3.7", "2.5"] {
+            let checked = check_downgrade(now, Some(version(far)), true);
+            assert_eq!(checked, Err(Error::InvalidDowngradeTarget), "{far}");
+        }
+        assert_eq!(check_downgrade(now, None, true), Ok(()));
+        assert_eq!(check_downgrade(now, None, false), Err(Error::NoInflightDowngrade));
     }
 }
