@@ -69,14 +69,20 @@ pub struct Handle {
 
 /// The queues and files of a server.
 pub struct Internals {
+    /// Corrupts the memory of the member, in the simulator.
     pub repairs: Writer<Repairs>,
     pub status: Arc<RaftStatus>,
     pub quarantine: Arc<Quarantine>,
+    /// The inbox of the consensus task.
     pub inbox: mpsc::Sender<Event>,
+    /// The requests that wait for their outcome.
     pub pending: Arc<PendingTable>,
+    /// The watchers of this member.
     pub watchers: Arc<Watchers>,
     pub removal: Arc<Removal>,
+    /// The newest checkpoint, and when the next is due.
     pub checkpoints: Arc<Checkpointing>,
+    /// The open data files, and the corruption found in them.
     pub files: Arc<DataFileTable>,
     pub peers: Arc<Peers>,
     pub keep_alives: Arc<KeepAlives>,
@@ -87,8 +93,9 @@ pub struct Internals {
 /// Current queue lengths. Without any requests, all are 0 except `log_entries`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Requests that wait for their outcome, and their bytes.
+    /// Requests that wait for their outcome.
     pub pending_requests: usize,
+    /// Their encoded bytes.
     pub pending_bytes: usize,
     /// Events in the inbox of the consensus task.
     pub inbox: usize,
@@ -100,7 +107,9 @@ pub struct Load {
     pub abandoned: usize,
     /// Entries that are committed and not yet applied.
     pub apply_lag: u64,
+    /// Open watch streams.
     pub watch_streams: usize,
+    /// Watchers in these streams.
     pub watchers: usize,
     /// Revisions queued in watch streams.
     pub watch_items: usize,

@@ -16,6 +16,9 @@
 //! | `checkpoints` | writes, sends, receives and repairs checkpoints |
 //! | `startup`, `wiring` | recovery and joining; then each task gets the handles that it uses |
 
+// The simulated build lacks the ports and the daemon, which alone use some items.
+#![cfg_attr(madsim, allow(dead_code, unused_imports))]
+
 mod api;
 mod background;
 mod checkpoints;

@@ -102,12 +102,13 @@
 //! - Requests of more than 16 KiB that are still arriving (`detcd_arriving_request_bytes`,
 //!   `request_body`): 512 MiB together. Beyond that `too many requests`.
 //! - One message: `--max-request-bytes` plus 512 KiB; `received message larger than max`.
-//! - Peer calls that have not identified their caller (`detcd_opening_peer_calls`, `peer_call_body`):
-//!   1,000, with 64 KiB and 10 seconds each. Further ones are refused.
+//! - Peer calls that have not identified their caller (`detcd_opening_peer_calls`,
+//!   `peer_call_body`): 1,000, with 64 KiB and 10 seconds each. Further ones are refused.
 //! - JSON requests (`detcd_gateway_request_bytes`): 64 MiB together, and a minute each. Long ones
 //!   are converted one at a time. Beyond that `too many requests`.
-//! - Answers that clients have not read (`detcd_unsent_answer_bytes`, `response_body`): 512 MiB together.
-//!   Then reads wait up to 5 seconds before `too many requests`, and unread answers are dropped.
+//! - Answers that clients have not read (`detcd_unsent_answer_bytes`, `response_body`): 512 MiB
+//!   together. Then reads wait up to 5 seconds before `too many requests`, and unread answers are
+//!   dropped.
 
 use crate::handle::Handle;
 use crate::member::{Calls, Change, StopReason};

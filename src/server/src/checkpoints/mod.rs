@@ -1,5 +1,5 @@
-//! Checkpoints: writing, sending, receiving and repairing them. One task, `checkpoint_dir`, owns the
-//! directory of runs.
+//! Checkpoints: writing, sending, receiving and repairing them. One task, `checkpoint_dir`, owns
+//! the directory of runs.
 
 pub mod checkpoint_dir;
 pub mod checkpointer;

@@ -113,8 +113,8 @@ pub async fn write(
     writer.finish().await.map(|_| ())
 }
 
-/// Rewrites one run like `data_file_writer::rewrite`, but reads only the values that it keeps. After a
-/// compaction, most runs keep few or none.
+/// Rewrites one run like `data_file_writer::rewrite`, but reads only the values that it keeps.
+/// After a compaction, most runs keep few or none.
 pub async fn rewrite(
     mut writer: DataFileWriter,
     (file, hints): (&DataFile, &DataFile),

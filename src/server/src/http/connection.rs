@@ -46,9 +46,10 @@ pub async fn serve(
 ) {
     let from = accepted.from;
     let address = from.map(Address).filter(|_| listener.options.audit.is_some());
+    let prefers_http2 = listener.calls() == Calls::Served;
     let opened = tokio::select! {
         biased;
-        opened = Box::pin(listener.acceptor.open(accepted, listener.calls() == Calls::Served)) => opened,
+        opened = Box::pin(listener.acceptor.open(accepted, prefers_http2)) => opened,
         () = until_told(&mut stopped) => None,
     };
     let Some((mut stream, name)) = opened else { return };

@@ -1,5 +1,5 @@
-//! The data that all tasks of one member share: its identity and limits, its state machine, its
-//! view of the cluster, and the queues between its tasks.
+//! The handles that the tasks of one member share. Each covers one subject, and `wiring` gives a
+//! task only those that it uses.
 
 mod authenticator;
 mod budget;

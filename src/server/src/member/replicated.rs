@@ -179,7 +179,7 @@ impl Writer<Everything> {
         self.0.clone()
     }
 
-    /// A writer for one of the parts that are not replicated.
+    /// A writer for one of the parts that are not replicated. `Clone` rules out `Everything`.
     pub fn part<P: Clone>(&self) -> Writer<P> {
         Writer(self.0.clone(), PhantomData)
     }

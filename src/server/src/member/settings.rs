@@ -6,6 +6,7 @@ use std::time::Duration;
 
 /// The identity of a member, its timeouts and its limits.
 pub struct Settings {
+    /// The value of `--name`.
     pub name: String,
     pub cluster_id: u64,
     pub member_id: NodeId,

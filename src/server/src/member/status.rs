@@ -44,6 +44,7 @@ impl RaftStatus {
         RaftStatus { settings, state, view, next_apply: Notify::new() }
     }
 
+    /// A copy of the latest view.
     pub fn view(&self) -> View {
         *self.view.lock().expect("no holder of the view panics and goes on")
     }

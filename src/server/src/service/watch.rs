@@ -206,6 +206,7 @@ impl WatchSession {
         }
     }
 
+    /// Ends one watcher. The stream confirms that.
     pub fn cancel(&self, watch_id: i64) {
         let Some(mut hub) = self.hub() else { return };
         hub.cancel(self.stream, watch_id);
@@ -214,6 +215,7 @@ impl WatchSession {
         }
     }
 
+    /// Asks for a progress notification.
     pub fn request_progress(&self) {
         if let Some(mut hub) = self.hub() {
             hub.request_progress(self.stream);
