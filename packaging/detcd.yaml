@@ -2,7 +2,7 @@
 name: default
 data-dir: /var/lib/detcd/default.etcd
 
-# Only programs on this machine can reach it like this. Before you open it to others, protect it
+# Only clients on this machine can reach this member. Before you open it to others, protect it
 # with certificates (tls.md), and say who may do what (users.md).
 listen-client-urls: http://localhost:2379
 advertise-client-urls: http://localhost:2379

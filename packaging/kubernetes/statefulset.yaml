@@ -40,7 +40,7 @@ kind: PodDisruptionBudget
 metadata:
   name: detcd
 spec:
-  # A second one would stop all writes.
+  # A second missing member would stop all writes.
   maxUnavailable: 1
   selector:
     matchLabels: {app: detcd}
