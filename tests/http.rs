@@ -2,11 +2,8 @@
 //! on the same port.
 
 use detcd_config::url::Url;
-use detcd_env::Env;
-use detcd_env::clock::RealClock;
-use detcd_env::mem_disk::MemDisk;
 use detcd_env::recorder::NoRecorder;
-use detcd_env::secrets::SystemSecrets;
+use detcd_env::{Env, MemDisk, RealClock, SystemSecrets};
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest};

@@ -1,10 +1,7 @@
 //! Tests three servers in one process, with the real runtime and with disks in memory.
 
-use detcd_env::Env;
-use detcd_env::clock::RealClock;
-use detcd_env::mem_disk::MemDisk;
 use detcd_env::recorder::NoRecorder;
-use detcd_env::secrets::SystemSecrets;
+use detcd_env::{Env, MemDisk, RealClock, SystemSecrets};
 use detcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};

@@ -2,18 +2,15 @@
 //! minutes of a lease pass at once, and nothing depends on the speed of the machine.
 
 use bytes::Bytes;
-use detcd_env::Env;
-use detcd_env::clock::{Clock, ManualClock};
-use detcd_env::mem_disk::MemDisk;
 use detcd_env::recorder::NoRecorder;
-use detcd_env::secrets::SystemSecrets;
-use detcd_proto::error::Error;
+use detcd_env::{Clock, Env, ManualClock, MemDisk, SystemSecrets};
+use detcd_proto::Error;
 use detcd_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     PutRequest, RangeRequest, WatchCreateRequest, WatchResponse,
 };
 use detcd_server::{Caller, Handle, Server, ServerConfig, WatchSession, queue_prefix};
-use detcd_state::auth::identity::Identity;
+use detcd_state::auth::Identity;
 use futures::FutureExt;
 use std::future::Future;
 use std::sync::Arc;

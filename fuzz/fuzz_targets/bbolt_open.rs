@@ -1,9 +1,8 @@
 //! Any bytes as a backup: reading it gives its items or an error, and never a panic.
 #![no_main]
 
-use detcd_env::disk::Disk;
-use detcd_env::mem_disk::MemDisk;
-use detcd_storage::restore::BackupFile;
+use detcd_env::{Disk, MemDisk};
+use detcd_storage::BackupFile;
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
 

@@ -3,9 +3,9 @@
 #![no_main]
 
 use bytes::Bytes;
-use detcd_env::disk::Disk;
-use detcd_env::mem_disk::MemDisk;
-use detcd_storage::data_file::{self, DataFile, Format};
+use detcd_env::{Disk, MemDisk};
+use detcd_storage::data_file;
+use detcd_storage::data_file::{DataFile, Format};
 use detcd_storage::data_file_writer::write_file;
 use detcd_storage::record::Record;
 use futures::executor::block_on;

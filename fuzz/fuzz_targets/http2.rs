@@ -2,11 +2,7 @@
 //! that outlives the connection.
 #![no_main]
 
-use detcd_net::http2::call::Call;
-use detcd_net::http2::driver::{Calls, Driver};
-use detcd_net::http2::frame::{Frame, SETTINGS};
-use detcd_net::http2::head::Head;
-use detcd_net::http2::session::{Session, Settings};
+use detcd_net::http2::{Call, Calls, Driver, Frame, Head, SETTINGS, Session, Settings};
 use libfuzzer_sys::fuzz_target;
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

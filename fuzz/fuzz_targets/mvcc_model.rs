@@ -4,8 +4,7 @@
 
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
-use detcd_state::mvcc::store::Store;
-use detcd_state::mvcc::txn::Transaction;
+use detcd_state::mvcc::{Store, Transaction};
 use libfuzzer_sys::fuzz_target;
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use detcd_proto::{etcdserverpb, raftpb};
 use detcd_state::apply::{admission, request};
-use detcd_state::auth::identity::Identity;
+use detcd_state::auth::Identity;
 use libfuzzer_sys::fuzz_target;
 use prost::Message;
 

@@ -2,10 +2,8 @@
 //! opens again to the same.
 #![no_main]
 
-use detcd_env::disk::Disk;
-use detcd_env::mem_disk::MemDisk;
-use detcd_storage::segment::SegmentName;
-use detcd_storage::wal::{Wal, WalOptions};
+use detcd_env::{Disk, MemDisk};
+use detcd_storage::{SegmentName, Wal, WalOptions};
 use futures::executor::block_on;
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;

@@ -6,11 +6,8 @@ use bytes::Bytes;
 use detcd_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse,
 };
-use detcd_state::mvcc::change::Change;
-use detcd_state::mvcc::store::Store;
-use detcd_state::mvcc::txn::Transaction;
-use detcd_state::watch::catch_up::StepBudget;
-use detcd_state::watch::hub::{Hub, HubOptions, StreamId};
+use detcd_state::mvcc::{Change, Store, Transaction};
+use detcd_state::watch::{Hub, HubOptions, StepBudget, StreamId};
 use libfuzzer_sys::fuzz_target;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,7 @@
 
 use crate::random::SimRng;
 use crate::timer::{Alarm, Timer};
-use detcd_env::clock::{Clock, Mono};
+use detcd_env::{Clock, Mono};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::future::Future;

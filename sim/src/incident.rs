@@ -7,14 +7,9 @@ use crate::plan::Plan;
 use crate::replan::replan;
 use crate::run;
 use crate::shrink::{Shrunk, shrink};
-use detcd_env::real_disk::RealDisk;
-use detcd_timeline::fold::fold;
-use detcd_timeline::page::page;
-use detcd_timeline::recording::faults::{Cast, find_faults};
-use detcd_timeline::recording::merge::merge;
-use detcd_timeline::story::story;
-use detcd_timeline::utc::utc;
-use detcd_timeline::{Timeline, recording};
+use detcd_env::RealDisk;
+use detcd_timeline::recording::{Cast, find_faults, merge};
+use detcd_timeline::{Timeline, fold, page, recording, story, utc};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

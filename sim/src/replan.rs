@@ -10,8 +10,7 @@ use crate::fault::{Action, Fault, Shape, Target};
 use crate::options::{Checkpoints, Mode, Options, Weights, Workload};
 use crate::plan::Plan;
 use detcd_env::flight::line::{Summary, What};
-use detcd_timeline::recording::faults::{Cast, Kind, ObservedFault};
-use detcd_timeline::recording::{Recording, WallMicros};
+use detcd_timeline::recording::{Cast, Kind, ObservedFault, Recording, WallMicros};
 use detcd_timeline::{Micros, Timeline};
 
 /// Faults that are further than this from the longest time without a leader belong to another
@@ -157,7 +156,7 @@ mod tests {
     use super::*;
     use detcd_env::flight::line::Writer;
     use detcd_env::recorder::{Event, RoleName};
-    use detcd_timeline::fold::fold;
+    use detcd_timeline::fold;
     use detcd_timeline::record::{Loss, Record, TimedEvent, What};
     use std::collections::BTreeMap;
 

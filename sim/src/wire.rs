@@ -8,10 +8,9 @@ use crate::model::{
 };
 use crate::time::Nanos;
 use bytes::Bytes;
-use detcd_proto::etcdserverpb as api;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::{compare, range_request, request_op, response_op};
-use detcd_proto::mvccpb;
+use detcd_proto::{etcdserverpb as api, mvccpb};
 use detcd_state::apply::request::Op;
 use tonic::Status;
 use tonic::transport::Channel;

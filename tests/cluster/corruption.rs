@@ -4,8 +4,7 @@
 use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, put, wait_writable};
 use bytes::Bytes;
-use detcd_env::disk::Disk;
-use detcd_env::real_disk::RealDisk;
+use detcd_env::{Disk, RealDisk};
 use detcd_proto::etcdserverpb as pb;
 use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::data_file_writer::write_file;

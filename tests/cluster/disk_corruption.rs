@@ -6,7 +6,7 @@ use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, leader, put, put_request, wait_writable};
 use crate::states::wait_state;
 use detcd_proto::etcdserverpb as pb;
-use detcd_storage::segment::SegmentName;
+use detcd_storage::SegmentName;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::maintenance_client::MaintenanceClient;
 use pb::request_op::Request;

@@ -3,11 +3,9 @@
 
 use crate::binary;
 use crate::client::wait_writable;
-use detcd_env::real_disk::RealDisk;
-use detcd_timeline::fold::fold;
-use detcd_timeline::recording;
-use detcd_timeline::recording::faults::{Cast, Kind, ObservedFault, find_faults};
-use detcd_timeline::recording::merge::merge;
+use detcd_env::RealDisk;
+use detcd_timeline::recording::{Cast, Kind, ObservedFault, find_faults, merge};
+use detcd_timeline::{fold, recording};
 use process::Cluster;
 use process::simulator::simulator;
 use std::path::{Path, PathBuf};

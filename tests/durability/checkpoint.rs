@@ -3,20 +3,17 @@
 
 use crate::{shared, sim_disk};
 use bytes::Bytes;
-use detcd_env::clock::ManualClock;
-use detcd_env::disk::Disk;
-use detcd_env::pace::Pace;
-use detcd_raft::message::{ConfState, Entry, EntryKind, HardState};
-use detcd_storage::checkpoint::{self, Checkpoint, Recovery, next_numbers};
-use detcd_storage::data_dir::DataDir;
+use detcd_env::{Disk, ManualClock, Pace};
+use detcd_raft::{ConfState, Entry, EntryKind, HardState};
+use detcd_storage::checkpoint::{Checkpoint, Recovery, next_numbers};
 use detcd_storage::data_file::Format;
-use detcd_storage::data_file_receiver::{DataFileReceiver, verify_file};
 use detcd_storage::data_file_writer::{DataFileWriter, rewrite, write_file};
-use detcd_storage::error::StorageError;
 use detcd_storage::manifest::Manifest;
 use detcd_storage::record::Record;
-use detcd_storage::segment::WalMetadata;
-use detcd_storage::wal::{Wal, WalBatch, WalOptions};
+use detcd_storage::{
+    DataDir, DataFileReceiver, StorageError, Wal, WalBatch, WalMetadata, WalOptions, checkpoint,
+    verify_file,
+};
 use futures::executor::block_on;
 use sim::disk::SimDisk;
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ mod checkpoint;
 mod real;
 mod wal;
 
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use sim::disk::SimDisk;
 use sim::disk::faults::DiskFaults;
 use std::sync::Arc;

@@ -1,13 +1,9 @@
 //! Tests that the real disk behaves as the simulated one does.
 
 use bytes::Bytes;
-use detcd_env::disk::Disk;
-use detcd_env::real_disk::RealDisk;
-use detcd_raft::message::{Entry, EntryKind, HardState};
-use detcd_storage::data_dir::DataDir;
-use detcd_storage::error::StorageError;
-use detcd_storage::segment::WalMetadata;
-use detcd_storage::wal::{Wal, WalBatch, WalOptions};
+use detcd_env::{Disk, RealDisk};
+use detcd_raft::{Entry, EntryKind, HardState};
+use detcd_storage::{DataDir, StorageError, Wal, WalBatch, WalMetadata, WalOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -3,12 +3,9 @@
 
 use crate::{shared, sim_disk};
 use bytes::Bytes;
-use detcd_env::disk::Disk;
-use detcd_raft::message::{Entry, EntryKind, HardState};
-use detcd_storage::error::StorageError;
-use detcd_storage::replay::Base;
-use detcd_storage::segment::WalMetadata;
-use detcd_storage::wal::{Wal, WalBatch, WalOptions, WalState};
+use detcd_env::Disk;
+use detcd_raft::{Entry, EntryKind, HardState};
+use detcd_storage::{Base, StorageError, Wal, WalBatch, WalMetadata, WalOptions, WalState};
 use futures::executor::block_on;
 use sim::disk::SimDisk;
 use sim::disk::faults::Operation;

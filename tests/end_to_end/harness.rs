@@ -2,16 +2,12 @@
 //! stored: log, checkpoint, restart, backup and restore. The fuzzer includes this file too.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use detcd_env::Env;
-use detcd_env::clock::{Clock, ManualClock};
-use detcd_env::disk::Disk;
-use detcd_env::mem_disk::MemDisk;
 use detcd_env::recorder::NoRecorder;
-use detcd_env::secrets::SeededSecrets;
+use detcd_env::{Clock, Disk, Env, ManualClock, MemDisk, SeededSecrets};
 use detcd_proto::etcdserverpb::AlarmRequest;
 use detcd_server::http::{Services, respond};
 use detcd_server::{Caller, Server, ServerConfig};
-use detcd_storage::restore::{BackupFile, RestoreOptions, restore};
+use detcd_storage::{BackupFile, RestoreOptions, restore};
 use futures::poll;
 use http_body_util::{BodyExt, Full};
 use std::path::Path;

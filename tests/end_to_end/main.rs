@@ -5,14 +5,16 @@
 mod harness;
 
 use bytes::Bytes;
+use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::compare;
 use detcd_proto::etcdserverpb::request_op::Request;
-use detcd_proto::etcdserverpb::{self as pb, compare};
 use detcd_proto::v3electionpb::{LeaderKey, ProclaimRequest, ResignRequest};
 use detcd_proto::v3lockpb::UnlockRequest;
 use detcd_server::{Caller, Event, Server};
-use detcd_state::apply::request::{self, Op};
-use detcd_state::auth::identity::Identity;
+use detcd_state::apply::request;
+use detcd_state::apply::request::Op;
+use detcd_state::auth::Identity;
 use harness::{CALLS, Machine, end_to_end};
 use proptest::prelude::*;
 use prost::Message;

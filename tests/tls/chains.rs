@@ -9,9 +9,8 @@ use crate::issuer::{
 };
 use crate::{Files, address, secure, start};
 use Verdict::{Accepted, Refused, Stricter};
-use detcd_config::tls::PortTls;
-use detcd_net::tls::checks::Checks;
-use detcd_net::tls::{certificate, provider};
+use detcd_config::PortTls;
+use detcd_net::tls::{Checks, certificate, provider};
 use process::Cluster;
 use std::fs;
 use std::path::Path;

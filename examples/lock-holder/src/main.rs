@@ -12,8 +12,10 @@ use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
-use detcd_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use detcd_proto::etcdserverpb::{
+    Compare, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
+};
 use sim::scenario::{SimCluster, Simulation};
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -40,7 +40,7 @@ impl DiskFaults {
             read_error_per_mille: 0,
             misdirect_per_mille: 0,
             capacity_bytes: u64::MAX,
-            sector_bytes: detcd_env::disk::SECTOR_BYTES,
+            sector_bytes: detcd_env::SECTOR_BYTES,
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::disk::faults::Operation;
 use crate::disk::filesystem::{Change, FileRef, NameChange};
 use crate::disk::{SimDisk, State, broken, dead};
 use bytes::Bytes;
-use detcd_env::disk::{Disk, File};
+use detcd_env::{Disk, File};
 use futures::future::BoxFuture;
 use std::io;
 use std::path::{Path, PathBuf};

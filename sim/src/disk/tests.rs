@@ -4,7 +4,7 @@
 use super::faults::{DiskCounters, DiskFaults, Operation};
 use super::*;
 use bytes::Bytes;
-use detcd_env::disk::{Disk, File};
+use detcd_env::{Disk, File};
 use futures::FutureExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 

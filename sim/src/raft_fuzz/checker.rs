@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use detcd_raft::core::RaftCore;
-use detcd_raft::message::{Entry, EntryKind, Index, Message, NodeId, Payload, Term};
-use detcd_raft::ready::RoleKind;
+use detcd_raft::{Entry, EntryKind, Index, Message, NodeId, Payload, RaftCore, RoleKind, Term};
 
 use crate::raft_fuzz::disk::Image;
 

@@ -2,9 +2,7 @@
 
 use std::collections::VecDeque;
 
-use detcd_raft::core::Recovered;
-use detcd_raft::message::{ConfState, Entry, HardState, Index, Message, Term};
-use detcd_raft::ready::Write;
+use detcd_raft::{ConfState, Entry, HardState, Index, Message, Recovered, Term, Write};
 
 use crate::raft_fuzz::dice::Dice;
 
@@ -184,7 +182,7 @@ impl Disk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_raft::message::EntryKind;
+    use detcd_raft::EntryKind;
 
     #[test]
     fn the_log_is_not_released_past_a_write_that_waits() {

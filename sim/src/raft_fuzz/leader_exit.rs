@@ -4,10 +4,7 @@
 //!
 //! This comes last and has a random generator of its own, so it does not change the run before it.
 
-use detcd_raft::core::RaftCore;
-use detcd_raft::message::{Message, NodeId, Payload};
-use detcd_raft::quorum::majority;
-use detcd_raft::ready::RoleKind;
+use detcd_raft::{Message, NodeId, Payload, RaftCore, RoleKind, majority};
 
 use crate::raft_fuzz::{ELECTION_TICKS, Group, HEARTBEAT_TICKS};
 

@@ -4,8 +4,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use detcd_raft::core::{Config, RaftCore};
-use detcd_raft::message::{ConfChange, Entry, EntryKind, Index, NodeId};
+use detcd_raft::{ConfChange, Config, Entry, EntryKind, Index, NodeId, RaftCore};
 
 use crate::raft_fuzz::dice::Dice;
 use crate::raft_fuzz::disk::{Disk, Manifest};

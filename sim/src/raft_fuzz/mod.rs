@@ -21,8 +21,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use detcd_raft::core::{Config, RaftCore};
-use detcd_raft::message::{ConfState, Index, Message, NodeId, Payload};
+use detcd_raft::{ConfState, Config, Index, Message, NodeId, Payload, RaftCore};
 
 use crate::raft_fuzz::checker::{BOOTSTRAP_INDEX, Checker};
 use crate::raft_fuzz::dice::Dice;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use detcd_raft::message::{Message, NodeId};
+use detcd_raft::{Message, NodeId};
 
 use crate::raft_fuzz::dice::Dice;
 

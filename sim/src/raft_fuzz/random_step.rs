@@ -1,6 +1,6 @@
 //! One step of the part of a history that has faults.
 
-use detcd_raft::message::{ConfChange, NodeId};
+use detcd_raft::{ConfChange, NodeId};
 
 use crate::raft_fuzz::member::encode;
 use crate::raft_fuzz::network::Drawn;

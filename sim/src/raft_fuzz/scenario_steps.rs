@@ -4,8 +4,7 @@
 //! They do only what a network or a clock could do: messages are late, links are cut, and the time
 //! of one member passes faster than that of another.
 
-use detcd_raft::core::RaftCore;
-use detcd_raft::message::{ConfChange, Message, NodeId, Payload, Term};
+use detcd_raft::{ConfChange, Message, NodeId, Payload, RaftCore, Term};
 
 use crate::raft_fuzz::member::{PendingInstall, encode};
 use crate::raft_fuzz::scenarios::{HeldResponses, Kind};

@@ -1,7 +1,7 @@
 //! The kinds of scenarios of a history, and the present scenario. `scenario_steps` carries them
 //! out.
 
-use detcd_raft::message::{Message, NodeId, Term};
+use detcd_raft::{Message, NodeId, Term};
 
 use crate::raft_fuzz::dice::Dice;
 use crate::raft_fuzz::fault_profile::FaultProfile;

@@ -3,12 +3,9 @@
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::greeting::{CLOSED, Greeted, Greeting};
-use detcd_config::tls::{PortTls, Tls};
 use detcd_config::url::{Scheme, Url};
-use detcd_net::tls::checks::Checks;
-use detcd_net::tls::identity::Identity;
-use detcd_net::tls::provider;
-use detcd_net::tls::stream::{Socket, Stream};
+use detcd_config::{PortTls, Tls};
+use detcd_net::tls::{Checks, Identity, Socket, Stream, provider};
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Bytes;

@@ -2,7 +2,7 @@
 //! connection, and then holds or closes it. So a connection is only good once the server has sent
 //! its settings, which is when Go's library uses it too.
 
-use detcd_net::tls::stream::Stream;
+use detcd_net::tls::Stream;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

@@ -9,10 +9,13 @@
 pub mod auth_token;
 pub mod duration;
 pub mod flags;
-pub mod raw;
-pub mod security_warnings;
+mod raw;
+mod security_warnings;
 pub mod settings;
-pub mod similar;
-pub mod tls;
+mod similar;
+mod tls;
 pub mod url;
 pub mod yaml;
+
+pub use security_warnings::security_warnings;
+pub use tls::{PortTls, SUITES, Tls, Version};

@@ -8,31 +8,39 @@
 //! All faults happen behind these traits, so the code that uses them is the same in all three
 //! cases. Only this folder uses the blocking pool, threads and `std::fs`.
 
-pub mod appender;
-pub mod clock;
+mod appender;
+mod clock;
 pub mod descriptors;
-pub mod disk;
+mod disk;
 pub mod flight;
-pub mod line_file;
+mod line_file;
 pub mod locks;
 mod long_files;
-pub mod mem_disk;
+mod mem_disk;
 pub mod names;
-pub mod pace;
-pub mod passwords;
-pub mod rate_limiter;
-pub mod real_disk;
+mod pace;
+mod passwords;
+mod rate_limiter;
+mod real_disk;
 pub mod recorder;
-pub mod secrets;
-pub mod signal;
-pub mod sync_thread;
+mod secrets;
+mod signal;
+mod sync_thread;
 mod uncached;
 pub mod wakes;
 
-use crate::clock::Clock;
-use crate::disk::Disk;
+pub use clock::{Clock, ManualClock, Mono, RealClock};
+pub use disk::{Disk, File, SECTOR_BYTES};
+pub use line_file::LineFile;
+pub use mem_disk::MemDisk;
+pub use pace::{BURST, Pace};
+pub use passwords::{PASSWORD_BYTES_MAX, Passwords};
+pub use rate_limiter::RateLimiter;
+pub use real_disk::RealDisk;
+pub use secrets::{Secrets, SeededSecrets, SystemSecrets};
+pub use signal::Signal;
+
 use crate::recorder::Recorder;
-use crate::secrets::Secrets;
 use std::sync::Arc;
 
 /// The outside world of one server.

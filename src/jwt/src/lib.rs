@@ -3,9 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use detcd_config::auth_token;
-use detcd_net::tls::p521::read_key;
-use detcd_state::auth::identity::{Fingerprint, User};
-use detcd_state::auth::signer::Signer;
+use detcd_net::tls::read_key;
+use detcd_state::auth::{Fingerprint, Signer, User};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use p521::ecdsa::signature::{Signer as _, Verifier};
 use p521::ecdsa::{Signature, SigningKey, VerifyingKey};

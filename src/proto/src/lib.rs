@@ -3,9 +3,12 @@
 //! The nesting follows the protobuf packages, because generated code of one package names another
 //! by its relative path (`super::mvccpb::KeyValue`).
 
-pub mod error;
+mod error;
 mod prefix;
-pub mod status;
+mod status;
+
+pub use error::{Error, Result};
+pub use status::{denies_access, to_codeless_status, to_status};
 
 pub use prefix::prefix_end;
 

@@ -2,9 +2,7 @@
 
 use std::collections::VecDeque;
 
-use detcd_raft::core::{Config, RaftCore, Recovered};
-use detcd_raft::message::{ConfState, Message, NodeId};
-use detcd_raft::ready::Write;
+use detcd_raft::{ConfState, Config, Message, NodeId, RaftCore, Recovered, Write};
 
 struct Node {
     core: RaftCore,

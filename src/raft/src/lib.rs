@@ -19,25 +19,34 @@
 //!
 //! `docs/raft.md` explains the same in prose, and says what differs from etcd/raft.
 
-pub mod message;
+mod message;
 
-pub mod log;
-pub mod progress;
-pub mod quorum;
+mod log;
+mod progress;
+mod quorum;
 
-pub mod confchange;
-pub mod read_index;
-pub mod ready;
-pub mod violation;
+mod confchange;
+mod read_index;
+mod ready;
+mod violation;
 
-pub mod state;
+mod state;
 
 mod candidate;
 mod follower;
 mod leader;
 mod step;
 
-pub mod core;
+mod core;
 
 #[cfg(test)]
 mod golden;
+
+pub use self::core::{Config, ProposeRefused, RaftCore, Recovered};
+pub use message::{
+    ConfChange, ConfState, Entry, EntryKind, HardState, Index, Message, NodeId, Payload,
+    RejectHint, Term,
+};
+pub use quorum::majority;
+pub use ready::{ReadState, Ready, RoleKind, SnapshotOffer, SoftState, Write};
+pub use violation::Violation;

@@ -11,7 +11,7 @@ use crate::service::{
     KvService, LeaseService, LockService, MaintenanceService, WatchService,
 };
 use crate::transport::streams::Peers;
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 

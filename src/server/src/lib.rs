@@ -2,7 +2,7 @@
 //!
 //! [`Server::start`] recovers a member from its disk and spawns its tasks. [`Server::handle`] gives
 //! its services, which take etcd's request messages and a [`Caller`], and fail with
-//! `detcd_proto::error::Error`. `daemon::main` adds flags, ports, TLS and signals; the simulator
+//! `detcd_proto::Error`. `daemon::main` adds flags, ports, TLS and signals; the simulator
 //! uses [`serve_clients`] and [`serve_peers`] instead. `server.rs` lists all tasks and limits.
 //!
 //! | module | contents |

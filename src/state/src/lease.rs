@@ -12,7 +12,7 @@ pub use encoding::BadEncoding;
 
 use crate::mix::mix;
 use bytes::Bytes;
-use detcd_proto::error::{Error, Result};
+use detcd_proto::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! its ids when it moves between etcd and detcd.
 
 use detcd_proto::detcd::raft::{ConfChange, ConfChangeKind, Member, MemberAttributes};
-use detcd_proto::error::{Error, Result};
+use detcd_proto::{Error, Result};
 use prost::Message;
 use sha1::{Digest, Sha1};
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,7 @@ use crate::error::StorageError;
 use crate::reserve;
 use crate::wal::Wal;
 use crate::wal_location::{self, WalDir};
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

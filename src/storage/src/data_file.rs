@@ -24,7 +24,7 @@ use crate::error::StorageError;
 use crate::record::{Record, RecordRevision, RecordView, ValuePosition};
 use crate::varint::Reader;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use detcd_env::disk::{Disk, File};
+use detcd_env::{Disk, File};
 use futures::FutureExt;
 use std::io;
 use std::ops::Range;

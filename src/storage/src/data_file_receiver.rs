@@ -5,8 +5,7 @@ use crate::data_file_writer::{CHUNK_BYTES, SYNC_BYTES, create_afresh, publish};
 use crate::error::StorageError;
 use crate::segment::TEMPORARY;
 use bytes::Bytes;
-use detcd_env::disk::{Disk, File};
-use detcd_env::yield_now;
+use detcd_env::{Disk, File, yield_now};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -106,7 +105,7 @@ mod tests {
     use crate::data_file::Format;
     use crate::data_file_writer::write_file;
     use crate::record::Record;
-    use detcd_env::mem_disk::MemDisk;
+    use detcd_env::MemDisk;
     use futures::executor::block_on;
 
     fn dir() -> &'static Path {

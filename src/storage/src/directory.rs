@@ -1,7 +1,7 @@
 //! Creates directories durably.
 
 use crate::error::StorageError;
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use std::io;
 use std::path::Path;
 

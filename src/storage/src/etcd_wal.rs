@@ -8,7 +8,7 @@
 //!
 //! Types: 1 metadata, 2 entry, 3 HardState, 4 checksum, 5 snapshot. A length of 0 ends the log.
 
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use std::path::Path;

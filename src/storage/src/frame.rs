@@ -19,8 +19,8 @@
 //! so bytes inside a value are never taken for a header.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use detcd_env::disk::SECTOR_BYTES;
-use detcd_raft::message::{Entry, EntryKind, HardState};
+use detcd_env::SECTOR_BYTES;
+use detcd_raft::{Entry, EntryKind, HardState};
 
 const BATCH_MAGIC: u32 = 0x4854_4342;
 const END_MAGIC: u32 = 0x444e_4542;

@@ -1,5 +1,5 @@
 //! The files that survive a crash: the write-ahead log, data files and checkpoints, on a
-//! [`detcd_env::disk::Disk`].
+//! [`detcd_env::Disk`].
 //!
 //! The log comes first: `wal` makes each batch durable with one sync. `frame` is the format of
 //! a batch, and distinguishes a batch torn by a power cut from corrupted data. `segment` is one
@@ -20,25 +20,41 @@
 
 pub mod bbolt;
 pub mod checkpoint;
-pub mod data_dir;
+mod data_dir;
 pub mod data_file;
-pub mod data_file_receiver;
+mod data_file_receiver;
 pub mod data_file_writer;
-pub mod directory;
-pub mod error;
+mod directory;
+mod error;
 pub mod etcd_wal;
-pub mod frame;
+mod frame;
 pub mod manifest;
 pub mod record;
-pub mod replay;
-pub mod reserve;
+mod replay;
+mod reserve;
 /// Turns a backup into a data directory.
-pub mod restore;
+mod restore;
 /// The id of a restored cluster.
-pub mod restored_id;
-pub mod segment;
-pub mod varint;
-pub mod verify;
-pub mod wal;
+mod restored_id;
+mod segment;
+mod varint;
+mod verify;
+mod wal;
 pub mod wal_location;
-pub mod walk;
+mod walk;
+
+pub use data_dir::DataDir;
+pub use data_file_receiver::{DataFileReceiver, verify_file};
+pub use error::StorageError;
+pub use frame::Record;
+pub use replay::{Base, replay, replay_rest};
+pub use reserve::Reserve;
+pub use restore::{
+    BackupFile, BackupStatus, FIRST_TERM, RestoreOptions, initial_cluster, restore, restore_as,
+    to_stored,
+};
+pub use segment::{SegmentHeader, SegmentName, WalMetadata};
+pub use varint::Reader;
+pub use verify::{FileReport, verify};
+pub use wal::{Detached, FIRST_SEGMENT_BYTES, Wal, WalBatch, WalOptions, WalState};
+pub use walk::{End, Step, walk};

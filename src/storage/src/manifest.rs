@@ -15,8 +15,8 @@ use crate::record::RecordRevision;
 use crate::segment::TEMPORARY;
 use crate::varint::Reader;
 use bytes::{BufMut, Bytes, BytesMut};
-use detcd_env::disk::Disk;
-use detcd_raft::message::ConfState;
+use detcd_env::Disk;
+use detcd_raft::ConfState;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -237,7 +237,7 @@ impl Manifest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_env::mem_disk::MemDisk;
+    use detcd_env::MemDisk;
     use futures::executor::block_on;
 
     fn example() -> Manifest {

@@ -4,8 +4,8 @@
 use crate::error::StorageError;
 use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
 use crate::segment::{self, HEADER_BYTES, Segment, SegmentName, TEMPORARY, WalMetadata};
-use detcd_env::disk::{Disk, File};
-use detcd_raft::message::{Entry, HardState};
+use detcd_env::{Disk, File};
+use detcd_raft::{Entry, HardState};
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 //! An empty file takes the space. Nothing depends on this file: it is created again if it is
 //! missing, and a crash may leave it with any length.
 
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl Reserve {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_env::mem_disk::MemDisk;
+    use detcd_env::MemDisk;
     use std::path::Path;
 
     #[test]

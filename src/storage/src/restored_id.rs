@@ -10,8 +10,7 @@
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_state::apply::buckets::Decoded;
 use detcd_state::membership::{Members, cluster_id};
-use detcd_state::mvcc::record::Record;
-use detcd_state::mvcc::restore::Restored;
+use detcd_state::mvcc::{Record, Restored};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
@@ -101,9 +100,8 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use detcd_proto::leasepb::Lease;
-    use detcd_state::auth::stored::StoredItem;
-    use detcd_state::mvcc::record::Value;
-    use detcd_state::mvcc::revision::Revision;
+    use detcd_state::auth::StoredItem;
+    use detcd_state::mvcc::{Revision, Value};
     use std::collections::BTreeSet;
 
     /// A revision, a key, and a value. The empty value stands for a delete.

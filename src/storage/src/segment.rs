@@ -6,8 +6,8 @@
 
 use crate::error::StorageError;
 use crate::frame;
-use detcd_env::disk::{Disk, File};
-use detcd_raft::message::HardState;
+use detcd_env::{Disk, File};
+use detcd_raft::HardState;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

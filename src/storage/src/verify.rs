@@ -6,7 +6,7 @@ use crate::error::StorageError;
 use crate::manifest::{self, Manifest};
 use crate::replay::replay;
 use crate::wal_location;
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -87,8 +87,8 @@ mod tests {
     use crate::segment::WalMetadata;
     use crate::wal::{Wal, WalBatch, WalOptions};
     use bytes::Bytes;
-    use detcd_env::mem_disk::MemDisk;
-    use detcd_raft::message::HardState;
+    use detcd_env::MemDisk;
+    use detcd_raft::HardState;
     use futures::executor::block_on;
     use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use crate::directory;
 use crate::error::StorageError;
 use crate::segment::TEMPORARY;
 use crate::wal::Wal;
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
     use crate::segment::WalMetadata;
     use crate::wal::WalOptions;
-    use detcd_env::mem_disk::MemDisk;
+    use detcd_env::MemDisk;
     use futures::executor::block_on;
     use std::sync::Arc;
 

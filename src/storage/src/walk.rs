@@ -5,7 +5,7 @@ use crate::error::StorageError;
 use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
 use crate::replay::{classify_end, find_segments};
 use crate::segment::{self, HEADER_BYTES, Segment, SegmentHeader};
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
@@ -117,8 +117,8 @@ mod tests {
     use crate::segment::WalMetadata;
     use crate::wal::{Wal, WalBatch, WalOptions};
     use bytes::Bytes;
-    use detcd_env::mem_disk::MemDisk;
-    use detcd_raft::message::{Entry, EntryKind};
+    use detcd_env::MemDisk;
+    use detcd_raft::{Entry, EntryKind};
     use futures::executor::block_on;
     use std::sync::Arc;
 

@@ -6,17 +6,22 @@
 //! HTML page that needs no other files. The page's script reads the fields by their names.
 
 /// Makes a timeline from events.
-pub mod fold;
+mod fold;
 /// The timeline as an HTML page.
-pub mod page;
+mod page;
 /// The events of a run.
 pub mod record;
 /// Reads the flight recordings of a real cluster.
 pub mod recording;
 /// The timeline as text.
-pub mod story;
+mod story;
 /// Wall-clock times as text.
-pub mod utc;
+mod utc;
+
+pub use fold::fold;
+pub use page::page;
+pub use story::story;
+pub use utc::utc;
 
 use serde::Serialize;
 

@@ -13,13 +13,13 @@ use crate::world::harness::cluster::Cluster;
 use bytes::Bytes;
 use detcd_proto::authpb::Permission;
 use detcd_proto::authpb::permission::Type;
-use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
-use detcd_proto::etcdserverpb::{self as api, Compare, PutRequest, RequestOp, TxnRequest};
+use detcd_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
+use detcd_proto::{Error, etcdserverpb as api};
 use detcd_server::{Caller, Handle};
 use detcd_state::apply::request::Op;
-use detcd_state::auth::identity::{Identity, Proof};
+use detcd_state::auth::{Identity, Proof};
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -22,9 +22,10 @@ use crate::world::event_log::SharedEventLog;
 use crate::world::harness::addresses::client_address;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::LOCK_CLIENT_NODES;
-use detcd_proto::v3electionpb::ResignRequest;
 use detcd_proto::v3electionpb::election_client::ElectionClient;
-use detcd_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest};
+use detcd_proto::v3electionpb::{
+    CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
+};
 use detcd_proto::v3lockpb::lock_client::LockClient;
 use detcd_proto::v3lockpb::{LockRequest, UnlockRequest};
 use std::sync::Arc;

@@ -23,7 +23,7 @@ use detcd_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use detcd_server::WatchSession;
-use detcd_state::auth::identity::Identity;
+use detcd_state::auth::Identity;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::transport::Endpoint;

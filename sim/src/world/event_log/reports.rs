@@ -13,7 +13,7 @@ use crate::history::{Operation, Outcome};
 use crate::model::Request;
 use crate::time::Nanos;
 use detcd_env::recorder::{Event, Integrity, Recorder, RoleName, Transfer};
-use detcd_storage::replay::replay;
+use detcd_storage::replay;
 use detcd_timeline::record::What;
 use std::sync::Arc;
 

@@ -10,7 +10,7 @@ use crate::wire;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::FREEZE_CLIENT;
 use crate::world::harness::waiting::wait_for_leader;
-use detcd_proto::status::to_status;
+use detcd_proto::to_status;
 use detcd_server::{Caller, Event, Handle};
 use std::future::poll_fn;
 use std::pin::pin;

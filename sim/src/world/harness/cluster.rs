@@ -17,8 +17,7 @@ use crate::plan::Plan;
 use crate::random::SimRng;
 use crate::world::event_log::{EventLog, SharedEventLog};
 use detcd_config::settings::AutoCompaction;
-use detcd_env::Env;
-use detcd_env::secrets::SeededSecrets;
+use detcd_env::{Env, SeededSecrets};
 use detcd_server::{
     Handle as ServerHandle, Limits, MembershipOptions, Server, ServerConfig, serve_clients,
     serve_peers,

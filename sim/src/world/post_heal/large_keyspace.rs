@@ -9,12 +9,11 @@ use crate::checker::{Guarantee, Violation};
 use crate::options::Mode;
 use crate::random::SimRng;
 use crate::world::harness::cluster::Cluster;
-use detcd_proto::error::Error;
-use detcd_proto::etcdserverpb as api;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
+use detcd_proto::{Error, etcdserverpb as api};
 use detcd_server::{Caller, Handle};
-use detcd_state::auth::identity::Identity;
+use detcd_state::auth::Identity;
 use futures::future::OptionFuture;
 use std::time::Duration;
 

@@ -4,8 +4,7 @@
 use crate::checker::Violation;
 use crate::checker::values::{self, OnDisk};
 use crate::world::harness::cluster::Cluster;
-use detcd_state::mvcc::record::{Location, Value};
-use detcd_state::mvcc::revision::Revision;
+use detcd_state::mvcc::{Location, Revision, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;

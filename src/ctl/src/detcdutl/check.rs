@@ -2,11 +2,11 @@
 
 use clap::Args;
 use detcd_config::auth_token::AuthToken;
-use detcd_config::security_warnings::security_warnings;
+use detcd_config::security_warnings;
 use detcd_config::settings::{ConfigError, Start, load};
-use detcd_env::clock::{Clock, RealClock};
+use detcd_env::{Clock, RealClock};
 use detcd_jwt::Jwt;
-use detcd_net::tls::ports::{check_files, shares_ca};
+use detcd_net::tls::{check_files, shares_ca};
 
 /// Checks the settings of a server, and lists what they leave open to unauthenticated clients.
 #[derive(Args)]

@@ -15,8 +15,8 @@ mod wal_dump;
 
 use backups::{Hashkv, Snapshot, WriteOut};
 use clap::{Parser, Subcommand};
-use detcd_env::real_disk::RealDisk;
-use detcd_storage::verify::{FileReport, verify};
+use detcd_env::RealDisk;
+use detcd_storage::{FileReport, verify};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -2,13 +2,9 @@
 //! draws it as a page.
 
 use clap::Args;
-use detcd_env::real_disk::RealDisk;
-use detcd_timeline::fold::fold;
-use detcd_timeline::page::page;
-use detcd_timeline::recording::faults::{Cast, find_faults};
-use detcd_timeline::recording::merge::merge;
-use detcd_timeline::recording::read;
-use detcd_timeline::story::story;
+use detcd_env::RealDisk;
+use detcd_timeline::recording::{Cast, find_faults, merge, read};
+use detcd_timeline::{fold, page, story};
 use std::io::{self, Write};
 use std::path::PathBuf;
 

@@ -3,14 +3,11 @@
 
 use crate::shown::{Shown, conf_change, request};
 use clap::{ArgGroup, Args, Subcommand};
-use detcd_env::real_disk::RealDisk;
+use detcd_env::RealDisk;
 use detcd_proto::raftpb;
-use detcd_raft::message::{Entry, EntryKind, HardState};
+use detcd_raft::{Entry, EntryKind, HardState};
 use detcd_state::apply::request::try_decode;
-use detcd_storage::frame::Record;
-use detcd_storage::segment::SegmentHeader;
-use detcd_storage::walk::{End, Step, walk};
-use detcd_storage::{etcd_wal, wal_location};
+use detcd_storage::{End, Record, SegmentHeader, Step, etcd_wal, wal_location, walk};
 use prost::Message;
 use serde_json::json;
 use std::io::{self, BufWriter, Write};

@@ -11,7 +11,7 @@
 //! disk works again, the recording says how long it could not write and how many lines were lost.
 
 pub mod line;
-pub mod ring;
+pub(crate) mod ring;
 
 use crate::clock::{Clock, Mono};
 use crate::disk::Disk;

@@ -24,13 +24,19 @@
 //! | sends pings or requests, and reads nothing | 640 KiB of output, then it is not read |
 //! | sends any frames without a pause | 32 KiB in a turn, then all other tasks run |
 
-pub mod call;
-pub mod driver;
-pub mod frame;
-pub mod head;
+pub(crate) mod call;
+pub(crate) mod driver;
+pub(crate) mod frame;
+pub(crate) mod head;
 mod hpack;
 mod huffman;
-pub mod reader;
-pub mod session;
+pub(crate) mod reader;
+pub(crate) mod session;
 #[cfg(test)]
 mod tests;
+
+pub use call::Call;
+pub use driver::{Calls, Driver};
+pub use frame::{Frame, PREFACE, SETTINGS};
+pub use head::Head;
+pub use session::{Session, Settings, lock};

@@ -8,7 +8,7 @@ use crate::tls::certificate::{self, Certificate, SubjectNames, Usage};
 use crate::tls::chain::{Refusal, Roots};
 use crate::tls::reloaded::Reloaded;
 use crate::tls::{provider, signature};
-use detcd_config::tls::PortTls;
+use detcd_config::PortTls;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex};

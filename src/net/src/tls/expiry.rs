@@ -4,7 +4,7 @@
 use crate::tls::checks::Trusted;
 use crate::tls::identity::Identity;
 use crate::tls::reloaded::Reloaded;
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 

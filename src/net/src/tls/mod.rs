@@ -14,18 +14,27 @@
 //! users, with keys from files too.
 
 pub mod certificate;
-pub mod chain;
-pub mod checks;
-pub mod dialer;
+pub(crate) mod chain;
+pub(crate) mod checks;
+pub(crate) mod dialer;
 pub mod expiry;
-pub mod generated;
-pub mod identity;
-pub mod listener;
+pub(crate) mod generated;
+pub(crate) mod identity;
+pub(crate) mod listener;
 mod name_constraints;
-pub mod p521;
-pub mod ports;
+pub(crate) mod p521;
+pub(crate) mod ports;
 pub mod provider;
-pub mod reloaded;
-pub mod server;
+pub(crate) mod reloaded;
+pub(crate) mod server;
 mod signature;
-pub mod stream;
+pub(crate) mod stream;
+
+pub use checks::Checks;
+pub use dialer::MemberDialer;
+pub use identity::Identity;
+pub use listener::{Accepted, Listener};
+pub use p521::read_key;
+pub use ports::{Ports, check_files, shares_ca};
+pub use server::Refusal;
+pub use stream::{Socket, Stream};

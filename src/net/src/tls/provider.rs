@@ -1,7 +1,7 @@
 //! The cryptography that TLS uses here, limited to the chosen suites and versions.
 
 use crate::tls::p521::{Keys, and_p521};
-use detcd_config::tls::{Tls, Version};
+use detcd_config::{Tls, Version};
 use std::sync::Arc;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
@@ -39,7 +39,7 @@ pub fn versions(settings: &Tls) -> Vec<&'static SupportedProtocolVersion> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_config::tls::SUITES;
+    use detcd_config::SUITES;
 
     #[test]
     fn the_names_of_all_suites_are_known() {

@@ -5,7 +5,7 @@ use crate::tls::checks::Checks;
 use crate::tls::identity::Identity;
 use crate::tls::provider;
 use crate::tls::stream::{Socket, Stream};
-use detcd_config::tls::{PortTls, Tls};
+use detcd_config::{PortTls, Tls};
 use detcd_env::names;
 use std::io;
 use std::net::IpAddr;

@@ -5,12 +5,11 @@ use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{AuthService, Caller};
 use base64::Engine;
-use detcd_proto::error::Error;
-use detcd_proto::etcdserverpb as api;
 use detcd_proto::etcdserverpb::auth_server::Auth;
+use detcd_proto::{Error, etcdserverpb as api};
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
-use detcd_state::auth::users::AuthStore;
+use detcd_state::auth::AuthStore;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 

@@ -5,8 +5,8 @@ use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{Caller, ClusterService};
 use detcd_config::url::Url;
+use detcd_proto::Error;
 use detcd_proto::detcd::raft;
-use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::cluster_server::Cluster;
 use detcd_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,

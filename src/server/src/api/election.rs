@@ -4,7 +4,7 @@ use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{Caller, ElectionService};
-use detcd_proto::status::to_codeless_status as to_status;
+use detcd_proto::to_codeless_status as to_status;
 use detcd_proto::v3electionpb::election_server::Election;
 use detcd_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest,

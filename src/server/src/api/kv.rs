@@ -5,7 +5,6 @@ use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{Caller, KvService};
-use detcd_proto::error::Error;
 use detcd_proto::etcdserverpb::kv_server::Kv;
 use detcd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -13,9 +12,10 @@ use detcd_proto::etcdserverpb::{
     TxnResponse,
 };
 use detcd_proto::mvccpb::KeyValue;
-use detcd_proto::status::to_status;
-use detcd_state::apply::admission::{self, StreamLimit};
-use detcd_state::mvcc::range::RangeCursor;
+use detcd_proto::{Error, to_status};
+use detcd_state::apply::admission;
+use detcd_state::apply::admission::StreamLimit;
+use detcd_state::mvcc::RangeCursor;
 use futures::stream::{self, BoxStream, StreamExt};
 use prost::Message;
 use std::sync::Arc;

@@ -12,8 +12,8 @@ use detcd_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use detcd_proto::status::to_status;
-use detcd_state::auth::identity::Proof;
+use detcd_proto::to_status;
+use detcd_state::auth::Proof;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use prost::Message;
 use std::sync::Arc;

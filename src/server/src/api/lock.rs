@@ -4,7 +4,7 @@ use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{Caller, LockService};
-use detcd_proto::status::to_codeless_status as to_status;
+use detcd_proto::to_codeless_status as to_status;
 use detcd_proto::v3lockpb::lock_server::Lock;
 use detcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use detcd_proto::etcdserverpb::{
     DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
     MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
-use detcd_proto::status::to_status;
+use detcd_proto::to_status;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost::Message;

@@ -1,7 +1,6 @@
 //! The headers of a call that this server looks at.
 
-use detcd_state::auth::certificate::CertificateName;
-use detcd_state::auth::identity::Proof;
+use detcd_state::auth::{CertificateName, Proof};
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
 

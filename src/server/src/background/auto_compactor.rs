@@ -7,10 +7,9 @@
 use crate::member::{Lifecycle, RaftStatus, State};
 use crate::service::{Caller, KvService};
 use detcd_config::settings::AutoCompaction;
-use detcd_env::clock::Clock;
-use detcd_env::recorder;
 use detcd_env::recorder::Recorder;
-use detcd_proto::error::Error;
+use detcd_env::{Clock, recorder};
+use detcd_proto::Error;
 use detcd_proto::etcdserverpb::CompactionRequest;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 use crate::member::{Change, Lifecycle, RaftStatus, Settings, State};
 use crate::metrics::CLUSTER_VERSION;
 use crate::service::{Consensus, Proposer};
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use detcd_proto::raftpb::{ClusterVersion, MemberAttributes};
 use detcd_state::apply::request::Op;
 use std::sync::Arc;

@@ -2,9 +2,8 @@
 
 use crate::member::{Lifecycle, RaftStatus, Settings, State};
 use crate::transport::streams::Peers;
-use detcd_env::clock::Clock;
-use detcd_raft::message::NodeId;
-use detcd_raft::quorum::majority;
+use detcd_env::Clock;
+use detcd_raft::{NodeId, majority};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,9 +4,8 @@
 use crate::member::{Event, Lifecycle, RaftStatus, Settings, Space, State};
 use crate::metrics::Metrics;
 use crate::service::{Caller, Proposer};
-use detcd_env::clock::Clock;
-use detcd_env::recorder;
 use detcd_env::recorder::Recorder;
+use detcd_env::{Clock, recorder};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use detcd_state::apply::request::Op;

@@ -17,15 +17,15 @@
 use crate::member::{Event, Lifecycle, Quarantine, RaftStatus, Settings, State};
 use crate::service::{Consensus, Proposer};
 use crate::transport::streams::{NO_STATE, Peers};
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use detcd_env::recorder::Integrity;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{InfoRequest, StateHashRequest};
-use detcd_raft::message::{Index, NodeId};
+use detcd_raft::{Index, NodeId};
 use detcd_state::apply::request::Op;
-use detcd_state::mvcc::store::STATE_HASH_VERSION;
+use detcd_state::mvcc::STATE_HASH_VERSION;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

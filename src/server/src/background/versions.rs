@@ -10,7 +10,7 @@
 use crate::member::{Lifecycle, RaftStatus, Settings, State};
 use crate::service::{Caller, Proposer, Version};
 use crate::transport::streams::Peers;
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::raftpb::ClusterVersion;
 use detcd_state::apply::request::Op;

@@ -6,8 +6,8 @@ use super::checkpointer::Checkpointer;
 use super::installer;
 use crate::background::state_check::Rebuild;
 use crate::member::{Lifecycle, StopReason};
-use detcd_raft::ready::SnapshotOffer;
-use detcd_storage::error::StorageError;
+use detcd_raft::SnapshotOffer;
+use detcd_storage::StorageError;
 use tokio::sync::mpsc;
 
 /// Runs until the server stops or the disk fails.

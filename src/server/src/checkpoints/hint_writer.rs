@@ -4,11 +4,9 @@
 use crate::data_files::hint_file;
 use crate::data_files::table::DataFileTable;
 use crate::member::{Checkpointing, Space};
-use detcd_env::clock::Clock;
-use detcd_env::disk::Disk;
-use detcd_env::pace::Pace;
+use detcd_env::{Clock, Disk, Pace};
+use detcd_storage::StorageError;
 use detcd_storage::data_file::DataFileMeta;
-use detcd_storage::error::StorageError;
 use std::sync::Arc;
 
 /// The task that writes outlines.

@@ -26,17 +26,14 @@ use crate::metrics::Metrics;
 use crate::startup::lost_state::alone;
 use crate::transport::streams::Peers;
 use bytes::Bytes;
-use detcd_env::clock::Clock;
-use detcd_env::recorder::{self, Integrity, Recorder};
-use detcd_env::yield_now;
+use detcd_env::recorder::{Integrity, Recorder};
+use detcd_env::{Clock, recorder, yield_now};
 use detcd_proto::raftpb::{FetchValuesRequest, FetchedValue, RecordRevision};
-use detcd_raft::message::NodeId;
-use detcd_state::mvcc::record::{Record, Value};
-use detcd_state::mvcc::revision::Revision;
-use detcd_storage::data_file::{self, DataFile, DataFileMeta, Near};
+use detcd_raft::NodeId;
+use detcd_state::mvcc::{Record, Revision, Value};
+use detcd_storage::data_file::{DataFile, DataFileMeta, Near};
 use detcd_storage::data_file_writer::DataFileWriter;
-use detcd_storage::error::StorageError;
-use detcd_storage::restore::to_stored;
+use detcd_storage::{StorageError, data_file, to_stored};
 use std::sync::Arc;
 
 /// Records read in one step, while the state is locked.

@@ -4,12 +4,10 @@
 use crate::data_files::table::DataFileTable;
 use crate::member::Checkpointing;
 use crate::metrics::Metrics;
-use detcd_env::clock::Clock;
-use detcd_env::disk::Disk;
-use detcd_env::recorder;
 use detcd_env::recorder::Recorder;
+use detcd_env::{Clock, Disk, recorder};
+use detcd_storage::StorageError;
 use detcd_storage::data_file::DataFile;
-use detcd_storage::error::StorageError;
 use detcd_storage::manifest::{KEPT, Manifest};
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,14 +10,12 @@ use crate::member::{Checkpointing, Event, Lifecycle, Pause, Settings, Throttle, 
 use crate::metrics::{Metrics, hex};
 use crate::transport::streams::Peers;
 use bytes::{BufMut, Bytes, BytesMut};
-use detcd_env::clock::{Clock, Mono};
-use detcd_env::disk::Disk;
+use detcd_env::{Clock, Disk, Mono};
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
-use detcd_raft::message::{Index, NodeId};
+use detcd_raft::{Index, NodeId};
 use detcd_storage::checkpoint::Checkpoint;
-use detcd_storage::data_file;
-use detcd_storage::error::StorageError;
 use detcd_storage::manifest::Manifest;
+use detcd_storage::{StorageError, data_file};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;

@@ -1,6 +1,6 @@
 //! The allocator: how it is asked, and that what was freed goes back to the system.
 
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use libmimalloc_sys::{
     mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
     mi_zalloc_aligned,

@@ -7,8 +7,8 @@
 
 use super::block_cache::{BlockCache, BlockId};
 use bytes::Bytes;
+use detcd_storage::StorageError;
 use detcd_storage::data_file::DataFile;
-use detcd_storage::error::StorageError;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

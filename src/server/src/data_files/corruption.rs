@@ -1,7 +1,7 @@
 //! The known damage to this member's checkpoints, and the tasks that wait for its repair.
 
+use detcd_env::Signal;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::signal::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::Notify;
 

@@ -2,11 +2,9 @@
 //! the caller takes the records before them.
 
 use detcd_env::spawn_blocking;
-use detcd_state::mvcc::record::Location;
-use detcd_state::mvcc::restore::BorrowedRecord;
-use detcd_state::mvcc::revision::Revision;
+use detcd_state::mvcc::{BorrowedRecord, Location, Revision};
+use detcd_storage::StorageError;
 use detcd_storage::data_file::{DataFile, Stored};
-use detcd_storage::error::StorageError;
 use detcd_storage::record::{Record, RecordRevision};
 use futures::{Stream, StreamExt, stream};
 use std::ops::Range;

@@ -4,10 +4,9 @@ use super::hint_file::{self, HintFiles};
 use super::load::{Loaded, parts, to_borrowed};
 use super::table::DataFileTable;
 use detcd_env::yield_now;
-use detcd_state::mvcc::restore::{Restore, Restored};
-use detcd_state::mvcc::store::Store;
+use detcd_state::mvcc::{Restore, Restored, Store};
+use detcd_storage::StorageError;
 use detcd_storage::data_file::{DataFile, DataFileMeta};
-use detcd_storage::error::StorageError;
 use detcd_storage::record::RecordRevision;
 use futures::{Stream, StreamExt};
 use std::pin::pin;
@@ -112,10 +111,7 @@ async fn enter(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_env::clock::ManualClock;
-    use detcd_env::disk::Disk;
-    use detcd_env::mem_disk::MemDisk;
-    use detcd_env::pace::Pace;
+    use detcd_env::{Disk, ManualClock, MemDisk, Pace};
     use detcd_storage::data_file::{Format, file_name};
     use detcd_storage::data_file_writer::{DataFileWriter, write_file};
     use detcd_storage::record::Record;

@@ -3,11 +3,10 @@
 use super::block_reader::{BlockReader, Corrupt, NeededBlocks};
 use super::corruption::Corruption;
 use bytes::Bytes;
-use detcd_env::clock::{Clock, Mono};
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_proto::error::{Error, Result};
-use detcd_state::mvcc::record::{ColdValues, Location, Swept};
-use detcd_state::mvcc::revision::Revision;
+use detcd_env::{Clock, Mono};
+use detcd_proto::{Error, Result};
+use detcd_state::mvcc::{ColdValues, Location, Revision, Swept};
 use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::record::{RecordRevision, ValuePosition};
 use std::collections::{BTreeMap, BTreeSet};
@@ -250,10 +249,8 @@ pub fn to_revision(revision: RecordRevision) -> Revision {
 mod tests {
     use super::*;
     use crate::data_files::restore::restore;
-    use detcd_env::disk::Disk;
-    use detcd_env::mem_disk::MemDisk;
-    use detcd_state::mvcc::restore::Restored;
-    use detcd_state::mvcc::store::Store;
+    use detcd_env::{Disk, MemDisk};
+    use detcd_state::mvcc::{Restored, Store};
     use detcd_storage::data_file::{Format, file_name};
     use detcd_storage::data_file_writer::write_file;
     use detcd_storage::record as stored;

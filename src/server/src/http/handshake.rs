@@ -7,13 +7,10 @@
 use crate::handle::{Handle, wire};
 use crate::http::permits;
 use crate::metrics::Metrics;
-use detcd_env::clock::Clock;
-use detcd_env::rate_limiter::RateLimiter;
+use detcd_env::{Clock, RateLimiter};
 use detcd_net::tls::certificate::SubjectNames;
-use detcd_net::tls::listener::Accepted;
-use detcd_net::tls::server::Refusal;
-use detcd_net::tls::stream::{Socket, Stream};
-use detcd_state::auth::certificate::CertificateName;
+use detcd_net::tls::{Accepted, Refusal, Socket, Stream};
+use detcd_state::auth::CertificateName;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::member::{Budgets, Calls, Lifecycle, MemberState, RaftStatus, Settings
 use crate::metrics::Metrics;
 use crate::service::{Caller, KvService};
 use detcd_proto::etcdserverpb::{AlarmType, RangeRequest};
-use detcd_proto::status::to_status;
+use detcd_proto::to_status;
 use std::sync::Arc;
 
 /// What the probes and the other plain HTTP pages read.

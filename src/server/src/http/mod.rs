@@ -35,7 +35,7 @@ pub use threads::Threads;
 
 use crate::http::connection::DRAIN;
 use crate::http::permits::ConnectionPermit;
-use detcd_net::tls::listener::{Accepted, Listener};
+use detcd_net::tls::{Accepted, Listener};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;

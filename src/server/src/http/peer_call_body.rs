@@ -8,7 +8,7 @@
 use crate::http::framing::Unfinished;
 use crate::http::permits::ConnectionPermit;
 use bytes::Bytes;
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use futures::future::{BoxFuture, FutureExt};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;

@@ -6,8 +6,7 @@
 use crate::http::framing::Unfinished;
 use crate::member::{Budget, Share};
 use bytes::Bytes;
-use detcd_proto::error::Error;
-use detcd_proto::status::to_status;
+use detcd_proto::{Error, to_status};
 use hyper::body::{Body as HttpBody, Frame};
 use std::pin::Pin;
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 
 use crate::member::{Budget, Share};
 use bytes::Bytes;
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -145,7 +145,7 @@ impl HttpBody for ResponseBody {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_env::clock::ManualClock;
+    use detcd_env::ManualClock;
     use futures::FutureExt;
     use http_body_util::{BodyExt, Full};
 

@@ -1,7 +1,7 @@
 //! The settings of HTTP/1 and HTTP/2, with their reasons.
 
 use crate::http::listener::{HttpListener, Role};
-use detcd_net::http2::session::Settings;
+use detcd_net::http2::Settings;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use std::time::Duration;

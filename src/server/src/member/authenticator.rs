@@ -2,9 +2,8 @@
 //! hashing of passwords.
 
 use super::tokens::Tokens;
-use detcd_env::passwords::Passwords;
-use detcd_env::signal::Signal;
-use detcd_state::auth::signer::Signer;
+use detcd_env::{Passwords, Signal};
+use detcd_state::auth::Signer;
 use std::sync::Arc;
 
 pub struct Authenticator {

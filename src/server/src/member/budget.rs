@@ -1,7 +1,7 @@
 //! A memory limit that all callers share for one purpose, such as answers that are not sent yet.
 
 use super::settings::Limits;
-use detcd_env::signal::Signal;
+use detcd_env::Signal;
 use std::sync::Arc;
 
 /// The memory limits of the client port.

@@ -1,9 +1,9 @@
 //! When the next checkpoint is due. The applier notes its progress here, tasks that need a
 //! checkpoint ask for it here, and `checkpoints/run_dir` takes it.
 
+use detcd_env::Signal;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::signal::Signal;
-use detcd_raft::message::Index;
+use detcd_raft::Index;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::Notify;

@@ -2,11 +2,10 @@
 //! incident.
 
 use bytes::Bytes;
-use detcd_proto::error::Result;
-use detcd_proto::raftpb;
-use detcd_raft::message::{ConfState, Index, Message, NodeId};
-use detcd_state::apply::machine::{Position, StateMachine};
-use detcd_state::auth::identity::Identity;
+use detcd_proto::{Result, raftpb};
+use detcd_raft::{ConfState, Index, Message, NodeId};
+use detcd_state::apply::{Position, StateMachine};
+use detcd_state::auth::Identity;
 use detcd_storage::data_file::DataFileMeta;
 use tokio::sync::oneshot;
 

@@ -4,7 +4,7 @@
 //! the next election nobody can, and the member would vote with a log that lacks committed entries.
 
 use bytes::Bytes;
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
 //! The recent state hashes, so that members can compare their states at an index that all of them
 //! have applied.
 
-use detcd_raft::message::Index;
+use detcd_raft::Index;
 use std::collections::VecDeque;
 
 /// The number of most recent entries whose hashes are all kept.

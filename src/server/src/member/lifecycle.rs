@@ -2,9 +2,9 @@
 
 use super::state::{Calls, Change, Findings, MemberState};
 use crate::metrics::Metrics;
-use detcd_env::recorder::{self, Integrity, Recorder};
-use detcd_env::signal::Signal;
-use detcd_proto::error::{Error, Result};
+use detcd_env::recorder::{Integrity, Recorder};
+use detcd_env::{Signal, recorder};
+use detcd_proto::{Error, Result};
 use std::sync::Arc;
 
 /// Why a server stopped.

@@ -3,7 +3,7 @@
 
 use crate::metrics::hex;
 use detcd_proto::raftpb::Member;
-use detcd_raft::message::NodeId;
+use detcd_raft::NodeId;
 use detcd_state::membership::Members;
 
 /// `current` is the member in the replicated state. It has no name before its first start; then the

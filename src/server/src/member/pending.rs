@@ -3,11 +3,11 @@
 use super::lock_order::{Lock, Ordered};
 use super::settings::{Limits, Settings};
 use bytes::Bytes;
-use detcd_env::clock::Mono;
+use detcd_env::Mono;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_proto::error::{Error, Result};
-use detcd_raft::message::Term;
-use detcd_state::apply::outcome::Response;
+use detcd_proto::{Error, Result};
+use detcd_raft::Term;
+use detcd_state::apply::Response;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 

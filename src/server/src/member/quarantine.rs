@@ -6,10 +6,9 @@ use super::state::Change;
 use super::status::RaftStatus;
 use super::watchers::Watchers;
 use crate::metrics::Metrics;
-use detcd_env::clock::Clock;
 use detcd_env::recorder::{Integrity, Recorder};
-use detcd_env::{recorder, yield_now};
-use detcd_state::mvcc::revision::Revision;
+use detcd_env::{Clock, recorder, yield_now};
+use detcd_state::mvcc::Revision;
 use std::sync::Arc;
 use std::time::Duration;
 

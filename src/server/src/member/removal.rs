@@ -3,7 +3,7 @@
 //! The task `node/compactor` owns the removal. Other tasks wake it, wait for it, or
 //! hold it back while they read the state as it was at one moment.
 
-use detcd_env::signal::Signal;
+use detcd_env::Signal;
 use std::sync::Arc;
 use tokio::sync::Notify;
 

@@ -1,6 +1,6 @@
 //! The settings of a running member. They never change.
 
-use detcd_raft::message::NodeId;
+use detcd_raft::NodeId;
 use detcd_state::membership::Members;
 use std::time::Duration;
 

@@ -13,12 +13,12 @@
 //! deletes and the files of a checkpoint. While there is little data, there is little to delete, so
 //! the reserve starts small and grows with the log and the data.
 
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::{Error, Result};
 use detcd_state::alarm::Quota;
-use detcd_storage::reserve::Reserve;
+use detcd_storage::Reserve;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -218,7 +218,7 @@ impl Space {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_env::mem_disk::MemDisk;
+    use detcd_env::MemDisk;
 
     fn space(quota_bytes: i64) -> Space {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());

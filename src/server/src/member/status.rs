@@ -2,11 +2,11 @@
 
 use super::replicated::State;
 use super::settings::Settings;
-use detcd_env::clock::Mono;
+use detcd_env::Mono;
 use detcd_env::locks::Mutex;
-use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::ResponseHeader;
-use detcd_raft::message::{Index, NodeId, Term};
+use detcd_proto::{Error, Result};
+use detcd_raft::{Index, NodeId, Term};
 use std::sync::Arc;
 use tokio::sync::Notify;
 

@@ -5,8 +5,7 @@
 
 use super::checkpointing::Checkpointing;
 use super::status::RaftStatus;
-use detcd_env::clock::Clock;
-use detcd_env::yield_now;
+use detcd_env::{Clock, yield_now};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The tokens of users who have shown their password. Each member holds them in its memory alone,
 //! so they end with its process, and clients then show their password again.
 
-use detcd_env::clock::Mono;
+use detcd_env::Mono;
 use detcd_env::locks::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;

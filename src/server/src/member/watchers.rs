@@ -2,8 +2,8 @@
 
 use super::lock_order::{Lock, Ordered};
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_state::apply::outcome::RevisionChanges;
-use detcd_state::watch::hub::Hub;
+use detcd_state::apply::RevisionChanges;
+use detcd_state::watch::Hub;
 use tokio::sync::Notify;
 
 pub struct Watchers {

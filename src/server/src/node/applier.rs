@@ -8,17 +8,13 @@ use crate::member::{
     Quarantine, RaftStatus, Removal, Settings, Space, State, StopReason, Swap, Watchers, Writer,
 };
 use crate::metrics::Metrics;
-use detcd_env::clock::Clock;
-use detcd_env::recorder::{self, Integrity, Recorder};
-use detcd_env::yield_now;
-use detcd_proto::error::{Error, Result};
+use detcd_env::recorder::{Integrity, Recorder};
+use detcd_env::{Clock, recorder, yield_now};
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
-use detcd_proto::raftpb;
-use detcd_raft::message::{Entry, Index};
-use detcd_state::apply::machine::{Applying, StateMachine};
-use detcd_state::apply::outcome::{AuthFact, LeaseFact, Outcome, Response};
-use detcd_state::mvcc::change::Change;
-use detcd_state::mvcc::response::PendingResponse;
+use detcd_proto::{Error, Result, raftpb};
+use detcd_raft::{Entry, Index};
+use detcd_state::apply::{Applying, AuthFact, LeaseFact, Outcome, Response, StateMachine};
+use detcd_state::mvcc::{Change, PendingResponse};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Updates the metrics for an applied entry.
 
 use crate::metrics::Metrics;
-use detcd_state::apply::outcome::{Outcome, Response};
-use detcd_state::mvcc::response::Operations;
+use detcd_state::apply::{Outcome, Response};
+use detcd_state::mvcc::Operations;
 use std::time::Duration;
 
 /// Updates the metrics for one applied entry. One that took longer than `slow` is logged too.
@@ -51,8 +51,7 @@ mod tests {
     use super::*;
     use detcd_proto::etcdserverpb::request_op::Request;
     use detcd_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
-    use detcd_state::mvcc::store::Store;
-    use detcd_state::mvcc::txn::Transaction;
+    use detcd_state::mvcc::{Store, Transaction};
 
     /// The outcome of a transaction with these operations.
     fn outcome(success: Vec<RequestOp>) -> Outcome {

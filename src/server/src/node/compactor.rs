@@ -3,8 +3,7 @@
 use crate::data_files::table::DataFileTable;
 use crate::member::{Records, Removal, Writer};
 use crate::metrics::Metrics;
-use detcd_env::clock::Clock;
-use detcd_env::pace::Pace;
+use detcd_env::{Clock, Pace};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -6,12 +6,12 @@ use crate::member::MemberChange;
 use crate::node::raft_node::{Node, NodeHandles};
 use crate::transport::streams::Peers;
 use detcd_env::recorder;
-use detcd_proto::error::{Error, Result};
 use detcd_proto::raftpb::ConfChange;
-use detcd_raft::core::{ProposeRefused, RaftCore};
+use detcd_proto::{Error, Result};
+use detcd_raft::{ProposeRefused, RaftCore};
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request;
-use detcd_state::auth::identity::Identity;
+use detcd_state::auth::Identity;
 
 impl Node {
     /// Queues a change that a caller of this member or another member requests.

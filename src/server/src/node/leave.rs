@@ -2,10 +2,9 @@
 
 use crate::member::{Lifecycle, Settings, State, StopReason};
 use crate::transport::streams::Peers;
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use detcd_proto::raftpb::{InfoRequest, InfoResponse, Member};
-use detcd_raft::message::NodeId;
-use detcd_raft::quorum::majority;
+use detcd_raft::{NodeId, majority};
 use std::sync::Arc;
 
 /// The last task of a removed member.

@@ -2,7 +2,7 @@
 //! milliseconds, and no write should wait for that.
 
 use crate::member::{Lifecycle, StopReason};
-use detcd_storage::wal::Detached;
+use detcd_storage::Detached;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;

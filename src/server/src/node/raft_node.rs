@@ -19,13 +19,13 @@ use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
 use crate::transport::transfers::{Moment, TIMEOUT_ELECTIONS};
 use bytes::Bytes;
-use detcd_env::clock::{Clock, Mono};
-use detcd_env::recorder::{self, Recorder, RoleName, Transfer};
-use detcd_proto::error::{Error, Result};
-use detcd_proto::raftpb;
-use detcd_raft::core::{ProposeRefused, RaftCore};
-use detcd_raft::message::{Index, Message, NodeId, Payload, Term};
-use detcd_raft::ready::{ReadState, Ready, RoleKind, SnapshotOffer, SoftState};
+use detcd_env::recorder::{Recorder, RoleName, Transfer};
+use detcd_env::{Clock, Mono, recorder};
+use detcd_proto::{Error, Result, raftpb};
+use detcd_raft::{
+    Index, Message, NodeId, Payload, ProposeRefused, RaftCore, ReadState, Ready, RoleKind,
+    SnapshotOffer, SoftState, Term,
+};
 use detcd_state::apply::{operations, request};
 use detcd_state::lease::LeaderOptions;
 use std::collections::VecDeque;

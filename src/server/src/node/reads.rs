@@ -4,9 +4,9 @@
 //! round joins the next one, because a round confirms only what was committed when it began
 //! (Ongaro's thesis, section 6.4).
 
-use detcd_env::clock::Mono;
-use detcd_proto::error::{Error, Result};
-use detcd_raft::message::Index;
+use detcd_env::Mono;
+use detcd_proto::{Error, Result};
+use detcd_raft::Index;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::oneshot;

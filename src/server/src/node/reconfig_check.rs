@@ -5,9 +5,9 @@
 //! differs: to add a voter, etcd 3.5 wants every voter connected. Here the connected ones must be a
 //! quorum of the enlarged cluster (etcd issue 21669).
 
-use detcd_proto::error::{Error, Result};
 use detcd_proto::raftpb::{ConfChange, ConfChangeKind};
-use detcd_raft::message::NodeId;
+use detcd_proto::{Error, Result};
+use detcd_raft::NodeId;
 use detcd_state::membership::Members;
 use std::time::Duration;
 

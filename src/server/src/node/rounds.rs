@@ -5,8 +5,8 @@
 //! at most. Where rounds take long, such as between distant members, nothing waits and they
 //! overlap.
 
-use detcd_env::clock::Mono;
-use detcd_raft::message::Index;
+use detcd_env::Mono;
+use detcd_raft::Index;
 use std::time::Duration;
 
 /// Proposals wait only for rounds that are shorter than this.

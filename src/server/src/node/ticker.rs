@@ -2,7 +2,7 @@
 
 use crate::member::{Event, RaftStatus};
 use crate::metrics::Metrics;
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;

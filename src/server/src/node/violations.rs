@@ -3,10 +3,8 @@
 
 use crate::member::{Change, HaltFile, Lifecycle, Settings, State, StopReason};
 use crate::metrics::Metrics;
-use detcd_env::clock::Clock;
-use detcd_env::disk::Disk;
-use detcd_env::rate_limiter::RateLimiter;
-use detcd_raft::violation::Violation;
+use detcd_env::{Clock, Disk, RateLimiter};
+use detcd_raft::Violation;
 use std::sync::Arc;
 
 const RUNBOOK: &str = "docs/runbooks/corruption.md";

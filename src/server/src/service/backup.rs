@@ -9,17 +9,14 @@
 use crate::data_files::table::{DataFileTable, to_position};
 use crate::member::{Lifecycle, Pause, Removal, RemovalPin, Settings, State, Throttle, Throttler};
 use bytes::Bytes;
-use detcd_env::clock::Clock;
-use detcd_env::signal::Signal;
-use detcd_env::yield_now;
-use detcd_proto::error::{Error, Result};
+use detcd_env::{Clock, Signal, yield_now};
+use detcd_proto::{Error, Result};
+use detcd_state::apply::buckets;
 use detcd_state::apply::buckets::{
-    self, SmallBucket, put_record_head, put_record_tail, record_key, record_value_len,
-    small_buckets,
+    SmallBucket, put_record_head, put_record_tail, record_key, record_value_len, small_buckets,
 };
-use detcd_state::mvcc::record::{RecordRef, Value};
-use detcd_state::mvcc::revision::{Revision, stored_key};
-use detcd_storage::bbolt::writer::{Payload, Plan, Writer};
+use detcd_state::mvcc::{RecordRef, Revision, Value, stored_key};
+use detcd_storage::bbolt::{Payload, Plan, Writer};
 use detcd_storage::data_file::{DataFile, Near};
 use detcd_storage::data_file_writer::RECORD_COST_BYTES;
 use sha2::{Digest, Sha256};

@@ -1,8 +1,8 @@
 //! Sends events to the consensus task, and waits for its responses.
 
 use crate::member::{Event, Lifecycle};
-use detcd_proto::error::{Error, Result};
-use detcd_raft::message::NodeId;
+use detcd_proto::{Error, Result};
+use detcd_raft::NodeId;
 use std::sync::Arc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};

@@ -4,13 +4,12 @@ use super::key_queues::{KeyQueues, queue_prefix};
 use super::permissions::{Caller, Permissions};
 use super::queue_key::QueueKey;
 use bytes::Bytes;
-use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::mvccpb::event::EventType;
-use detcd_proto::prefix_end;
 use detcd_proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderKey, LeaderResponse};
-use detcd_state::apply::permission::Authorizer;
+use detcd_proto::{Error, Result, prefix_end};
+use detcd_state::apply::Authorizer;
 use std::sync::Arc;
 
 /// Runs elections among clients.

@@ -1,7 +1,7 @@
 //! The lease keep-alives that wait on this member.
 
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_proto::error::{Error, Result};
+use detcd_proto::{Error, Result};
 use tokio::sync::{Notify, oneshot};
 
 /// The most keep-alives that may wait on one member. Further ones are refused.

@@ -12,18 +12,17 @@ use super::permissions::{Caller, Permissions};
 use super::queue_key::{Abandoned, Claim, QueueKey};
 use super::watch::{WatchService, WatchSession};
 use bytes::{BufMut, Bytes, BytesMut};
-use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
-    self as api, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader,
-    TxnRequest, TxnResponse, WatchCreateRequest, response_op,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
+    TxnResponse, WatchCreateRequest, response_op,
 };
 use detcd_proto::mvccpb::event::EventType;
 use detcd_proto::mvccpb::{Event, KeyValue};
-use detcd_proto::prefix_end;
-use detcd_state::apply::permission::Authorizer;
+use detcd_proto::{Error, Result, etcdserverpb as api, prefix_end};
+use detcd_state::apply::Authorizer;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;

@@ -6,18 +6,14 @@ use super::proposer::Proposer;
 use crate::data_files::table::DataFileTable;
 use crate::member::{Budgets, Lifecycle, RaftStatus, Removal, Settings, State};
 use crate::metrics::Metrics;
-use detcd_env::clock::Clock;
-use detcd_proto::error::{Error, Result};
-use detcd_proto::etcdserverpb::{self as api, ResponseHeader, request_op, response_op};
-use detcd_proto::mvccpb;
-use detcd_state::apply::admission;
-use detcd_state::apply::machine::StateMachine;
+use detcd_env::Clock;
+use detcd_proto::etcdserverpb::{ResponseHeader, request_op, response_op};
+use detcd_proto::{Error, Result, etcdserverpb as api, mvccpb};
 use detcd_state::apply::operations::Needs;
-use detcd_state::apply::outcome::Response;
 use detcd_state::apply::request::Op;
-use detcd_state::auth::identity::Identity;
-use detcd_state::mvcc::range::RangeCursor;
-use detcd_state::mvcc::response::PendingResponse;
+use detcd_state::apply::{Response, StateMachine, admission};
+use detcd_state::auth::Identity;
+use detcd_state::mvcc::{PendingResponse, RangeCursor};
 use std::sync::Arc;
 
 /// The most keys that a read takes in one step, while the state is locked.

@@ -4,10 +4,9 @@ use super::key_queues::{KeyQueues, queue_prefix};
 use super::kv::KvService;
 use super::permissions::Caller;
 use bytes::Bytes;
-use detcd_proto::error::Result;
 use detcd_proto::etcdserverpb::DeleteRangeRequest;
-use detcd_proto::prefix_end;
 use detcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockResponse};
+use detcd_proto::{Result, prefix_end};
 use std::sync::Arc;
 
 /// Takes and releases locks.

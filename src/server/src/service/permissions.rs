@@ -2,11 +2,11 @@
 
 use super::consensus::Consensus;
 use crate::member::{Authenticator, RaftStatus, State};
-use detcd_env::clock::Clock;
-use detcd_proto::error::{Error, Result};
+use detcd_env::Clock;
+use detcd_proto::{Error, Result};
+use detcd_state::apply::Authorizer;
 use detcd_state::apply::operations::Needs;
-use detcd_state::apply::permission::Authorizer;
-use detcd_state::auth::identity::Identity;
+use detcd_state::auth::Identity;
 use std::sync::Arc;
 
 /// The sender of a request, and what they want beside it.

@@ -12,12 +12,11 @@
 use super::import_advice::import_advice;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use detcd_proto::detcd::raft::Member;
 use detcd_state::membership::{Members, cluster_id};
-use detcd_storage::error::StorageError;
-use detcd_storage::etcd_wal::{self, FreshLog};
-use detcd_storage::restore::{BackupFile, RestoreOptions, restore_as};
+use detcd_storage::etcd_wal::FreshLog;
+use detcd_storage::{BackupFile, RestoreOptions, StorageError, etcd_wal, restore_as};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -229,9 +228,8 @@ fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_env::mem_disk::MemDisk;
-    use detcd_storage::segment::WalMetadata;
-    use detcd_storage::wal::{Wal, WalOptions};
+    use detcd_env::MemDisk;
+    use detcd_storage::{Wal, WalMetadata, WalOptions};
     use futures::executor::block_on;
 
     /// The first bytes of a segment of etcd's: a record with a checksum of 0.

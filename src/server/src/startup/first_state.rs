@@ -3,8 +3,9 @@
 use super::recovery::Recovery;
 use super::server_config::ServerConfig;
 use crate::member::Findings;
-use detcd_env::recorder::{self, Integrity, Recorder};
-use detcd_raft::message::{Entry, EntryKind};
+use detcd_env::recorder;
+use detcd_env::recorder::{Integrity, Recorder};
+use detcd_raft::{Entry, EntryKind};
 use detcd_state::apply::request;
 
 /// The first state of a member. It is recorded if the data is not trusted.

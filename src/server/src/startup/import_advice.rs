@@ -5,9 +5,9 @@
 //! into the manifests of three nodes, and a member that joined needs no token.
 
 use super::server_config::ServerConfig;
-use detcd_env::disk::Disk;
+use detcd_env::Disk;
 use detcd_storage::etcd_wal::InitialMember;
-use detcd_storage::restore::{BackupFile, initial_cluster};
+use detcd_storage::{BackupFile, initial_cluster};
 use std::path::Path;
 
 /// The steps for this machine. `database` is etcd's file, which may be missing or damaged.

@@ -10,7 +10,7 @@ use super::start_error::StartError;
 use detcd_env::Env;
 use detcd_proto::raftpb::Member;
 use detcd_state::membership::{Members, member_id};
-use detcd_storage::segment::WalMetadata;
+use detcd_storage::WalMetadata;
 use std::collections::BTreeSet;
 
 /// The answer of the cluster to a joining member.

@@ -10,17 +10,11 @@ use super::join::ask_about_members;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use detcd_env::Env;
-use detcd_raft::message::EntryKind;
-use detcd_state::apply::machine::{Position, StateMachine};
-use detcd_state::apply::request;
-use detcd_state::apply::snapshot::recorded_members;
+use detcd_raft::EntryKind;
+use detcd_state::apply::{Position, StateMachine, recorded_members, request};
 use detcd_state::membership::{Members, cluster_id};
-use detcd_storage::data_dir::DataDir;
-use detcd_storage::error::StorageError;
 use detcd_storage::manifest::Manifest;
-use detcd_storage::replay::Base;
-use detcd_storage::segment::WalMetadata;
-use detcd_storage::wal::{Wal, WalOptions, WalState};
+use detcd_storage::{Base, DataDir, StorageError, Wal, WalMetadata, WalOptions, WalState};
 
 /// Run ids that are skipped if no manifest says which were used. Other members may still hold runs
 /// of this member that it no longer has.
@@ -170,7 +164,7 @@ pub fn alone(corruption: StorageError) -> StorageError {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use detcd_raft::message::{Entry, HardState};
+    use detcd_raft::{Entry, HardState};
 
     fn log(first: u64, commit: u64) -> WalState {
         let entry = |index| Entry { term: 4, index, kind: EntryKind::Normal, data: Bytes::new() };

@@ -10,26 +10,22 @@ use crate::data_files::hint_file::HintFiles;
 use crate::data_files::restore::restore;
 use crate::data_files::table::DataFileTable;
 use crate::member::HaltFile;
-use detcd_env::Env;
-use detcd_env::recorder::{self, Recorder};
-use detcd_proto::raftpb::{self, ConfChangeKind};
-use detcd_raft::message::{Entry, EntryKind, HardState};
-use detcd_raft::state::Recovered;
+use detcd_env::recorder::Recorder;
+use detcd_env::{Env, recorder};
+use detcd_proto::raftpb;
+use detcd_proto::raftpb::ConfChangeKind;
+use detcd_raft::{Entry, EntryKind, HardState, Recovered};
 use detcd_state::alarm::Alarms;
-use detcd_state::apply::machine::{Position, StateMachine};
-use detcd_state::apply::request;
-use detcd_state::apply::snapshot::recorded_hash;
+use detcd_state::apply::{Position, StateMachine, recorded_hash, request};
 use detcd_state::lease::Lessor;
 use detcd_state::membership::{Members, cluster_id};
-use detcd_state::mvcc::restore::Restored;
-use detcd_state::mvcc::store::Store;
-use detcd_storage::checkpoint::{self, Checkpoint, NextNumbers, next_numbers};
-use detcd_storage::data_dir::DataDir;
-use detcd_storage::error::StorageError;
-use detcd_storage::manifest::{self, Manifest};
-use detcd_storage::restore::FIRST_TERM;
-use detcd_storage::segment::WalMetadata;
-use detcd_storage::wal::{Wal, WalBatch, WalOptions, WalState};
+use detcd_state::mvcc::{Restored, Store};
+use detcd_storage::checkpoint::{Checkpoint, NextNumbers, next_numbers};
+use detcd_storage::manifest::Manifest;
+use detcd_storage::{
+    DataDir, FIRST_TERM, StorageError, Wal, WalBatch, WalMetadata, WalOptions, WalState,
+    checkpoint, manifest,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Why a server does not start.
 
-use detcd_storage::error::StorageError;
+use detcd_storage::StorageError;
 use std::fmt;
 
 /// Why a server does not start. The text is shown to the operator.

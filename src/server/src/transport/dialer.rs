@@ -1,7 +1,7 @@
 //! Opens connections to the peer ports of other members. Nothing else does.
 
 use detcd_config::settings::REQUEST_BYTES_MAX;
-use detcd_net::connect::Connect;
+use detcd_net::Connect;
 use detcd_proto::raftpb::peer_client::PeerClient;
 use std::fmt;
 use std::sync::Arc;

@@ -5,10 +5,10 @@
 //! To make this known, each batch says whether its sender has such a client.
 
 use super::wire;
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::raftpb::PeerBatch;
-use detcd_raft::message::{Message, Payload};
+use detcd_raft::{Message, Payload};
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use prometheus::IntCounter;
@@ -188,7 +188,7 @@ fn gather(messages: &mut Vec<Message>, queue: &mut mpsc::Receiver<Message>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_env::clock::ManualClock;
+    use detcd_env::ManualClock;
     use futures::StreamExt;
 
     fn message(term: u64) -> Message {

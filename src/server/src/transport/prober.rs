@@ -7,10 +7,10 @@
 use super::streams::Peers;
 use crate::member::{Lifecycle, Settings, State};
 use crate::metrics::{Metrics, hex};
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use detcd_proto::raftpb::InfoRequest;
 use detcd_proto::raftpb::peer_client::PeerClient;
-use detcd_raft::message::NodeId;
+use detcd_raft::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

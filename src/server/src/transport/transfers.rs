@@ -12,9 +12,9 @@
 //! A slow receiver is fine as long as it is faster than the log grows. If its stream breaks, it
 //! resumes the transfer over a new one. A transfer that was given up must start again.
 
-use detcd_env::clock::Mono;
+use detcd_env::Mono;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_raft::message::{Index, NodeId};
+use detcd_raft::{Index, NodeId};
 use detcd_storage::checkpoint::Checkpoint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

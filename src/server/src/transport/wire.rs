@@ -2,7 +2,7 @@
 
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::raft_message::Payload as Wire;
-use detcd_raft::message::{ConfState, Entry, EntryKind, Message, NodeId, Payload, RejectHint};
+use detcd_raft::{ConfState, Entry, EntryKind, Message, NodeId, Payload, RejectHint};
 use detcd_state::apply::request;
 
 /// The approximate size of a message on the wire.

@@ -15,7 +15,6 @@
 use super::request::Op;
 use crate::auth::ranges::Ranges;
 use detcd_proto::authpb::permission::Type;
-use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -24,6 +23,7 @@ use detcd_proto::etcdserverpb::{
     AlarmRequest, AlarmType, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest,
 };
+use detcd_proto::{Error, Result};
 use std::collections::BTreeSet;
 
 /// How deep transactions may be nested, including the outermost one. In a log entry, each

@@ -21,9 +21,14 @@
 
 pub mod admission;
 pub mod buckets;
-pub mod machine;
+pub(crate) mod machine;
 pub mod operations;
-pub mod outcome;
-pub mod permission;
+pub(crate) mod outcome;
+pub(crate) mod permission;
 pub mod request;
-pub mod snapshot;
+pub(crate) mod snapshot;
+
+pub use machine::{Applying, Position, StateMachine};
+pub use outcome::{AuthFact, LeaseFact, Outcome, Response, RevisionChanges};
+pub use permission::Authorizer;
+pub use snapshot::{Image, encode_sections, recorded_hash, recorded_members};

@@ -2,8 +2,7 @@
 
 use crate::mvcc::change::Change;
 use crate::mvcc::response::PendingResponse;
-use detcd_proto::error::Result;
-use detcd_proto::{etcdserverpb as api, raftpb};
+use detcd_proto::{Result, etcdserverpb as api, raftpb};
 use std::sync::Arc;
 
 /// The response to a request. Its header has the revision at which the request was applied; the

@@ -5,9 +5,9 @@ use super::operations::Needs;
 use crate::auth::identity::Identity;
 use crate::auth::users::AuthStore;
 use crate::lease::Lessor;
-use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use detcd_proto::{Error, Result};
 
 /// What the decision depends on.
 pub struct Authorizer<'a> {

@@ -3,8 +3,9 @@
 use crate::auth::identity::Identity;
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::TxnRequest;
-use detcd_proto::raftpb::{self, ConfChangeKind};
-use detcd_raft::message::ConfChange;
+use detcd_proto::raftpb;
+use detcd_proto::raftpb::ConfChangeKind;
+use detcd_raft::ConfChange;
 use prost::{DecodeError, Message};
 
 pub use detcd_proto::raftpb::request::Op;

@@ -10,7 +10,7 @@ use crate::membership::Members;
 use crate::mvcc::store::{STATE_HASH_VERSION, Store};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::AlarmResponse;
-use detcd_raft::message::ConfState;
+use detcd_raft::ConfState;
 use prost::Message;
 use std::fmt;
 

@@ -4,14 +4,20 @@
 //! so a permission that was taken away has an effect on everything that comes after it.
 
 /// The names in the certificate of a client.
-pub mod certificate;
+pub(crate) mod certificate;
 /// The sender of a request.
-pub mod identity;
+pub(crate) mod identity;
 /// A union of key ranges.
-pub mod ranges;
+pub(crate) mod ranges;
 /// Tokens that are signed.
-pub mod signer;
+pub(crate) mod signer;
 /// Users and roles in the form of etcd's database.
-pub mod stored;
+pub(crate) mod stored;
 /// Users, their roles, and what these permit.
-pub mod users;
+pub(crate) mod users;
+
+pub use certificate::CertificateName;
+pub use identity::{Fingerprint, Identity, Proof, User};
+pub use signer::Signer;
+pub use stored::StoredItem;
+pub use users::AuthStore;

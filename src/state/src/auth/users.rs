@@ -8,7 +8,7 @@ use super::stored::{StoredAuth, StoredItem};
 use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::authpb::{Permission, Role, User, UserAddOptions};
-use detcd_proto::error::{Error, Result};
+use detcd_proto::{Error, Result};
 use prost::Message;
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@
 use crate::mvcc::record::Swept;
 use crate::mvcc::revision::{Point, Revision};
 use crate::mvcc::store::Store;
-use detcd_proto::error::{Error, Result};
+use detcd_proto::{Error, Result};
 
 impl Store {
     /// Compacts the store: revisions below `revision` can no longer be read. `compact_step` removes

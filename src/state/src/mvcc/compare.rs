@@ -5,7 +5,7 @@ use crate::mvcc::log::Version;
 use crate::mvcc::revision::{KeyRange, Point};
 use crate::mvcc::store::Store;
 use bytes::Bytes;
-use detcd_proto::error::Result;
+use detcd_proto::Result;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};

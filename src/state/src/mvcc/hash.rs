@@ -13,8 +13,8 @@ use crate::mvcc::log::Version;
 use crate::mvcc::record::Value;
 use crate::mvcc::revision::stored_key;
 use crate::mvcc::store::Store;
-use detcd_proto::error::{Error, Result};
 use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::{Error, Result};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, int64};
 

@@ -3,7 +3,7 @@
 use crate::mvcc::change::{Change, HistoryChunk};
 use crate::mvcc::log::Version;
 use crate::mvcc::store::Store;
-use detcd_proto::error::Result;
+use detcd_proto::Result;
 use detcd_proto::mvccpb::KeyValue;
 
 impl Store {

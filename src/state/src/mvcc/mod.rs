@@ -20,13 +20,13 @@
 //! The semantics are those of etcd 3.5.30, to the revision and to the bit of HashKV.
 
 mod branch;
-pub mod change;
+pub(crate) mod change;
 mod compact;
 mod compare;
 mod crc;
 mod digest;
 mod hash;
-pub mod hash_cursor;
+pub(crate) mod hash_cursor;
 mod history;
 mod index;
 mod key_index;
@@ -34,24 +34,33 @@ mod leaf;
 mod log;
 mod numbers;
 mod owned;
-pub mod pins;
+pub(crate) mod pins;
 #[cfg(test)]
 mod properties;
-pub mod queue;
-pub mod range;
+pub(crate) mod queue;
+pub(crate) mod range;
 mod recheck;
-pub mod record;
+pub(crate) mod record;
 #[cfg(test)]
 mod reference_model;
-pub mod response;
-pub mod restore;
-pub mod revision;
+pub(crate) mod response;
+pub(crate) mod restore;
+pub(crate) mod revision;
 #[cfg(test)]
 mod scripts;
 mod sort;
-pub mod store;
+pub(crate) mod store;
 mod sums;
 #[cfg(test)]
 mod tests;
-pub mod txn;
+pub(crate) mod txn;
 mod work;
+
+pub use change::Change;
+pub use range::{Creations, RangeCursor};
+pub use record::{ColdValues, Location, Record, RecordRef, Swept, Value};
+pub use response::{Operations, PendingResponse};
+pub use restore::{BorrowedRecord, Restore, Restored};
+pub use revision::{Revision, stored_key};
+pub use store::{STATE_HASH_VERSION, Store};
+pub use txn::Transaction;

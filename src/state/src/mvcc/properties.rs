@@ -8,7 +8,7 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{RECORD_OVERHEAD_BYTES, Store};
 use crate::mvcc::txn::Transaction;
 use bytes::Bytes;
-use detcd_proto::error::Result;
+use detcd_proto::Result;
 use detcd_proto::etcdserverpb::compare::TargetUnion;
 use detcd_proto::etcdserverpb::range_request::SortTarget;
 use detcd_proto::etcdserverpb::request_op::Request;

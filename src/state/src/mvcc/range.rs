@@ -10,10 +10,10 @@ use crate::mvcc::revision::{KeyRange, Point};
 use crate::mvcc::sort::{Best, Picked, SortKey};
 use crate::mvcc::store::Store;
 use bytes::Bytes;
-use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::RangeRequest;
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::{Error, Result};
 use std::collections::BTreeSet;
 use std::ops::Bound;
 

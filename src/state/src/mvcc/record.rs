@@ -2,7 +2,7 @@
 
 use crate::mvcc::revision::Revision;
 use bytes::Bytes;
-use detcd_proto::error::Result;
+use detcd_proto::Result;
 
 /// The position on disk of a value that is not in memory: a byte range in a data file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,13 +2,13 @@
 
 use crate::mvcc::change::{Change, RangeResult};
 use bytes::Bytes;
-use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::compare::TargetUnion;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::{Error, Result};
 use prost::Message;
 
 /// One version, as a `KeyValue`; a tombstone has version 0.

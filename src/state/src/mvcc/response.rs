@@ -10,7 +10,7 @@ use crate::mvcc::pins::Pin;
 use crate::mvcc::range::{Creations, RangeCursor, point_named};
 use crate::mvcc::revision::Point;
 use crate::mvcc::store::Store;
-use detcd_proto::error::Result;
+use detcd_proto::Result;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::etcdserverpb::{

@@ -376,7 +376,7 @@ impl Store {
 
     /// The value of the record at `revision`, from memory or disk; None if the record does not
     /// exist.
-    pub fn value_of(&self, revision: Revision) -> Option<detcd_proto::error::Result<Bytes>> {
+    pub fn value_of(&self, revision: Revision) -> Option<detcd_proto::Result<Bytes>> {
         let sub = u32::try_from(revision.sub).ok()?;
         let record = self.log.find(revision.main, sub)?;
         Some(self.value(&record.value))

@@ -9,7 +9,7 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Store;
 use crate::mvcc::txn::{Transaction, Written};
 use bytes::Bytes;
-use detcd_proto::error::Result;
+use detcd_proto::Result;
 use detcd_proto::etcdserverpb::compare::TargetUnion;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;

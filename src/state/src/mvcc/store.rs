@@ -13,7 +13,7 @@ use crate::mvcc::record::{ColdValues, Swept, Value};
 use crate::mvcc::revision::Point;
 use crate::mvcc::sums::{GarbageTotals, Sum};
 use bytes::Bytes;
-use detcd_proto::error::Result;
+use detcd_proto::Result;
 use detcd_proto::mvccpb::KeyValue;
 use std::sync::Arc;
 

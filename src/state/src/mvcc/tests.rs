@@ -5,12 +5,12 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Store;
 use crate::mvcc::txn::Transaction;
 use bytes::Bytes;
-use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use detcd_proto::{Error, Result};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 

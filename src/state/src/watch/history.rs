@@ -2,7 +2,7 @@
 
 use crate::mvcc::change::Change;
 use crate::mvcc::store::Store;
-use detcd_proto::error::Result;
+use detcd_proto::Result;
 use std::sync::Arc;
 
 /// Once the values of a part of the history have this many bytes, it ends.

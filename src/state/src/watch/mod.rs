@@ -18,16 +18,16 @@
 //! Begin with `hub.rs`. `catch_up.rs` reads the history; `ranges.rs` finds the watchers of a key.
 
 /// The history from which watchers that are behind read older events.
-pub mod history;
+pub(crate) mod history;
 /// `Hub`: all watchers of one member.
-pub mod hub;
+pub(crate) mod hub;
 /// Finds the watchers of a key.
-pub mod ranges;
+pub(crate) mod ranges;
 
 /// Brings watchers that are behind up to date, in bounded steps.
-pub mod catch_up;
+pub(crate) mod catch_up;
 /// Who a watcher belongs to.
-pub mod owner;
+pub(crate) mod owner;
 mod stream;
 mod watcher;
 
@@ -37,3 +37,7 @@ mod golden;
 mod model;
 #[cfg(test)]
 mod reference_model;
+
+pub use catch_up::StepBudget;
+pub use hub::{Hub, HubOptions, StreamId};
+pub use owner::{Owner, refusal};

@@ -67,7 +67,7 @@ impl History for ModelStore {
         from: i64,
         to: i64,
         max_changes: usize,
-    ) -> detcd_proto::error::Result<Vec<Revision>> {
+    ) -> detcd_proto::Result<Vec<Revision>> {
         assert!(from >= self.compacted, "asked for {from}, compacted at {}", self.compacted);
         assert!(to <= self.revision(), "asked for the future");
         let mut found = Vec::new();

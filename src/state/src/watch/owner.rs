@@ -3,8 +3,8 @@
 use crate::auth::identity::Identity;
 use crate::auth::users::AuthStore;
 use bytes::Bytes;
-use detcd_proto::error::{Error, Result};
 use detcd_proto::etcdserverpb::WatchCreateRequest;
+use detcd_proto::{Error, Result};
 
 /// The owner of a watcher. Whether they may read its keys is checked when it is created, and again
 /// after each change of permissions.

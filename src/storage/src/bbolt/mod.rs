@@ -19,8 +19,8 @@
 //! no checksum, so a reader checks everything else: that pages are within the file and used only
 //! once, that items are within their page, and that keys ascend.
 
-pub mod reader;
-pub mod writer;
+pub(crate) mod reader;
+pub(crate) mod writer;
 
 use std::fmt;
 use std::io;
@@ -110,3 +110,5 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 
 #[cfg(test)]
 mod properties;
+
+pub use writer::{Payload, Plan, Writer};

@@ -3,8 +3,7 @@
 use super::reader::Database;
 use super::writer::{Payload, Plan, Writer};
 use super::{BboltError, PAGE_BYTES};
-use detcd_env::disk::{Disk, File};
-use detcd_env::mem_disk::MemDisk;
+use detcd_env::{Disk, File, MemDisk};
 use proptest::collection::btree_map;
 use proptest::prelude::*;
 use std::collections::BTreeMap;

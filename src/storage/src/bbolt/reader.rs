@@ -5,7 +5,7 @@ use super::{
     PAGE_HEADER_BYTES, VERSION, fnv1a, u16_at, u32_at, u64_at,
 };
 use bytes::{Bytes, BytesMut};
-use detcd_env::disk::File;
+use detcd_env::File;
 use std::sync::Arc;
 
 /// The possible page sizes: those of the CPUs that etcd runs on.

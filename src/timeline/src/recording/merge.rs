@@ -6,7 +6,8 @@ use crate::record::{Loss, Record, TimedEvent, What};
 use crate::recording::faults::{Cast, Kind, ObservedFault, end};
 use crate::recording::{Recording, WallMicros};
 use crate::utc::utc;
-use detcd_env::flight::line::{self, id_of, integrity_of, role_of};
+use detcd_env::flight::line;
+use detcd_env::flight::line::{id_of, integrity_of, role_of};
 use detcd_env::recorder::{Event, RoleName};
 use std::time::Duration;
 

@@ -5,13 +5,16 @@
 //! enough, because each one also tells what its member saw of the others.
 
 /// Finds the faults in recordings, with their times.
-pub mod faults;
+pub(crate) mod faults;
 /// Makes the data of a timeline from recordings.
-pub mod merge;
+pub(crate) mod merge;
 #[cfg(test)]
 mod tests;
 
-use detcd_env::disk::Disk;
+pub use faults::{Cast, Kind, ObservedFault, find_faults};
+pub use merge::merge;
+
+use detcd_env::Disk;
 use detcd_env::flight::line::{FORMAT, Line, What, Writer, id_of};
 use std::collections::BTreeMap;
 use std::io;
@@ -163,7 +166,7 @@ impl Recording {
 #[cfg(test)]
 mod reading {
     use super::*;
-    use detcd_env::mem_disk::MemDisk;
+    use detcd_env::MemDisk;
 
     fn segment(name: &str, wall_us: u64, mono_us: u64, whats: &[What]) -> String {
         let writer = Writer { format: FORMAT, name: name.into(), ..Writer::default() };

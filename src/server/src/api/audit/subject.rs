@@ -5,10 +5,9 @@ use crate::service::queue_prefix;
 use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::etcdserverpb::request_op::Request;
-use detcd_proto::etcdserverpb::{self as api, RequestOp, TxnRequest};
+use detcd_proto::etcdserverpb::{RequestOp, TxnRequest};
 use detcd_proto::health::HealthCheckRequest;
-use detcd_proto::prefix_end;
-use detcd_proto::{v3electionpb as election, v3lockpb as lock};
+use detcd_proto::{etcdserverpb as api, prefix_end, v3electionpb as election, v3lockpb as lock};
 use serde::Serialize;
 
 /// The most keys or ranges that a line names.

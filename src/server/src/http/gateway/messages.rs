@@ -3,8 +3,7 @@
 use crate::http::framing::{self, PREFIX_BYTES};
 use crate::member::{Budget, Share};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use detcd_proto::error::Error;
-use detcd_proto::status::to_status;
+use detcd_proto::{Error, to_status};
 use http_body_util::BodyExt;
 use hyper::Response;
 use hyper::body::Body as HttpBody;

@@ -18,7 +18,7 @@ use crate::handle::Handle;
 use crate::http::grpc::{self, Services};
 use crate::member::Budget;
 use bytes::Bytes;
-use detcd_env::clock::Clock;
+use detcd_env::Clock;
 use detcd_proto as pb;
 use futures::{StreamExt, stream};
 use http_body_util::{Full, StreamBody};
