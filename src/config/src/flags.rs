@@ -67,7 +67,7 @@ const ETCD_WARNINGS: [(&str, &str); 3] = [
 ];
 
 /// The words that may stand in the place of flags.
-pub const COMMANDS: [&str; 3] = ["local-cluster", "help", "version"];
+pub(crate) const COMMANDS: [&str; 3] = ["local-cluster", "help", "version"];
 
 /// All flags, with etcd's names and defaults.
 pub const FLAGS: &[Flag] = &[
@@ -513,7 +513,10 @@ fn is_known(name: &str) -> bool {
 }
 
 /// Adds the flags that are set in the environment but not on the command line.
-pub fn add_environment(given: &mut Given, variables: impl Iterator<Item = (String, String)>) {
+pub(crate) fn add_environment(
+    given: &mut Given,
+    variables: impl Iterator<Item = (String, String)>,
+) {
     for (variable, value) in variables {
         let Some(name) = variable.strip_prefix("ETCD_") else { continue };
         let name = name.to_lowercase().replace('_', "-");

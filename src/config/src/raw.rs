@@ -21,7 +21,7 @@ impl Raw {
         Raw { values }
     }
 
-    pub fn is_given(&self, name: &str) -> bool {
+    pub(crate) fn is_given(&self, name: &str) -> bool {
         self.values.contains_key(name)
     }
 
@@ -31,7 +31,7 @@ impl Raw {
     }
 
     /// Checks the type of each value. Go does this while it parses the command line.
-    pub fn check_kinds(&self) -> Result<(), String> {
+    pub(crate) fn check_kinds(&self) -> Result<(), String> {
         for (name, value) in &self.values {
             let flag = flags::find(name).expect("only flags of the table are given");
             let sound = match flag.kind {
@@ -54,11 +54,11 @@ impl Raw {
         Ok(())
     }
 
-    pub fn uint(&self, name: &str) -> u64 {
+    pub(crate) fn uint(&self, name: &str) -> u64 {
         self.text(name).parse().expect("check_kinds has read it")
     }
 
-    pub fn int(&self, name: &str) -> i64 {
+    pub(crate) fn int(&self, name: &str) -> i64 {
         self.text(name).parse().expect("check_kinds has read it")
     }
 
@@ -72,7 +72,7 @@ impl Raw {
         text.parse().map_err(|_| format!("--{name} must not be negative (set to {text})"))
     }
 
-    pub fn bool(&self, name: &str) -> bool {
+    pub(crate) fn bool(&self, name: &str) -> bool {
         go_bool(self.text(name)).expect("check_kinds has read it")
     }
 
@@ -102,7 +102,7 @@ impl Raw {
 }
 
 /// Parses a boolean as Go does.
-pub fn go_bool(text: &str) -> Option<bool> {
+pub(crate) fn go_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),

@@ -7,7 +7,7 @@ const PART_LETTERS_MIN: usize = 4;
 
 /// The names that `word` may have meant: the nearest one if it differs in few letters, otherwise
 /// those that contain the word.
-pub fn similar<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+pub(crate) fn similar<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let names: Vec<&str> = names.collect();
     let nearest = names.iter().map(|name| (strsim::levenshtein(word, name), *name)).min();
     match nearest {

@@ -83,7 +83,7 @@ impl Url {
 
     /// Checks that a server can listen on this URL. Only `localhost` and IP addresses are accepted,
     /// because a host name may later belong to another machine.
-    pub fn check_bindable(&self) -> Result<(), String> {
+    pub(crate) fn check_bindable(&self) -> Result<(), String> {
         if self.socket_path().is_some() || self.host == "localhost" || self.ip().is_some() {
             return Ok(());
         }

@@ -25,7 +25,7 @@ const SHORT_BYTES: usize = 16 << 10;
 /// Writes one file from front to back.
 ///
 /// Invariant: the file has only zeros from the offset of each write on, and nobody else writes it.
-pub struct Appender {
+pub(crate) struct Appender {
     file: Arc<File>,
     /// The same file, opened for direct writes.
     direct: Option<File>,
@@ -39,7 +39,7 @@ pub struct Appender {
 }
 
 impl Appender {
-    pub fn new(file: Arc<File>) -> io::Result<Appender> {
+    pub(crate) fn new(file: Arc<File>) -> io::Result<Appender> {
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let direct = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok();
         let (file_bytes, memory) = (file.metadata()?.len(), vec![0; BUFFER_BYTES + BLOCK_BYTES]);
@@ -47,7 +47,7 @@ impl Appender {
     }
 
     /// Writes `data` at `offset`. It is durable only after a sync of the file.
-    pub fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         match self.write_directly(offset, data) {
             Ok(true) => return Ok(()),
             Ok(false) => {}

@@ -35,13 +35,13 @@ struct Removed {
 
 /// Removes files. A thread frees their space; it starts with the first long file.
 #[derive(Default)]
-pub struct Remover {
+pub(crate) struct Remover {
     queue: Mutex<Option<SyncSender<Removed>>>,
 }
 
 impl Remover {
     /// Removes a file. Returns whether its space is freed later. Waits while the queue is full.
-    pub fn remove(&self, path: &Path) -> io::Result<bool> {
+    pub(crate) fn remove(&self, path: &Path) -> io::Result<bool> {
         let file = File::options().write(true).open(path);
         fs::remove_file(path)?;
         let dir = path.parent().map(File::open);

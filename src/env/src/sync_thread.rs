@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 /// The log syncs after every batch. At a low load, switching to another thread and back is a large
 /// part of the cost of a write. This thread is woken by one system call, and its lock is free then.
 /// The blocking pool wakes its threads while it holds their lock, so they must wait again.
-pub struct SyncThread {
+pub(crate) struct SyncThread {
     queue: Arc<Queue>,
 }
 
@@ -38,7 +38,7 @@ struct Job {
 
 impl SyncThread {
     /// Starts the thread.
-    pub fn start(file: Arc<File>) -> io::Result<SyncThread> {
+    pub(crate) fn start(file: Arc<File>) -> io::Result<SyncThread> {
         let queue = Arc::new(Queue { jobs: Mutex::default(), changed: Condvar::new() });
         let jobs = queue.clone();
         let mut appender = Appender::new(file.clone())?;
@@ -55,7 +55,7 @@ impl SyncThread {
     }
 
     /// Writes the bytes at `offset` and makes the file durable.
-    pub fn write_and_sync(&self, offset: u64, data: Bytes) -> Synced {
+    pub(crate) fn write_and_sync(&self, offset: u64, data: Bytes) -> Synced {
         let (done, result) = oneshot::channel();
         self.queue.change(|jobs| jobs.waiting.push_back(Job { offset, data, done }));
         Synced(result)
@@ -63,11 +63,11 @@ impl SyncThread {
 }
 
 /// A write that is not durable yet.
-pub struct Synced(oneshot::Receiver<io::Result<()>>);
+pub(crate) struct Synced(oneshot::Receiver<io::Result<()>>);
 
 impl Synced {
     /// Waits until it is durable.
-    pub async fn done(self) -> io::Result<()> {
+    pub(crate) async fn done(self) -> io::Result<()> {
         self.0.await.unwrap_or_else(|_| Err(io::Error::other("the thread that syncs has ended")))
     }
 }

@@ -21,7 +21,7 @@ const FAR_BYTES: u64 = 16 << 20;
 /// time.
 ///
 /// The next page alone does not tell: each ordinary read makes the kernel fetch the next pages.
-pub fn seems_cached(file: &File, offset: u64) -> bool {
+pub(crate) fn seems_cached(file: &File, offset: u64) -> bool {
     let left = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(offset));
     has_page(file, offset) && has_page(file, offset + FAR_BYTES.min(left / 2))
 }
@@ -45,7 +45,7 @@ fn has_page(file: &File, offset: u64) -> bool {
 ///
 /// # Errors
 /// Those of any read. Also when the file system refuses direct reads, or too many files are open.
-pub fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
+pub(crate) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path)?;
     let earlier = (offset % BLOCK_BYTES as u64) as usize;

@@ -17,43 +17,43 @@ pub use prefix::prefix_end;
 pub const ETCD_VERSION: &str = "3.7.1";
 
 /// Versions of keys and the events that report them.
-#[allow(clippy::all)]
+#[allow(clippy::all, missing_docs)]
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");
 }
 
 /// Leases as they are stored.
-#[allow(clippy::all)]
+#[allow(clippy::all, missing_docs)]
 pub mod leasepb {
     tonic::include_proto!("leasepb");
 }
 
 /// Users, roles and permissions.
-#[allow(clippy::all)]
+#[allow(clippy::all, missing_docs)]
 pub mod authpb {
     tonic::include_proto!("authpb");
 }
 
 /// The services KV, Watch, Lease, Cluster, Maintenance and Auth with their messages.
-#[allow(clippy::all)]
+#[allow(clippy::all, missing_docs)]
 pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
 }
 
 /// The lock service.
-#[allow(clippy::all)]
+#[allow(clippy::all, missing_docs)]
 pub mod v3lockpb {
     tonic::include_proto!("v3lockpb");
 }
 
 /// The election service.
-#[allow(clippy::all)]
+#[allow(clippy::all, missing_docs)]
 pub mod v3electionpb {
     tonic::include_proto!("v3electionpb");
 }
 
 /// The health protocol of gRPC (package `grpc.health.v1`, which names no other package).
-#[allow(clippy::all)]
+#[allow(clippy::all, missing_docs)]
 pub mod health {
     tonic::include_proto!("grpc.health.v1");
 }
@@ -61,7 +61,7 @@ pub mod health {
 /// The packages that are ours alone.
 pub mod detcd {
     /// The entries of the log, and the messages between members (package `detcd.raft`).
-    #[allow(clippy::all)]
+    #[allow(clippy::all, missing_docs)]
     pub mod raft {
         tonic::include_proto!("detcd.raft");
     }

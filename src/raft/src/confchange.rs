@@ -14,7 +14,7 @@ use crate::message::{ConfChange, ConfState};
 
 /// The configuration after `change`. A change that makes no sense changes nothing, alike on every
 /// replica.
-pub fn changed(conf: &ConfState, change: &ConfChange) -> ConfState {
+pub(crate) fn changed(conf: &ConfState, change: &ConfChange) -> ConfState {
     let mut conf = conf.clone();
     match *change {
         ConfChange::AddVoter(node) => {

@@ -14,7 +14,7 @@ use crate::state::{Role, State};
 use crate::step::{Step, is_sane, is_wellformed, request_of};
 use crate::violation::Violation;
 
-pub use crate::leader::{ProposeRefused, TransferRefused};
+pub(crate) use crate::leader::{ProposeRefused, TransferRefused};
 pub use crate::state::{Config, Recovered};
 
 /// One member of a Raft group, without input or output: the driver calls its methods and carries
@@ -368,7 +368,7 @@ impl RaftCore {
     }
 
     /// The member that leadership is being handed to, or 0.
-    pub fn transfer_target(&self) -> NodeId {
+    pub(crate) fn transfer_target(&self) -> NodeId {
         match &self.state.role {
             Role::Leader(leader) => leader.transfer_to,
             Role::Follower { .. } | Role::PreCandidate { .. } | Role::Candidate { .. } => 0,

@@ -6,7 +6,7 @@ use crate::message::{Entry, EntryKind, Index, Term};
 
 /// The result of an append from a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Appended {
+pub(crate) enum Appended {
     /// The log agrees with the leader's up to this index.
     Matched(Index),
     /// This log has no entry with the leader's `prev_term` at the leader's `prev_index`.
@@ -30,7 +30,7 @@ struct InFlight {
 /// - `handed_out <= persisted < unwritten <= last_index + 1`. The entries between `persisted` and
 ///   `unwritten` are in the writes in flight;
 /// - nothing at or below `commit` is ever truncated.
-pub struct Log {
+pub(crate) struct Log {
     snapshot_index: Index,
     snapshot_term: Term,
     entries: VecDeque<Entry>,
@@ -56,7 +56,7 @@ impl Log {
     /// disk. If the entry at the snapshot's index has another term, the entries after it belong to
     /// another history and are dropped too. In that case, and if the durable log ends before the
     /// snapshot, the first write makes the durable log start over.
-    pub fn new(
+    pub(crate) fn new(
         snapshot_index: Index,
         snapshot_term: Term,
         entries: Vec<Entry>,
@@ -101,7 +101,7 @@ impl Log {
     }
 
     /// Asserts the order of the marks, which no input can change.
-    pub fn assert_marks(&self) {
+    pub(crate) fn assert_marks(&self) {
         let Log { snapshot_index, applied, handed_out, commit, unwritten, .. } = *self;
         let last = self.last_index();
         assert!(snapshot_index <= applied, "compacted {snapshot_index} > applied {applied}");
@@ -112,55 +112,55 @@ impl Log {
         assert!(unwritten <= last + 1, "unwritten {unwritten} leaves a gap after {last}");
     }
 
-    pub fn snapshot_index(&self) -> Index {
+    pub(crate) fn snapshot_index(&self) -> Index {
         self.snapshot_index
     }
 
-    pub fn first_index(&self) -> Index {
+    pub(crate) fn first_index(&self) -> Index {
         self.snapshot_index + 1
     }
 
-    pub fn last_index(&self) -> Index {
+    pub(crate) fn last_index(&self) -> Index {
         self.snapshot_index + self.entries.len() as u64
     }
 
-    pub fn last_term(&self) -> Term {
+    pub(crate) fn last_term(&self) -> Term {
         self.entries.back().map_or(self.snapshot_term, |entry| entry.term)
     }
 
-    pub fn commit(&self) -> Index {
+    pub(crate) fn commit(&self) -> Index {
         self.commit
     }
 
-    pub fn applied(&self) -> Index {
+    pub(crate) fn applied(&self) -> Index {
         self.applied
     }
 
-    pub fn handed_out(&self) -> Index {
+    pub(crate) fn handed_out(&self) -> Index {
         self.handed_out
     }
 
-    pub fn persisted(&self) -> Index {
+    pub(crate) fn persisted(&self) -> Index {
         self.persisted
     }
 
     /// The term at `index`. None if the entry is compacted away or not there yet; never an invented
     /// 0.
-    pub fn term(&self, index: Index) -> Option<Term> {
+    pub(crate) fn term(&self, index: Index) -> Option<Term> {
         if index == self.snapshot_index {
             return Some(self.snapshot_term);
         }
         self.entry(index).map(|entry| entry.term)
     }
 
-    pub fn entry(&self, index: Index) -> Option<&Entry> {
+    pub(crate) fn entry(&self, index: Index) -> Option<&Entry> {
         let offset = index.checked_sub(self.first_index())?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
     /// Entries from `low` to `high`, both included, as far as they are in memory. Returns as many
     /// as fit in `bytes_max`, but at least one.
-    pub fn slice(&self, low: Index, high: Index, bytes_max: usize) -> Vec<Entry> {
+    pub(crate) fn slice(&self, low: Index, high: Index, bytes_max: usize) -> Vec<Entry> {
         let low = low.max(self.first_index());
         let high = high.min(self.last_index());
         if low > high {
@@ -184,7 +184,7 @@ impl Log {
     ///
     /// All entries between that index and `index` have a higher term, so they can't match a log
     /// that has `term` at `index`. Both sides may skip them (paper, end of section 5.3).
-    pub fn last_not_above(&self, index: Index, term: Term) -> (Index, Option<Term>) {
+    pub(crate) fn last_not_above(&self, index: Index, term: Term) -> (Index, Option<Term>) {
         let index = index.min(self.last_index());
         if index <= self.snapshot_index {
             return (index, self.term(index));
@@ -208,19 +208,19 @@ impl Log {
 
     /// Whether a candidate's log is at least as new as this one: by the last term, then by
     /// length (paper, section 5.4.1).
-    pub fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
+    pub(crate) fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
         (last_term, last_index) >= (self.last_term(), self.last_index())
     }
 
     /// Whether a log with an entry of `term` at `index` differs from what is committed here. Terms
     /// never fall, so a compacted entry had at most the term of the compaction point.
-    pub fn contradicts(&self, index: Index, term: Term) -> bool {
+    pub(crate) fn contradicts(&self, index: Index, term: Term) -> bool {
         index <= self.commit
             && self.term(index).map_or(term > self.snapshot_term, |own| own != term)
     }
 
     /// Appends an entry of this leader.
-    pub fn push(&mut self, entry: Entry) {
+    pub(crate) fn push(&mut self, entry: Entry) {
         let (last, last_term) = (self.last_index(), self.last_term());
         assert!(entry.index == last + 1, "push {} after {last}", entry.index);
         assert!(entry.term >= last_term, "push term {} after {last_term}", entry.term);
@@ -233,7 +233,7 @@ impl Log {
     ///
     /// Expects contiguous entries from `prev_index + 1`. Entries that are already here stay: only a
     /// real conflict truncates the log, so a late or repeated message removes nothing.
-    pub fn try_append(
+    pub(crate) fn try_append(
         &mut self,
         prev_index: Index,
         prev_term: Term,
@@ -298,17 +298,17 @@ impl Log {
     }
 
     /// Whether the log has a change of membership that is not applied, committed or not.
-    pub fn has_conf_change(&self) -> bool {
+    pub(crate) fn has_conf_change(&self) -> bool {
         !self.conf_changes.is_empty()
     }
 
     /// Whether a committed change of membership waits to be applied here.
-    pub fn has_unapplied_conf_change(&self) -> bool {
+    pub(crate) fn has_unapplied_conf_change(&self) -> bool {
         self.conf_changes.front().is_some_and(|change| *change <= self.commit)
     }
 
     /// Raises the commit index. Returns whether it moved.
-    pub fn commit_to(&mut self, index: Index) -> bool {
+    pub(crate) fn commit_to(&mut self, index: Index) -> bool {
         if index <= self.commit {
             return false;
         }
@@ -318,17 +318,17 @@ impl Log {
         true
     }
 
-    pub fn has_unwritten(&self) -> bool {
+    pub(crate) fn has_unwritten(&self) -> bool {
         self.unwritten <= self.last_index() || self.restart_due
     }
 
-    pub fn has_writes_in_flight(&self) -> bool {
+    pub(crate) fn has_writes_in_flight(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
     /// Starts write `seq`. Returns the entries that are not yet part of any write, and the snapshot
     /// after which the durable log must start over, if it must.
-    pub fn start_write(&mut self, seq: u64) -> (Option<(Index, Term)>, Vec<Entry>) {
+    pub(crate) fn start_write(&mut self, seq: u64) -> (Option<(Index, Term)>, Vec<Entry>) {
         assert!(self.in_flight.back().is_none_or(|w| w.seq < seq), "write {seq} out of order");
         let entries = self.slice(self.unwritten, self.last_index(), usize::MAX);
         let last = entries.last().map_or(0, |entry| entry.index);
@@ -340,7 +340,7 @@ impl Log {
     }
 
     /// Write `seq` and all before it are durable.
-    pub fn finish_writes(&mut self, seq: u64) {
+    pub(crate) fn finish_writes(&mut self, seq: u64) {
         while let Some(write) = self.in_flight.pop_front_if(|write| write.seq <= seq) {
             self.persisted = self.persisted.max(write.last);
         }
@@ -351,12 +351,12 @@ impl Log {
         self.commit.min(self.persisted)
     }
 
-    pub fn has_applicable(&self) -> bool {
+    pub(crate) fn has_applicable(&self) -> bool {
         self.handed_out < self.applicable()
     }
 
     /// Hands out committed entries for applying, each exactly once.
-    pub fn take_applicable(&mut self, bytes_max: usize) -> Vec<Entry> {
+    pub(crate) fn take_applicable(&mut self, bytes_max: usize) -> Vec<Entry> {
         let entries = self.slice(self.handed_out + 1, self.applicable(), bytes_max);
         if let Some(last) = entries.last() {
             self.handed_out = last.index;
@@ -365,7 +365,7 @@ impl Log {
     }
 
     /// The state machine has applied everything up to `index`.
-    pub fn applied_to(&mut self, index: Index) {
+    pub(crate) fn applied_to(&mut self, index: Index) {
         if index <= self.applied {
             return;
         }
@@ -384,7 +384,7 @@ impl Log {
     /// How far the log may be compacted after a checkpoint at `index`. Up to `entries` entries
     /// before the checkpoint stay for followers that are a little behind, but no more of them than
     /// fit `bytes`.
-    pub fn compaction_point(&self, index: Index, entries: u64, bytes: u64) -> Index {
+    pub(crate) fn compaction_point(&self, index: Index, entries: u64, bytes: u64) -> Index {
         let lowest = index.saturating_sub(entries).max(self.snapshot_index);
         let mut point = index;
         let mut kept = 0;
@@ -399,7 +399,7 @@ impl Log {
     }
 
     /// Removes the entries up to `index` from memory.
-    pub fn compact(&mut self, index: Index) {
+    pub(crate) fn compact(&mut self, index: Index) {
         if index <= self.snapshot_index {
             return;
         }
@@ -411,7 +411,7 @@ impl Log {
     }
 
     /// Continues the log after a durable snapshot at `index`, which the state machine holds.
-    pub fn install(&mut self, index: Index, term: Term) {
+    pub(crate) fn install(&mut self, index: Index, term: Term) {
         let handed_out = self.handed_out;
         assert!(index >= handed_out, "snapshot {index} behind {handed_out}, handed out");
         let matches = self.term(index) == Some(term);

@@ -36,7 +36,7 @@ pub struct Entry {
 
 impl Entry {
     /// The size of an entry in a message or a write, apart from its data.
-    pub const OVERHEAD_BYTES: usize = 24;
+    pub(crate) const OVERHEAD_BYTES: usize = 24;
 
     /// The size that counts against the limits of messages and of a `Ready`.
     pub fn size_bytes(&self) -> usize {

@@ -59,28 +59,28 @@ impl Inflights {
 ///   `matched` never falls during a term;
 /// - appends in flight are counted only in `Replicate`.
 #[derive(Clone, Debug)]
-pub struct Progress {
-    pub matched: Index,
-    pub next: Index,
-    pub state: ProgressState,
+pub(crate) struct Progress {
+    pub(crate) matched: Index,
+    pub(crate) next: Index,
+    pub(crate) state: ProgressState,
     /// The leader has heard from it since the last check of the quorum.
-    pub recent_active: bool,
+    pub(crate) recent_active: bool,
     /// The leader's tick when it last heard from the follower. None if it never did, or if the
     /// follower's process is gone.
-    pub heard_at: Option<u64>,
+    pub(crate) heard_at: Option<u64>,
     /// The newest read round that the follower has responded.
-    pub read_seq: u64,
+    pub(crate) read_seq: u64,
     /// The highest commit index that the leader has sent with an append or a `Committed` message.
-    pub sent_commit: Index,
+    pub(crate) sent_commit: Index,
     /// Send an append even if it is empty: the response shows whether a message was lost.
-    pub nudged: bool,
+    pub(crate) nudged: bool,
     inflights: Inflights,
     inflight_messages_max: usize,
     inflight_bytes_max: usize,
 }
 
 impl Progress {
-    pub fn new(next: Index, messages_max: usize, bytes_max: usize) -> Progress {
+    pub(crate) fn new(next: Index, messages_max: usize, bytes_max: usize) -> Progress {
         Progress {
             matched: 0,
             next,
@@ -104,7 +104,7 @@ impl Progress {
         self.sent_commit = self.sent_commit.min(self.matched);
     }
 
-    pub fn become_probe(&mut self) {
+    pub(crate) fn become_probe(&mut self) {
         // The follower may have the snapshot even if the driver did not report so.
         let after_snapshot = match self.state {
             ProgressState::Snapshot { pending } => pending + 1,
@@ -114,18 +114,18 @@ impl Progress {
         self.next = after_snapshot.max(self.matched + 1);
     }
 
-    pub fn become_replicate(&mut self) {
+    pub(crate) fn become_replicate(&mut self) {
         self.enter(ProgressState::Replicate);
         self.next = self.matched + 1;
     }
 
-    pub fn become_snapshot(&mut self, pending: Index) {
+    pub(crate) fn become_snapshot(&mut self, pending: Index) {
         self.enter(ProgressState::Snapshot { pending });
     }
 
     /// The transfer of a snapshot ended. The next append waits until the follower responds to
     /// something.
-    pub fn snapshot_ended(&mut self, ok: bool) {
+    pub(crate) fn snapshot_ended(&mut self, ok: bool) {
         if let ProgressState::Snapshot { pending } = &mut self.state {
             if !ok {
                 *pending = 0;
@@ -136,7 +136,7 @@ impl Progress {
     }
 
     /// Whether no append with entries may be sent at the moment.
-    pub fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         match self.state {
             ProgressState::Probe { sent } => sent,
             ProgressState::Replicate => self.is_full(),
@@ -150,7 +150,7 @@ impl Progress {
     }
 
     /// Notes that an append with `count` entries was sent, and with it the commit index.
-    pub fn sent(&mut self, count: usize, bytes: usize, commit: Index) {
+    pub(crate) fn sent(&mut self, count: usize, bytes: usize, commit: Index) {
         assert!(self.matched < self.next, "sending what is acknowledged: {self:?}");
         assert!(count == 0 || !self.is_paused(), "{count} entries while paused: {self:?}");
         self.nudged = false;
@@ -168,7 +168,7 @@ impl Progress {
     }
 
     /// The follower has everything up to `index`. Returns whether the leader did not know that yet.
-    pub fn accepted(&mut self, index: Index) -> bool {
+    pub(crate) fn accepted(&mut self, index: Index) -> bool {
         self.inflights.free_to(index);
         if index <= self.matched {
             return false;
@@ -180,7 +180,7 @@ impl Progress {
 
     /// The follower refused an append that followed `rejected`; the logs may agree at `hint`.
     /// Returns false if the response is outdated.
-    pub fn refused(&mut self, rejected: Index, hint: Index) -> bool {
+    pub(crate) fn refused(&mut self, rejected: Index, hint: Index) -> bool {
         match self.state {
             ProgressState::Replicate => {
                 if rejected <= self.matched {
@@ -202,7 +202,7 @@ impl Progress {
     }
 
     /// The follower responded to a heartbeat, so an append can now show whether something was lost.
-    pub fn acked_heartbeat(&mut self, last_index: Index) {
+    pub(crate) fn acked_heartbeat(&mut self, last_index: Index) {
         self.recent_active = true;
         match &mut self.state {
             ProgressState::Probe { sent } => {
@@ -216,7 +216,7 @@ impl Progress {
 
     /// An election timeout has passed. The offer of a snapshot or its response may be lost, so the
     /// leader repeats the offer.
-    pub fn renew_offer(&mut self) {
+    pub(crate) fn renew_offer(&mut self) {
         if let ProgressState::Snapshot { .. } = self.state {
             self.nudged = true;
         }
@@ -229,14 +229,14 @@ pub struct ProgressView {
     pub matched: Index,
     pub next: Index,
     pub state: ProgressState,
-    pub recent_active: bool,
+    pub(crate) recent_active: bool,
     pub is_learner: bool,
-    pub inflight_messages: usize,
-    pub inflight_bytes: usize,
+    pub(crate) inflight_messages: usize,
+    pub(crate) inflight_bytes: usize,
 }
 
 impl Progress {
-    pub fn view(&self, is_learner: bool) -> ProgressView {
+    pub(crate) fn view(&self, is_learner: bool) -> ProgressView {
         ProgressView {
             matched: self.matched,
             next: self.next,

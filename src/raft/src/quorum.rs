@@ -12,7 +12,7 @@ pub fn majority(voters: usize) -> usize {
 /// The highest value that a majority has reached, given one value for each voter.
 ///
 /// Sorts `values` in place. Without voters the result is 0.
-pub fn agreed(values: &mut [u64]) -> u64 {
+pub(crate) fn agreed(values: &mut [u64]) -> u64 {
     if values.is_empty() {
         return 0;
     }
@@ -22,7 +22,7 @@ pub fn agreed(values: &mut [u64]) -> u64 {
 
 /// The result of a vote so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Tally {
+pub(crate) enum Tally {
     /// Neither side has a majority, and the missing responses could still decide.
     Pending,
     Won,
@@ -31,7 +31,7 @@ pub enum Tally {
 }
 
 /// Counts the responses of voters. Responses of other members don't count.
-pub fn tally(voters: &BTreeSet<NodeId>, votes: &BTreeMap<NodeId, bool>) -> Tally {
+pub(crate) fn tally(voters: &BTreeSet<NodeId>, votes: &BTreeMap<NodeId, bool>) -> Tally {
     if voters.is_empty() {
         return Tally::Lost;
     }

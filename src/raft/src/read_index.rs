@@ -12,11 +12,11 @@ use crate::message::{Index, NodeId};
 /// A waiting read: the member that asked (the leader itself or a follower), and that member's
 /// number for the read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Waiting {
-    pub from: NodeId,
-    pub ctx: u64,
+pub(crate) struct Waiting {
+    pub(crate) from: NodeId,
+    pub(crate) ctx: u64,
     /// The tick at which it arrived.
-    pub since: u64,
+    pub(crate) since: u64,
 }
 
 struct Round {
@@ -30,32 +30,32 @@ struct Round {
 /// Invariant: round numbers rise by one and are never used twice in a term. Responses of another
 /// term are dropped before they come here, so a response can't confirm a later read.
 #[derive(Default)]
-pub struct ReadQueue {
+pub(crate) struct ReadQueue {
     waiting: Vec<Waiting>,
     rounds: VecDeque<Round>,
     seq: u64,
 }
 
 impl ReadQueue {
-    pub fn push(&mut self, read: Waiting) {
+    pub(crate) fn push(&mut self, read: Waiting) {
         self.waiting.push(read);
     }
 
     /// The number of the newest round, 0 if there was none. Every heartbeat carries it.
-    pub fn seq(&self) -> u64 {
+    pub(crate) fn seq(&self) -> u64 {
         self.seq
     }
 
-    pub fn has_waiting(&self) -> bool {
+    pub(crate) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.rounds.is_empty()
     }
 
     /// Starts a round for all waiting reads, at the leader's commit index. Returns its number.
-    pub fn start_round(&mut self, index: Index) -> u64 {
+    pub(crate) fn start_round(&mut self, index: Index) -> u64 {
         assert!(!self.waiting.is_empty(), "a round without a read");
         let before = self.rounds.back().map_or(0, |round| round.index);
         assert!(before <= index, "a round at index {index} after one at {before}");
@@ -67,7 +67,7 @@ impl ReadQueue {
 
     /// A quorum has responded to round `seq`. Returns the reads that may be served, each with its
     /// index.
-    pub fn confirm(&mut self, seq: u64) -> Vec<(Waiting, Index)> {
+    pub(crate) fn confirm(&mut self, seq: u64) -> Vec<(Waiting, Index)> {
         assert!(seq <= self.seq, "round {seq} confirmed, but the newest is {}", self.seq);
         let mut served = Vec::new();
         while let Some(round) = self.rounds.pop_front_if(|round| round.seq <= seq) {
@@ -77,7 +77,7 @@ impl ReadQueue {
     }
 
     /// Removes the reads that arrived at or before `tick`, so that the leader can refuse them.
-    pub fn expire(&mut self, tick: u64) -> Vec<Waiting> {
+    pub(crate) fn expire(&mut self, tick: u64) -> Vec<Waiting> {
         let mut expired = Vec::new();
         for round in &mut self.rounds {
             expired.extend(round.reads.extract_if(.., |read| read.since <= tick));

@@ -72,14 +72,14 @@ pub struct Internals {
     /// Corrupts the memory of the member, in the simulator.
     pub repairs: Writer<Repairs>,
     pub status: Arc<RaftStatus>,
-    pub quarantine: Arc<Quarantine>,
+    pub(crate) quarantine: Arc<Quarantine>,
     /// The inbox of the consensus task.
     pub inbox: mpsc::Sender<Event>,
     /// The requests that wait for their outcome.
     pub pending: Arc<PendingTable>,
     /// The watchers of this member.
     pub watchers: Arc<Watchers>,
-    pub removal: Arc<Removal>,
+    pub(crate) removal: Arc<Removal>,
     /// The newest checkpoint, and when the next is due.
     pub checkpoints: Arc<Checkpointing>,
     /// The open data files, and the corruption found in them.

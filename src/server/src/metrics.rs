@@ -12,10 +12,10 @@ use prometheus::{
 use std::sync::{Arc, Mutex, OnceLock};
 
 /// The cluster version and the storage version, in etcd's sense.
-pub const CLUSTER_VERSION: &str = "3.7.0";
+pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 
 /// The form of ids in labels.
-pub fn hex(id: u64) -> String {
+pub(crate) fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
@@ -72,7 +72,7 @@ const METHODS: [(&str, &str, &[&str]); 14] = [
     ("grpc.health.v1.Health", SERVER_STREAM, &["Watch"]),
 ];
 /// The names of the gRPC codes, in the order of their numbers.
-pub const CODES: [&str; 17] = [
+pub(crate) const CODES: [&str; 17] = [
     "OK",
     "Canceled",
     "Unknown",
@@ -373,7 +373,7 @@ family! {
 
 /// `grpc_server_*`, by type, service and method.
 #[derive(Clone)]
-pub struct GrpcMetrics {
+pub(crate) struct GrpcMetrics {
     started_total: IntCounterVec,
     handled_total: IntCounterVec,
     msg_received_total: IntCounterVec,

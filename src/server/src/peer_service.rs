@@ -31,11 +31,11 @@ pub struct PeerService {
     pub inbox: mpsc::Sender<Event>,
     pub files: Arc<DataFileTable>,
     pub peers: Arc<Peers>,
-    pub lease_driver: Arc<LeaseDriver>,
+    pub(crate) lease_driver: Arc<LeaseDriver>,
     pub cluster: Arc<ClusterService>,
-    pub snapshots: Arc<Snapshots>,
+    pub(crate) snapshots: Arc<Snapshots>,
     /// Limits the log lines about refused peers.
-    pub refusals: Arc<RateLimiter>,
+    pub(crate) refusals: Arc<RateLimiter>,
 }
 
 impl PeerService {

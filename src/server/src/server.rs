@@ -150,7 +150,7 @@ impl Server {
     }
 
     /// The task that logs which members are missing while there is no leader.
-    pub fn log_missing_members(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn log_missing_members(&self) -> impl Future<Output = ()> + use<> {
         self.0.quorum_log.clone().run()
     }
 
@@ -166,7 +166,7 @@ impl Server {
 
     /// Takes no new clients, ends watches, and transfers leadership if this member leads. Calls
     /// that have begun go on until `stop`.
-    pub async fn begin_stop(&self) {
+    pub(crate) async fn begin_stop(&self) {
         let Handle { lifecycle, status, consensus, clock, settings, .. } = &self.0.handle;
         lifecycle.change_state(Change::Stopping);
         if status.view().is_leader && lifecycle.stop_reason().is_none() {

@@ -53,13 +53,13 @@ use tokio::task::JoinHandle;
 const INBOX_EVENTS: usize = 4096;
 
 /// The parts of a member whose tasks have been spawned.
-pub struct Running {
-    pub handle: Handle,
-    pub peer_service: PeerService,
-    pub quorum_log: QuorumLog,
-    pub tasks: Vec<JoinHandle<()>>,
+pub(crate) struct Running {
+    pub(crate) handle: Handle,
+    pub(crate) peer_service: PeerService,
+    pub(crate) quorum_log: QuorumLog,
+    pub(crate) tasks: Vec<JoinHandle<()>>,
     /// Keeps the data directory locked while the server lives.
-    pub _data_dir: DataDir,
+    pub(crate) _data_dir: DataDir,
 }
 
 /// The handles to choose from. This exists only during the start, and no task sees it.
@@ -99,7 +99,7 @@ struct Handles {
 }
 
 /// Spawns the tasks of a member. Their order, and that of random draws, is part of each simulation.
-pub fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Running {
+pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Running {
     let settings = Arc::new(config.settings(&recovery));
     let findings = first_state(&recovery, &config, &*env.recorder);
     let Recovery { data_dir, wal, state, core, files, next, remotes, .. } = recovery;

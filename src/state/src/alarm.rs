@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 /// The cost of a key beyond its bytes, as etcd estimates it.
 const KEY_OVERHEAD_BYTES: u64 = 256;
 /// The cost of a lease, as etcd estimates it.
-pub const LEASE_COST_BYTES: u64 = 64;
+pub(crate) const LEASE_COST_BYTES: u64 = 64;
 
 /// A member disarms its alarm when the data is below this many tenths of the quota.
 const RELIEF_TENTHS: u64 = 9;
@@ -67,7 +67,7 @@ impl Alarms {
     }
 
     /// Disarms an alarm. Returns true if it was raised.
-    pub fn deactivate(&mut self, member: u64, kind: AlarmType) -> bool {
+    pub(crate) fn deactivate(&mut self, member: u64, kind: AlarmType) -> bool {
         self.0.remove(&(kind as i32, member))
     }
 
@@ -89,7 +89,7 @@ impl Alarms {
     }
 
     /// The alarms as stored in a checkpoint; `restore` is the inverse.
-    pub fn to_checkpoint(&self) -> Vec<AlarmMember> {
+    pub(crate) fn to_checkpoint(&self) -> Vec<AlarmMember> {
         self.list(AlarmType::None)
     }
 
@@ -108,13 +108,13 @@ fn alarm_member(member_id: u64, alarm: i32) -> AlarmMember {
 }
 
 /// The cost of a put for the quota.
-pub fn put_cost_bytes(put: &PutRequest) -> u64 {
+pub(crate) fn put_cost_bytes(put: &PutRequest) -> u64 {
     KEY_OVERHEAD_BYTES + (put.key.len() + put.value.len()) as u64
 }
 
 /// The cost of a transaction: that of its more expensive branch, including nested transactions. A
 /// transaction without puts costs nothing, and is accepted while NOSPACE is raised.
-pub fn txn_cost_bytes(txn: &TxnRequest) -> u64 {
+pub(crate) fn txn_cost_bytes(txn: &TxnRequest) -> u64 {
     let branch = |ops: &[RequestOp]| ops.iter().map(op_cost_bytes).sum::<u64>();
     branch(&txn.success).max(branch(&txn.failure))
 }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The longest TTL that a client can request, in seconds, as in etcd's `lessor.go`.
-pub const TTL_SECS_MAX: i64 = 9_000_000_000;
+pub(crate) const TTL_SECS_MAX: i64 = 9_000_000_000;
 
 /// How often the leader saves the remaining time of a long lease in the log, by default.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);

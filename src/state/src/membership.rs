@@ -140,7 +140,7 @@ impl Members {
         &self.cluster_version
     }
 
-    pub fn set_cluster_version(&mut self, version: &str) {
+    pub(crate) fn set_cluster_version(&mut self, version: &str) {
         self.cluster_version = version.to_string();
     }
 
@@ -151,7 +151,7 @@ impl Members {
 
     /// Notes that every member knows the operations of a feature version. It never goes down,
     /// because the log may have such operations by now.
-    pub fn raise_feature_version(&mut self, feature_version: u32) {
+    pub(crate) fn raise_feature_version(&mut self, feature_version: u32) {
         self.feature_version = self.feature_version.max(feature_version);
     }
 
@@ -161,7 +161,7 @@ impl Members {
     }
 
     /// Starts a downgrade to a version, or cancels it if `target` is empty.
-    pub fn set_downgrade_target(&mut self, target: &str) {
+    pub(crate) fn set_downgrade_target(&mut self, target: &str) {
         self.downgrade_target = target.to_string();
     }
 

@@ -95,7 +95,7 @@ impl DataDir {
         &self.root
     }
 
-    pub fn member_dir(&self) -> PathBuf {
+    pub(crate) fn member_dir(&self) -> PathBuf {
         self.root.join(MEMBER)
     }
 

@@ -31,14 +31,14 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub const MAGIC: [u8; 8] = *b"detcdRUN";
-pub const HEADER_BYTES: u64 = 64;
+pub(crate) const MAGIC: [u8; 8] = *b"detcdRUN";
+pub(crate) const HEADER_BYTES: u64 = 64;
 /// Bytes per read when a whole data file is read. (Small in tests, so that some data files need
 /// several reads.)
 const SCAN_BYTES: u64 = if cfg!(test) { 20 << 10 } else { 256 << 10 };
-pub const BLOCK_HEADER_BYTES: usize = 8;
-pub const TRAILER_BYTES: usize = 72;
-pub const TRAILER_MAGIC: u32 = 0x4e55_5244;
+pub(crate) const BLOCK_HEADER_BYTES: usize = 8;
+pub(crate) const TRAILER_BYTES: usize = 72;
+pub(crate) const TRAILER_MAGIC: u32 = 0x4e55_5244;
 
 /// How the blocks of a data file are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,12 +98,12 @@ pub struct DataFileMeta {
 pub struct BlockEntry {
     pub offset: u64,
     /// The offset that the block would have if nothing was compressed.
-    pub plain_offset: u64,
+    pub(crate) plain_offset: u64,
     pub crc: u32,
     /// The length in the file, without the block's header.
     pub length: u32,
     /// The length of the records, which is larger if the block is compressed.
-    pub plain_length: u32,
+    pub(crate) plain_length: u32,
     pub records: u32,
     pub first: RecordRevision,
 }
@@ -120,7 +120,7 @@ impl BlockEntry {
     }
 
     /// The offset that the next block would have if nothing was compressed.
-    pub fn plain_end(&self) -> u64 {
+    pub(crate) fn plain_end(&self) -> u64 {
         self.plain_offset + BLOCK_HEADER_BYTES as u64 + u64::from(self.plain_length)
     }
 }
@@ -135,7 +135,7 @@ pub fn parse_name(name: &str) -> Option<u64> {
     u64::from_str_radix(id, 16).ok()
 }
 
-pub fn encode_header(id: u64, format: Format) -> [u8; HEADER_BYTES as usize] {
+pub(crate) fn encode_header(id: u64, format: Format) -> [u8; HEADER_BYTES as usize] {
     let mut header = [0; HEADER_BYTES as usize];
     header[..8].copy_from_slice(&MAGIC);
     header[8..12].copy_from_slice(&format.version().to_le_bytes());
@@ -146,12 +146,12 @@ pub fn encode_header(id: u64, format: Format) -> [u8; HEADER_BYTES as usize] {
 }
 
 /// The checksum of a block, which is only valid at this offset of this data file.
-pub fn block_crc(file: u64, offset: u64, block: &[u8]) -> u32 {
+pub(crate) fn block_crc(file: u64, offset: u64, block: &[u8]) -> u32 {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&file.to_le_bytes()), &offset.to_le_bytes());
     crc32c::crc32c_append(crc, block)
 }
 
-pub fn encode_index(index: &[BlockEntry], format: Format) -> BytesMut {
+pub(crate) fn encode_index(index: &[BlockEntry], format: Format) -> BytesMut {
     let mut out = BytesMut::with_capacity(index.len() * format.index_entry_bytes());
     for block in index {
         out.put_u64_le(block.offset);
@@ -186,12 +186,12 @@ fn decode_index(bytes: &[u8], format: Format) -> Option<Vec<BlockEntry>> {
 /// The trailer: the last bytes of a data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trailer {
-    pub index_offset: u64,
-    pub index_length: u64,
+    pub(crate) index_offset: u64,
+    pub(crate) index_length: u64,
     pub records: u64,
     pub first: RecordRevision,
     pub last: RecordRevision,
-    pub index_crc: u32,
+    pub(crate) index_crc: u32,
 }
 
 impl Trailer {
@@ -610,7 +610,7 @@ pub struct Scan<'a> {
 
 impl Scan<'_> {
     /// The next record, borrowed from its block. For callers that keep little of it.
-    pub async fn next_view(
+    pub(crate) async fn next_view(
         &mut self,
     ) -> Result<Option<(RecordView<'_>, ValuePosition)>, StorageError> {
         if !self.fill().await? {

@@ -17,7 +17,7 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 pub const RECORD_COST_BYTES: usize = 100;
 /// The number of bytes written between two syncs, so that a sync of the log never has to wait for
 /// more.
-pub const SYNC_BYTES: u64 = 1 << 20;
+pub(crate) const SYNC_BYTES: u64 = 1 << 20;
 /// After this many blocks in a row that do not shrink, the rest of a chunk is not tried. The values
 /// are probably encrypted.
 const FAILURES_MAX: u32 = 3;
@@ -238,7 +238,7 @@ fn short(length: usize) -> u32 {
 }
 
 /// Creates an empty file. Replaces a file that an earlier attempt left.
-pub fn create_afresh(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
+pub(crate) fn create_afresh(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
     let failed = |error| StorageError::io(path, "making", error);
     if disk.exists(path).map_err(failed)? {
         disk.remove(path).map_err(failed)?;

@@ -9,7 +9,7 @@ use std::path::Path;
 ///
 /// Existing parents are synced too, because the process that created them may have died before it
 /// did so.
-pub async fn make_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+pub(crate) async fn make_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     disk.create_dir_all(dir).map_err(|error| StorageError::io(dir, "making", error))?;
     for above in dir.ancestors().skip(1) {
         // The parent of a relative path is the working directory.

@@ -24,7 +24,7 @@ use detcd_raft::{Entry, EntryKind, HardState};
 
 const BATCH_MAGIC: u32 = 0x4854_4342;
 const END_MAGIC: u32 = 0x444e_4542;
-pub const BATCH_HEADER_BYTES: usize = 32;
+pub(crate) const BATCH_HEADER_BYTES: usize = 32;
 const TRAILER_BYTES: usize = 8;
 const RECORD_HEADER_BYTES: usize = 8;
 const TAG_BYTES: usize = 8;
@@ -38,11 +38,11 @@ const KIND_RESET: u8 = 3;
 
 /// The position of a batch, which is part of the checksum of its header.
 #[derive(Clone, Copy, Debug)]
-pub struct BatchPosition {
-    pub cluster_id: u64,
-    pub member_id: u64,
-    pub segment: u64,
-    pub offset: u64,
+pub(crate) struct BatchPosition {
+    pub(crate) cluster_id: u64,
+    pub(crate) member_id: u64,
+    pub(crate) segment: u64,
+    pub(crate) offset: u64,
 }
 
 impl BatchPosition {
@@ -74,26 +74,26 @@ fn padded(length: usize) -> usize {
     length.next_multiple_of(8)
 }
 
-pub fn entry_bytes(data: usize) -> usize {
+pub(crate) fn entry_bytes(data: usize) -> usize {
     RECORD_HEADER_BYTES + padded(ENTRY_FIXED_BYTES + data)
 }
 
-pub const fn hard_state_bytes() -> usize {
+pub(crate) const fn hard_state_bytes() -> usize {
     RECORD_HEADER_BYTES + HARD_STATE_BYTES
 }
 
-pub const fn reset_bytes() -> usize {
+pub(crate) const fn reset_bytes() -> usize {
     RECORD_HEADER_BYTES + RESET_BYTES
 }
 
 /// The size of a batch whose records take `records` bytes together.
-pub const fn batch_bytes(records: usize) -> usize {
+pub(crate) const fn batch_bytes(records: usize) -> usize {
     BATCH_HEADER_BYTES + records + TRAILER_BYTES
 }
 
 /// Encodes one batch into a buffer. Copies the data of each entry once, and allocates nothing once
 /// the buffer has grown.
-pub struct BatchWriter<'a> {
+pub(crate) struct BatchWriter<'a> {
     buffer: &'a mut BytesMut,
     chain_before: u32,
     chain: u32,
@@ -103,13 +103,13 @@ pub struct BatchWriter<'a> {
 impl<'a> BatchWriter<'a> {
     /// Begins a batch. `chain` is the checksum chain after the batch before; `buffer` must be
     /// empty.
-    pub fn new(buffer: &'a mut BytesMut, chain: u32) -> BatchWriter<'a> {
+    pub(crate) fn new(buffer: &'a mut BytesMut, chain: u32) -> BatchWriter<'a> {
         assert!(buffer.is_empty(), "{} bytes of another batch are in the buffer", buffer.len());
         buffer.put_bytes(0, BATCH_HEADER_BYTES);
         BatchWriter { buffer, chain_before: chain, chain, count: 0 }
     }
 
-    pub fn hard_state(&mut self, state: &HardState) {
+    pub(crate) fn hard_state(&mut self, state: &HardState) {
         let start = self.begin(KIND_HARD_STATE, 0, HARD_STATE_BYTES);
         self.buffer.put_u64_le(state.term);
         self.buffer.put_u64_le(state.vote);
@@ -117,7 +117,7 @@ impl<'a> BatchWriter<'a> {
         self.end(start);
     }
 
-    pub fn entry(&mut self, entry: &Entry) {
+    pub(crate) fn entry(&mut self, entry: &Entry) {
         let kind = match entry.kind {
             EntryKind::Normal => 0,
             EntryKind::ConfChange => 1,
@@ -129,7 +129,7 @@ impl<'a> BatchWriter<'a> {
         self.end(start);
     }
 
-    pub fn reset(&mut self, index: u64, term: u64) {
+    pub(crate) fn reset(&mut self, index: u64, term: u64) {
         let start = self.begin(KIND_RESET, 0, RESET_BYTES);
         self.buffer.put_u64_le(index);
         self.buffer.put_u64_le(term);
@@ -154,7 +154,7 @@ impl<'a> BatchWriter<'a> {
     }
 
     /// Completes the batch. Returns the checksum chain after it.
-    pub fn finish(self, position: BatchPosition, sequence: u64) -> u32 {
+    pub(crate) fn finish(self, position: BatchPosition, sequence: u64) -> u32 {
         assert!(self.count > 0, "an empty batch has nothing to say");
         self.buffer.put_u32_le(END_MAGIC);
         self.buffer.put_u32_le(self.chain);
@@ -208,7 +208,7 @@ fn read_header(bytes: &[u8], position: BatchPosition) -> Option<BatchHeader> {
 
 /// The result of reading at a position where a batch may begin.
 #[derive(Debug)]
-pub enum Found {
+pub(crate) enum Found {
     Batch {
         records: Vec<Record>,
         end: usize,
@@ -221,22 +221,22 @@ pub enum Found {
 
 /// Bytes that do not verify.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Corruption {
-    pub offset: usize,
-    pub what: &'static str,
+pub(crate) struct Corruption {
+    pub(crate) offset: usize,
+    pub(crate) what: &'static str,
     /// Whether a power cut during the write of this batch can have left these bytes.
-    pub can_be_torn: bool,
+    pub(crate) can_be_torn: bool,
 }
 
 /// The sequence number and the checksum chain that the next batch must have.
 #[derive(Clone, Copy, Debug)]
-pub struct Expected {
-    pub sequence: u64,
-    pub chain: u32,
+pub(crate) struct Expected {
+    pub(crate) sequence: u64,
+    pub(crate) chain: u32,
 }
 
 /// Reads the batch at `position.offset` of a segment.
-pub fn read_batch(segment: &[u8], position: BatchPosition, expected: Expected) -> Found {
+pub(crate) fn read_batch(segment: &[u8], position: BatchPosition, expected: Expected) -> Found {
     let start = position.offset as usize;
     let rot = |offset, what| Found::Corruption(Corruption { offset, what, can_be_torn: false });
     if segment.len() < start + BATCH_HEADER_BYTES {
@@ -362,7 +362,7 @@ fn lacks_sector(
     })
 }
 
-pub fn is_zero(bytes: &[u8]) -> bool {
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     // Compare blocks of 64 bytes, which the compiler can do at once.
     let (blocks, rest) = bytes.as_chunks::<64>();
     blocks.iter().all(|block| *block == [0; 64]) && rest.iter().all(|byte| *byte == 0)
@@ -371,7 +371,7 @@ pub fn is_zero(bytes: &[u8]) -> bool {
 /// The position of a batch with a sequence number above `sequence`, at or after `from`.
 ///
 /// If there is one, all batches before it were synced.
-pub fn later_batch(
+pub(crate) fn later_batch(
     segment: &[u8],
     position: BatchPosition,
     from: usize,

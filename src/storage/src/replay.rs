@@ -12,28 +12,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The position at which the log continues.
-pub struct Tail {
-    pub path: PathBuf,
-    pub file: Arc<dyn File>,
-    pub offset: u64,
-    pub batch: u64,
-    pub chain: u32,
+pub(crate) struct Tail {
+    pub(crate) path: PathBuf,
+    pub(crate) file: Arc<dyn File>,
+    pub(crate) offset: u64,
+    pub(crate) batch: u64,
+    pub(crate) chain: u32,
     /// The last batch, which ends at `offset`. Empty if this segment has no batch.
-    pub last_batch: Vec<u8>,
+    pub(crate) last_batch: Vec<u8>,
 }
 
 /// The content of a log.
 pub struct Replayed {
     pub segments: VecDeque<(SegmentName, u64)>,
     /// Useless files: unfinished segments, and released ones that came back after a power cut.
-    pub leftovers: Vec<PathBuf>,
+    pub(crate) leftovers: Vec<PathBuf>,
     pub metadata: WalMetadata,
     pub hard_state: HardState,
     pub entries: Vec<Entry>,
     pub last_index: u64,
-    pub term_at_checkpoint: Option<u64>,
+    pub(crate) term_at_checkpoint: Option<u64>,
     pub base: Base,
-    pub tail: Tail,
+    pub(crate) tail: Tail,
     pub repaired: Option<String>,
 }
 
@@ -358,7 +358,7 @@ pub(super) fn classify_end(
 /// treats it as written, so that another sync succeeds without writing it. This can only concern
 /// the last batch and the data after it, because each batch was synced before the next one was
 /// written.
-pub async fn repair(
+pub(crate) async fn repair(
     disk: &dyn Disk,
     dir: &Path,
     replayed: &mut Replayed,

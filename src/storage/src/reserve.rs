@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The name of the file, in the directory of a member.
-pub const FILE_NAME: &str = "reserve";
+pub(crate) const FILE_NAME: &str = "reserve";
 
 /// The reserve of one member. Its size is given with each call, because it grows with the data.
 pub struct Reserve {

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 ///
 /// Invariant: the result for a backup never changes, because the members of one cluster may be
 /// restored by different versions.
-pub struct RestoredId {
+pub(crate) struct RestoredId {
     /// The compact revision of the restored store.
     compact_revision: i64,
     /// For each key that exists at that revision, the digests of the key and of its record.
@@ -30,12 +30,12 @@ pub struct RestoredId {
 impl RestoredId {
     /// `compact_revision` is that of the restored store, or -1. If all records are compacted, any
     /// higher number will do.
-    pub fn new(compact_revision: i64) -> RestoredId {
+    pub(crate) fn new(compact_revision: i64) -> RestoredId {
         RestoredId { compact_revision, compacted: BTreeMap::new(), history: Sha256::new() }
     }
 
     /// Adds the next record, with the bytes of its value.
-    pub fn push(&mut self, record: &Record, value: &[u8]) {
+    pub(crate) fn push(&mut self, record: &Record, value: &[u8]) {
         let mut hash = Sha256::new();
         let Record { revision, create_revision, version, lease, .. } = *record;
         add_numbers(&mut hash, &[revision.main, revision.sub, create_revision, version, lease]);
@@ -52,7 +52,7 @@ impl RestoredId {
     }
 
     /// The id of the cluster of these members, with the records and the rest of the backup.
-    pub fn finish(self, members: &Members, restored: Restored, decoded: &Decoded) -> u64 {
+    pub(crate) fn finish(self, members: &Members, restored: Restored, decoded: &Decoded) -> u64 {
         let mut hash = Sha256::new();
         hash.update(cluster_id(members.iter().map(|member| member.id)).to_be_bytes());
         add_numbers(&mut hash, &[restored.revision, restored.compact_revision]);

@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"detcdWAL";
 /// The version of the segment format that this binary writes. It reads no other version.
-pub const VERSION: u32 = 1;
-pub const HEADER_BYTES: u64 = 512;
+pub(crate) const VERSION: u32 = 1;
+pub(crate) const HEADER_BYTES: u64 = 512;
 /// Bytes per read.
 const READ_BYTES: usize = 256 << 10;
 const CRC_AT: usize = HEADER_BYTES as usize - 4;
 /// The suffix of a file that is not complete yet.
-pub const TEMPORARY: &str = ".tmp";
+pub(crate) const TEMPORARY: &str = ".tmp";
 
 /// `<sequence>-<first index>.wal`, both in 16 hexadecimal digits, so that names sort by sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,7 +132,7 @@ impl SegmentHeader {
 /// its name are durable.
 ///
 /// After `NoSpace` or `NoDescriptors`, no file is left behind and the log is as before.
-pub async fn create(
+pub(crate) async fn create(
     disk: &dyn Disk,
     dir: &Path,
     header: &SegmentHeader,
@@ -179,22 +179,30 @@ async fn prepare(
 }
 
 /// A segment that was read into memory.
-pub struct Segment {
-    pub path: PathBuf,
-    pub file: Arc<dyn File>,
-    pub header: SegmentHeader,
-    pub bytes: Vec<u8>,
+pub(crate) struct Segment {
+    pub(crate) path: PathBuf,
+    pub(crate) file: Arc<dyn File>,
+    pub(crate) header: SegmentHeader,
+    pub(crate) bytes: Vec<u8>,
 }
 
 /// Reads a segment that may be written to later, and verifies its header and name.
-pub fn read(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Result<Segment, StorageError> {
+pub(crate) fn read(
+    disk: &dyn Disk,
+    dir: &Path,
+    name: SegmentName,
+) -> Result<Segment, StorageError> {
     let path = dir.join(name.file_name());
     let file = disk.open(&path).map_err(|source| StorageError::io(&path, "reading", source))?;
     verified(path, file, name)
 }
 
 /// Like `read`, for a segment that is only read.
-pub fn look_at(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Result<Segment, StorageError> {
+pub(crate) fn look_at(
+    disk: &dyn Disk,
+    dir: &Path,
+    name: SegmentName,
+) -> Result<Segment, StorageError> {
     let path = dir.join(name.file_name());
     let file =
         disk.open_to_read(&path).map_err(|source| StorageError::io(&path, "reading", source))?;

@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 /// Writes seven bits in each byte, the lowest first. The top bit means that more bytes follow.
-pub fn put(out: &mut BytesMut, mut number: u64) {
+pub(crate) fn put(out: &mut BytesMut, mut number: u64) {
     while number >= 0x80 {
         out.put_u8(number as u8 | 0x80);
         number >>= 7;
@@ -28,7 +28,7 @@ impl<'a> Reader<'a> {
         self.at
     }
 
-    pub fn is_at_end(&self) -> bool {
+    pub(crate) fn is_at_end(&self) -> bool {
         self.at == self.bytes.len()
     }
 
@@ -38,7 +38,7 @@ impl<'a> Reader<'a> {
         Some(slice)
     }
 
-    pub fn u8(&mut self) -> Option<u8> {
+    pub(crate) fn u8(&mut self) -> Option<u8> {
         self.slice(1).map(|bytes| bytes[0])
     }
 
@@ -50,11 +50,11 @@ impl<'a> Reader<'a> {
         self.slice(8)?.try_into().ok().map(u64::from_le_bytes)
     }
 
-    pub fn i64(&mut self) -> Option<i64> {
+    pub(crate) fn i64(&mut self) -> Option<i64> {
         self.slice(8)?.try_into().ok().map(i64::from_le_bytes)
     }
 
-    pub fn varint(&mut self) -> Option<u64> {
+    pub(crate) fn varint(&mut self) -> Option<u64> {
         let mut number = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.u8()?;

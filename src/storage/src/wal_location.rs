@@ -42,7 +42,7 @@ pub fn find(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StorageError>
 ///
 /// # Errors
 /// When the log exists in another directory than `asked`, or its disk is not mounted.
-pub async fn locate(
+pub(crate) async fn locate(
     disk: &dyn Disk,
     member_dir: &Path,
     asked: Option<&Path>,

@@ -29,7 +29,7 @@ use serde::Serialize;
 pub type Micros = u64;
 
 /// A time without a leader that is no longer than this is part of handing over.
-pub const HANDOVER_MAX: Micros = 10_000;
+pub(crate) const HANDOVER_MAX: Micros = 10_000;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Timeline {
@@ -80,7 +80,7 @@ pub struct Span {
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Lane {
     pub name: String,
-    pub spans: Vec<Span>,
+    pub(crate) spans: Vec<Span>,
     /// The commit and the applied index over time: time, commit, applied.
     pub index: Vec<(Micros, u64, u64)>,
     /// Up to which entry the log was durable over time, as the member reported it. Empty unless a
@@ -166,7 +166,7 @@ pub struct Flag {
 
 impl Timeline {
     /// The times without a leader that began after the first election and lasted for `least`.
-    pub fn leaderless(&self, least: Micros) -> Vec<(Micros, Micros)> {
+    pub(crate) fn leaderless(&self, least: Micros) -> Vec<(Micros, Micros)> {
         let led = self.leaderships.iter().skip_while(|leadership| leadership.member.is_none());
         led.filter(|leadership| {
             leadership.member.is_none() && leadership.to - leadership.from >= least

@@ -153,7 +153,7 @@ pub struct Summary {
 pub struct RoundTrips {
     pub count: u64,
     pub mean_us: u64,
-    pub max_us: u64,
+    pub(crate) max_us: u64,
 }
 
 /// An id as text. The id 0 means none, and its text is empty.
@@ -167,7 +167,7 @@ pub fn id_of(text: &str) -> u64 {
 }
 
 /// A role as text.
-pub fn role_text(role: RoleName) -> &'static str {
+pub(crate) fn role_text(role: RoleName) -> &'static str {
     match role {
         RoleName::Follower => "follower",
         RoleName::PreCandidate => "pre-candidate",

@@ -17,7 +17,7 @@ const SUFFIX: &str = ".jsonl";
 ///
 /// Invariant: there are at most `SEGMENTS` files, and none is longer than `segment_bytes` plus one
 /// write.
-pub struct Ring {
+pub(crate) struct Ring {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     segment_bytes: u64,
@@ -27,7 +27,7 @@ pub struct Ring {
 
 impl Ring {
     /// Creates a ring of about `bytes` in `dir`. It continues after the existing segments.
-    pub fn new(disk: Arc<dyn Disk>, dir: &Path, bytes: u64) -> Ring {
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, bytes: u64) -> Ring {
         let segment_bytes = (bytes / SEGMENTS).max(1);
         Ring { disk, dir: dir.to_path_buf(), segment_bytes, number: 0, open: None }
     }
@@ -36,7 +36,11 @@ impl Ring {
     ///
     /// # Errors
     /// When the file system returns an error. The next call then starts a new segment.
-    pub fn append(&mut self, lines: &[u8], header: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
+    pub(crate) fn append(
+        &mut self,
+        lines: &[u8],
+        header: impl FnOnce() -> Vec<u8>,
+    ) -> io::Result<()> {
         let is_full = |(_, len): &(Arc<dyn File>, u64)| *len >= self.segment_bytes;
         if self.open.as_ref().is_none_or(is_full) {
             self.begin_segment(&header())?;

@@ -6,35 +6,35 @@ use bytes::BytesMut;
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEADER_BYTES: usize = 9;
 /// The longest payload in both directions. Longer frames would delay those of other streams.
-pub const PAYLOAD_BYTES_MAX: usize = 16 << 10;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// The highest stream id, and the largest window.
-pub const NUMBER_MAX: u32 = (1 << 31) - 1;
+pub(crate) const NUMBER_MAX: u32 = (1 << 31) - 1;
 
 // The kinds of frames.
-pub const DATA: u8 = 0;
-pub const HEADERS: u8 = 1;
-pub const PRIORITY: u8 = 2;
-pub const RST_STREAM: u8 = 3;
+pub(crate) const DATA: u8 = 0;
+pub(crate) const HEADERS: u8 = 1;
+pub(crate) const PRIORITY: u8 = 2;
+pub(crate) const RST_STREAM: u8 = 3;
 pub const SETTINGS: u8 = 4;
-pub const PUSH_PROMISE: u8 = 5;
-pub const PING: u8 = 6;
-pub const GOAWAY: u8 = 7;
-pub const WINDOW_UPDATE: u8 = 8;
-pub const CONTINUATION: u8 = 9;
+pub(crate) const PUSH_PROMISE: u8 = 5;
+pub(crate) const PING: u8 = 6;
+pub(crate) const GOAWAY: u8 = 7;
+pub(crate) const WINDOW_UPDATE: u8 = 8;
+pub(crate) const CONTINUATION: u8 = 9;
 
 // The flags.
-pub const ACK: u8 = 0x01;
-pub const END_STREAM: u8 = 0x01;
-pub const END_HEADERS: u8 = 0x04;
-pub const PADDED: u8 = 0x08;
-pub const HAS_PRIORITY: u8 = 0x20;
+pub(crate) const ACK: u8 = 0x01;
+pub(crate) const END_STREAM: u8 = 0x01;
+pub(crate) const END_HEADERS: u8 = 0x04;
+pub(crate) const PADDED: u8 = 0x08;
+pub(crate) const HAS_PRIORITY: u8 = 0x20;
 
 // The settings.
-pub const ENABLE_PUSH: u16 = 2;
-pub const MAX_CONCURRENT_STREAMS: u16 = 3;
-pub const INITIAL_WINDOW_SIZE: u16 = 4;
-pub const MAX_FRAME_SIZE: u16 = 5;
-pub const MAX_HEADER_LIST_SIZE: u16 = 6;
+pub(crate) const ENABLE_PUSH: u16 = 2;
+pub(crate) const MAX_CONCURRENT_STREAMS: u16 = 3;
+pub(crate) const INITIAL_WINDOW_SIZE: u16 = 4;
+pub(crate) const MAX_FRAME_SIZE: u16 = 5;
+pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
 /// Why a stream or a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl<'a> Frame<'a> {
     ///
     /// # Errors
     /// When it has another length.
-    pub fn fixed<const BYTES: usize>(&self) -> Result<[u8; BYTES], Violation> {
+    pub(crate) fn fixed<const BYTES: usize>(&self) -> Result<[u8; BYTES], Violation> {
         let wrong = Violation(Code::FrameSize, "a frame has the wrong length for its type");
         self.payload.try_into().map_err(|_| wrong)
     }
@@ -110,7 +110,7 @@ impl<'a> Frame<'a> {
     ///
     /// # Errors
     /// When the frame is too short for them.
-    pub fn content(&self) -> Result<&'a [u8], Violation> {
+    pub(crate) fn content(&self) -> Result<&'a [u8], Violation> {
         let short = Violation(Code::Protocol, "a frame is shorter than its padding or priority");
         let mut rest = self.payload;
         let padding = if self.has(PADDED) { *rest.split_off_first().ok_or(short)? } else { 0 };

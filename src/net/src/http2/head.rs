@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 /// The most bytes of the decoded fields of a request. It is plenty for the name of a call and a
 /// token.
-pub const HEAD_BYTES_MAX: usize = 16 << 10;
+pub(crate) const HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// The head of a request. Most calls need no `Request`, so making one is left to those that do.
 #[derive(Debug, Default)]

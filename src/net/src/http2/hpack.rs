@@ -33,11 +33,11 @@ const STATIC_VALUES: [&str; 16] = [
 
 /// Sets the size of the receiver's dynamic table to 0. After that, no setting of the receiver
 /// concerns a sender that never uses the table.
-pub const NO_TABLE: u8 = 0x20;
+pub(crate) const NO_TABLE: u8 = 0x20;
 
 /// The name of a field.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Name {
+pub(crate) enum Name {
     Method,
     Scheme,
     Authority,
@@ -49,13 +49,13 @@ pub enum Name {
 
 /// A name with its value. Invalid ones enter the table too, because the client counts them.
 #[derive(Clone, Debug)]
-pub struct Field {
-    pub name: Name,
+pub(crate) struct Field {
+    pub(crate) name: Name,
     /// `None` if it has bytes that are not allowed.
-    pub value: Option<HeaderValue>,
+    pub(crate) value: Option<HeaderValue>,
     name_bytes: usize,
     /// The size of the whole field, as limits count it.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl Field {
@@ -80,7 +80,7 @@ fn name(text: &[u8]) -> (Name, usize) {
 /// Decodes the header blocks of one connection, in their order.
 ///
 /// Invariant: `bytes` is the size of all fields in `table`, and not above `bytes_max`.
-pub struct Decoder {
+pub(crate) struct Decoder {
     /// The dynamic table, with the newest field first.
     table: VecDeque<Field>,
     bytes: usize,
@@ -96,7 +96,11 @@ impl Default for Decoder {
 impl Decoder {
     /// Passes each field of a block to `take`. Returns `None` if the block is not valid. The
     /// decoder is then useless.
-    pub fn decode(&mut self, mut block: &[u8], mut take: impl FnMut(Cow<'_, Field>)) -> Option<()> {
+    pub(crate) fn decode(
+        &mut self,
+        mut block: &[u8],
+        mut take: impl FnMut(Cow<'_, Field>),
+    ) -> Option<()> {
         let rest = &mut block;
         while let Some(0x20..0x40) = rest.first() {
             self.bytes_max = integer(rest, 5).filter(|bytes| *bytes <= TABLE_BYTES_MAX)?;
@@ -172,7 +176,7 @@ fn string<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
 }
 
 /// Appends a field without any compression.
-pub fn encode(block: &mut Vec<u8>, name: &str, value: &[u8]) {
+pub(crate) fn encode(block: &mut Vec<u8>, name: &str, value: &[u8]) {
     block.push(0);
     for text in [name.as_bytes(), value] {
         block.push(text.len().min(0x7f) as u8);

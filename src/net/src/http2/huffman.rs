@@ -39,7 +39,7 @@ const CODES: [(u32, &[u8]); 21] = [
 ];
 
 /// Decodes a text; `None` if it is not valid.
-pub fn decode(coded: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(coded.len() * 8 / 5);
     // The highest `count` bits come next. The others are zero.
     let (mut bits, mut count) = (0_u64, 0);

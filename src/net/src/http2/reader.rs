@@ -12,7 +12,7 @@ type Result<T> = std::result::Result<T, Violation>;
 
 /// The state that only reading needs.
 #[derive(Default)]
-pub struct Reader {
+pub(crate) struct Reader {
     decoder: Decoder,
     has_settings: bool,
     /// The highest id of a stream that the client has begun.
@@ -37,7 +37,7 @@ impl Reader {
     ///
     /// # Errors
     /// A mistake that ends the connection.
-    pub fn read(
+    pub(crate) fn read(
         &mut self,
         bytes: &mut &[u8],
         session: &mut Session,

@@ -54,13 +54,13 @@ impl<'a> Certificate<'a> {
     }
 
     /// The first and the last second of its validity, since 1970.
-    pub fn validity(&self) -> (i64, i64) {
+    pub(crate) fn validity(&self) -> (i64, i64) {
         let validity = self.0.validity();
         (validity.not_before.timestamp(), validity.not_after.timestamp())
     }
 
     /// Whether it is valid at this time.
-    pub fn is_current(&self, unix_seconds: u64) -> bool {
+    pub(crate) fn is_current(&self, unix_seconds: u64) -> bool {
         let (from, to) = self.validity();
         i64::try_from(unix_seconds).is_ok_and(|now| (from..=to).contains(&now))
     }
@@ -81,7 +81,7 @@ impl<'a> Certificate<'a> {
 
     /// Whether its alternative names include a host (Go, `VerifyHostname`). A star stands for the
     /// first label, and the common name does not count.
-    pub fn is_valid_for(&self, host: &ServerName<'_>) -> bool {
+    pub(crate) fn is_valid_for(&self, host: &ServerName<'_>) -> bool {
         let (addresses, names) = self.hosts();
         let host = host.to_str();
         if let Ok(address) = host.parse::<IpAddr>() {
@@ -109,7 +109,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// Whether Go can read all texts in its subject and in its issuer.
-    pub fn has_readable_names(&self) -> bool {
+    pub(crate) fn has_readable_names(&self) -> bool {
         let mut all = self.0.subject().iter_attributes().chain(self.0.issuer().iter_attributes());
         all.all(|attribute| text(attribute.attr_value()).is_some())
     }
@@ -141,7 +141,7 @@ impl<'a> Certificate<'a> {
         (addresses, names)
     }
 
-    pub fn alternative_names(&self) -> impl Iterator<Item = &GeneralName<'a>> {
+    pub(crate) fn alternative_names(&self) -> impl Iterator<Item = &GeneralName<'a>> {
         let names = self.0.subject_alternative_name().ok().flatten();
         names.into_iter().flat_map(|names| names.value.general_names.iter())
     }
@@ -177,7 +177,7 @@ fn text(value: &Any<'_>) -> Option<String> {
 }
 
 /// The contents of one element of a sequence in DER, counted from 0.
-pub fn der_contents(sequence: &[u8], position: usize) -> Option<&[u8]> {
+pub(crate) fn der_contents(sequence: &[u8], position: usize) -> Option<&[u8]> {
     let mut rest = Any::from_der(sequence).ok()?.1.data;
     for _ in 0..position {
         rest = Any::from_der(rest).ok()?.0;

@@ -22,7 +22,7 @@ const ANY_POLICY: &[u8] = &[85, 29, 32, 0];
 
 /// Why there is no chain.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     /// No trusted CA has signed it.
     UnknownIssuer,
     /// A text that names the certificate that is at fault.
@@ -31,12 +31,12 @@ pub enum Refusal {
 
 /// The certificates of the trusted CAs, each with its subject.
 #[derive(Debug)]
-pub struct Roots(Vec<(Vec<u8>, CertificateDer<'static>)>);
+pub(crate) struct Roots(Vec<(Vec<u8>, CertificateDer<'static>)>);
 
 impl Roots {
     /// # Errors
     /// When one of them is no certificate.
-    pub fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Roots, String> {
+    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Roots, String> {
         let with_subject = |der: CertificateDer<'static>| {
             let subject = Certificate::parse(&der)?.fields().subject().as_raw().to_vec();
             Ok((subject, der))
@@ -44,13 +44,13 @@ impl Roots {
         certificates.into_iter().map(with_subject).collect::<Result<_, _>>().map(Roots)
     }
 
-    pub fn all(&self) -> impl Iterator<Item = Certificate<'_>> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = Certificate<'_>> {
         self.0.iter().filter_map(|(_, der)| Certificate::parse(der).ok())
     }
 
     /// Whether these roots accept the clients of one of the `others`: it is among them, or below
     /// one of them. `None` if that depends on an issuer that neither has, and a client may send.
-    pub fn cover(&self, others: &Roots, now: u64) -> Option<bool> {
+    pub(crate) fn cover(&self, others: &Roots, now: u64) -> Option<bool> {
         let others: Vec<Certificate<'_>> = others.all().collect();
         let has_issuer = |one: &Certificate<'_>| {
             others.iter().any(|issuer| one.names_as_issuer(issuer))
@@ -65,7 +65,7 @@ impl Roots {
 
     /// Verifies a certificate, with the others that its owner has sent. `now` is in seconds since
     /// 1970.
-    pub fn verify(
+    pub(crate) fn verify(
         &self,
         leaf: &Certificate<'_>,
         intermediates: &[Certificate<'_>],

@@ -39,7 +39,7 @@ impl Trusted {
     }
 
     /// The validity of the certificate that ends first.
-    pub fn validity(&self) -> Option<(i64, i64)> {
+    pub(crate) fn validity(&self) -> Option<(i64, i64)> {
         self.0.all().map(|one| one.validity()).min_by_key(|(_, end)| *end)
     }
 }

@@ -73,10 +73,10 @@ impl MemberDialer {
 }
 
 /// The flag for a certificate that is only shown to members that this one calls.
-pub const OWN_FILE: &str = "--peer-client-cert-file";
+pub(crate) const OWN_FILE: &str = "--peer-client-cert-file";
 
 /// The certificate that a member shows when it calls another one.
-pub fn identity(
+pub(crate) fn identity(
     port: &PortTls,
     shown: Option<&Arc<Identity>>,
 ) -> Result<Option<Arc<Identity>>, String> {
@@ -259,7 +259,7 @@ impl Connector {
 
 /// A connection to a member. With TLS 1.3, the member checks this server's certificate after the
 /// handshake is over for this side, so a refusal comes in place of the first response.
-pub struct Called {
+pub(crate) struct Called {
     stream: Stream,
     by: Connector,
     has_responded: bool,

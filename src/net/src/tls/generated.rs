@@ -17,19 +17,19 @@ const YEAR_SECONDS: i64 = 365 * 24 * 3600;
 const CLOCK_SECONDS: i64 = 3600;
 
 /// What a certificate is made from.
-pub struct Wanted {
-    pub dir: PathBuf,
+pub(crate) struct Wanted {
+    pub(crate) dir: PathBuf,
     /// The host names and addresses for which it is valid.
-    pub hosts: Vec<String>,
-    pub years: u64,
+    pub(crate) hosts: Vec<String>,
+    pub(crate) years: u64,
     /// The time since 1970.
-    pub now: Duration,
+    pub(crate) now: Duration,
 }
 
 impl Wanted {
     /// The files of a certificate and of its key. An earlier certificate is used again until it
     /// ends.
-    pub fn files(&self) -> Result<(String, String), String> {
+    pub(crate) fn files(&self) -> Result<(String, String), String> {
         let (cert, key) = (self.dir.join("cert.pem"), self.dir.join("key.pem"));
         if !self.is_current(&cert) || !key.exists() {
             self.make(&cert, &key).map_err(|error| {

@@ -27,7 +27,7 @@ impl Identity {
     }
 
     /// The first and the last second of the certificate, since 1970.
-    pub fn validity(&self) -> Option<(i64, i64)> {
+    pub(crate) fn validity(&self) -> Option<(i64, i64)> {
         let current = self.0.current();
         let read = Certificate::parse(current.cert.first()?).ok()?;
         Some(read.validity())

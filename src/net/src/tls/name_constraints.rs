@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
 /// Whether all constraints are of the four kinds that are checked.
-pub fn are_known(constraints: &NameConstraints<'_>) -> bool {
+pub(crate) fn are_known(constraints: &NameConstraints<'_>) -> bool {
     use GeneralName::{DNSName, IPAddress, RFC822Name, URI};
     let mut all =
         bases(&constraints.permitted_subtrees).chain(bases(&constraints.excluded_subtrees));
@@ -17,7 +17,7 @@ pub fn are_known(constraints: &NameConstraints<'_>) -> bool {
 
 /// Whether all constraints are well formed. One that is not would match no name, and so exclude
 /// none.
-pub fn are_sound(constraints: &NameConstraints<'_>) -> bool {
+pub(crate) fn are_sound(constraints: &NameConstraints<'_>) -> bool {
     let is_base = |base: &str| base.is_empty() || is_domain(base.strip_prefix('.').unwrap_or(base));
     let mut all =
         bases(&constraints.permitted_subtrees).chain(bases(&constraints.excluded_subtrees));
@@ -35,7 +35,7 @@ pub fn are_sound(constraints: &NameConstraints<'_>) -> bool {
 }
 
 /// Whether the host of a URI, if it has one, is well formed.
-pub fn has_sound_host(uri: &str) -> bool {
+pub(crate) fn has_sound_host(uri: &str) -> bool {
     let rest = uri.split_once(':').and_then(|(_, rest)| rest.strip_prefix("//"));
     let authority = rest.and_then(|rest| rest.split(['/', '?', '#']).next());
     let host = authority.and_then(|authority| authority.rsplit('@').next());
@@ -46,7 +46,7 @@ pub fn has_sound_host(uri: &str) -> bool {
 ///
 /// # Errors
 /// A text that names both.
-pub fn check(certificate: &Certificate<'_>, ca: &Certificate<'_>) -> Result<(), String> {
+pub(crate) fn check(certificate: &Certificate<'_>, ca: &Certificate<'_>) -> Result<(), String> {
     let constraints = ca.fields().name_constraints().map_err(|error| format!("{ca}: {error}"))?;
     let Some(constraints) = constraints.map(|found| found.value) else { return Ok(()) };
     match certificate.alternative_names().find(|name| !allows(constraints, name)) {

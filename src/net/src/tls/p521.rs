@@ -54,7 +54,7 @@ impl SignatureVerificationAlgorithm for Signatures {
 }
 
 /// `ring`'s algorithms for signatures, and those for P-521.
-pub fn and_p521(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
+pub(crate) fn and_p521(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
     /// The library wants tables that last as long as the process.
     static TABLES: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
     *TABLES.get_or_init(|| {
@@ -81,7 +81,7 @@ pub fn read_key(der: &PrivateKeyDer) -> Result<SigningKey, impl Display + use<>>
 
 /// Loads the private keys that `ring` knows, and those for P-521.
 #[derive(Debug)]
-pub struct Keys;
+pub(crate) struct Keys;
 
 impl KeyProvider for Keys {
     fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SignsTls>, Error> {

@@ -121,7 +121,7 @@ async fn check_address(
 
 /// The reason for a failed handshake. For the usual ones it has etcd's words, which people search
 /// for.
-pub fn reason(error: &io::Error) -> String {
+pub(crate) fn reason(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match inner {
         Some(Error::InvalidCertificate(CertificateError::Other(refusal))) => refusal.0.to_string(),
@@ -145,7 +145,7 @@ pub fn reason(error: &io::Error) -> String {
 }
 
 /// Whether a handshake failed because of what was said in it, and not because the connection broke.
-pub fn is_of_tls(error: &io::Error) -> bool {
+pub(crate) fn is_of_tls(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<Error>())
 }
 

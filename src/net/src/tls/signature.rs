@@ -18,7 +18,7 @@ const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 ///
 /// # Errors
 /// A text that names the certificate and the remedy.
-pub fn check_key(certificate: &Certificate<'_>) -> Result<(), String> {
+pub(crate) fn check_key(certificate: &Certificate<'_>) -> Result<(), String> {
     let is_known = all().iter().any(|algorithm| fits_key(*algorithm, certificate));
     let has_size = match certificate.fields().public_key().parsed() {
         Ok(PublicKey::RSA(key)) => {
@@ -40,7 +40,10 @@ pub fn check_key(certificate: &Certificate<'_>) -> Result<(), String> {
 ///
 /// # Errors
 /// When that can't be told here. The text names the certificate and the remedy.
-pub fn is_signed_by(child: &Certificate<'_>, issuer: &Certificate<'_>) -> Result<bool, String> {
+pub(crate) fn is_signed_by(
+    child: &Certificate<'_>,
+    issuer: &Certificate<'_>,
+) -> Result<bool, String> {
     check_key(issuer)?;
     let fields = child.fields();
     // RFC 5280, section 4.1: the signed part, the algorithm, the signature.
@@ -57,7 +60,7 @@ pub fn is_signed_by(child: &Certificate<'_>, issuer: &Certificate<'_>) -> Result
 }
 
 /// Verifies the signature in a handshake of TLS 1.2, whose schemes do not name the curve.
-pub fn verify_tls12(
+pub(crate) fn verify_tls12(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
@@ -75,7 +78,7 @@ pub fn verify_tls12(
 }
 
 /// Verifies the signature in a handshake of TLS 1.3.
-pub fn verify_tls13(
+pub(crate) fn verify_tls13(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,

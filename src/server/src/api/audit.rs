@@ -5,9 +5,9 @@
 //! that, lines are lost, and the next line says how many.
 
 /// The rules that say which calls are recorded.
-pub mod rules;
+pub(crate) mod rules;
 /// The keys, users and members that each request touches.
-pub mod subject;
+pub(crate) mod subject;
 
 use crate::handle::{Handle, wire};
 use crate::member::State;
@@ -30,7 +30,7 @@ use tonic::{Code, Request, Status};
 /// The address that a request came from. It is in the extensions of the requests of clients if
 /// there is an audit log. Unix sockets have none.
 #[derive(Clone, Copy, Debug)]
-pub struct Address(pub IpAddr);
+pub(crate) struct Address(pub IpAddr);
 
 /// Where a request came from, beside what its sender shows to be let in. The JSON gateway puts it
 /// into the extensions of its calls, where a certificate would count as a proof.
@@ -89,7 +89,7 @@ impl Audit {
     }
 
     /// Records a call that is refused because of its caller before its request is read.
-    pub fn deny(self: &Arc<Self>, call: String, origin: Origin, refusal: &Status) {
+    pub(crate) fn deny(self: &Arc<Self>, call: String, origin: Origin, refusal: &Status) {
         let mut record = self.begin(call, ().subject(), origin);
         record.is_denied = true;
         record.end(Some(refusal));
@@ -120,7 +120,7 @@ pub struct Record {
 
 impl Record {
     /// Names the caller, once it is known.
-    pub fn by(&mut self, who: &Identity) {
+    pub(crate) fn by(&mut self, who: &Identity) {
         if let Identity::User(user) = who {
             self.user = Some(user.name.clone());
         }
@@ -128,7 +128,7 @@ impl Record {
 
     /// Names the caller, and adds what only the state tells: the keys that are attached to the
     /// lease in the request.
-    pub async fn complete(&mut self, who: &Identity) {
+    pub(crate) async fn complete(&mut self, who: &Identity) {
         self.by(who);
         let state = &self.audit.state;
         let is_unknown = |name: &Arc<str>| state.read().auth.fingerprint_of(name).is_none();

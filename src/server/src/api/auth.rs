@@ -30,7 +30,7 @@ macro_rules! auth_service {
             $($read:ident: $read_call:literal, $asked:ident => $reply:ident, $work:ident;)*
         }
     ) => {
-        pub struct AuthApi {
+        pub(crate) struct AuthApi {
             interceptor: Arc<Interceptor>,
             service: Arc<AuthService>,
             $($name: Call,)*
@@ -38,7 +38,7 @@ macro_rules! auth_service {
         }
 
         impl AuthApi {
-            pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> AuthApi {
+            pub(crate) fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> AuthApi {
                 AuthApi {
                     $($name: interceptor.call(SERVICE, $call),)*
                     $($read: interceptor.call(SERVICE, $read_call),)*

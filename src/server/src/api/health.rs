@@ -10,14 +10,14 @@ use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-pub struct HealthApi {
+pub(crate) struct HealthApi {
     interceptor: Arc<Interceptor>,
     check: Call,
     watch: Call,
 }
 
 impl HealthApi {
-    pub fn new(interceptor: Arc<Interceptor>) -> HealthApi {
+    pub(crate) fn new(interceptor: Arc<Interceptor>) -> HealthApi {
         let call = |name| interceptor.call("grpc.health.v1.Health", name);
         HealthApi { check: call("Check"), watch: call("Watch"), interceptor }
     }

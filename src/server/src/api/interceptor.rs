@@ -18,11 +18,11 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
 /// Answers longer than this are marked with [`LargeResponse`].
-pub const LARGE_RESPONSE_BYTES: usize = 1 << 20;
+pub(crate) const LARGE_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Marks an answer that takes long to encode.
 #[derive(Clone, Copy)]
-pub struct LargeResponse;
+pub(crate) struct LargeResponse;
 
 /// The entry to one server, shared by its services.
 pub struct Interceptor {
@@ -72,7 +72,7 @@ impl Interceptor {
 
     /// Returns a function that records that a caller has entered a queue. The line of the call
     /// itself comes only when the wait is over.
-    pub fn wait_recorder<T: Audited>(
+    pub(crate) fn wait_recorder<T: Audited>(
         &self,
         call: &Call,
         request: &Request<T>,
@@ -158,7 +158,7 @@ impl Interceptor {
     }
 
     /// Like `unary`, for calls whose errors are not all in `Error`.
-    pub async fn unary_status<T, R, F>(
+    pub(crate) async fn unary_status<T, R, F>(
         &self,
         call: &Call,
         request: Request<T>,
@@ -205,7 +205,7 @@ impl Interceptor {
     }
 
     /// The second step: finds out who the caller is.
-    pub async fn caller(&self, begun: &mut Begun) -> Result<Caller, Status> {
+    pub(crate) async fn caller(&self, begun: &mut Begun) -> Result<Caller, Status> {
         let require_leader = begun.require_leader.clone()?;
         self.auth.await_token(&begun.proof).await;
         let who = self.auth.identify(&begun.proof);
@@ -249,12 +249,12 @@ impl Interceptor {
 }
 
 /// What a request shows to prove who its caller is.
-pub fn proof<T>(request: &Request<T>) -> Proof {
+pub(crate) fn proof<T>(request: &Request<T>) -> Proof {
     Metadata::of(request.metadata()).proof(request.extensions())
 }
 
 /// Separates the requests of a stream from its headers, which `Interceptor::open_stream` takes.
-pub fn split<T>(request: Request<T>) -> (Request<()>, T) {
+pub(crate) fn split<T>(request: Request<T>) -> (Request<()>, T) {
     let (metadata, extensions, requests) = request.into_parts();
     (Request::from_parts(metadata, extensions, ()), requests)
 }

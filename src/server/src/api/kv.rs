@@ -28,7 +28,7 @@ const CHUNK_KEYS_MAX: usize = 10_000;
 
 /// The gRPC adapter of [`KvService`].
 pub struct KvApi {
-    pub interceptor: Arc<Interceptor>,
+    pub(crate) interceptor: Arc<Interceptor>,
     pub service: Arc<KvService>,
     range: Call,
     range_stream: Call,
@@ -99,7 +99,7 @@ impl KvApi {
 }
 
 /// The request of a frequent call, which can be served without the gRPC library (`http/unary.rs`).
-pub trait Frequent: Message + Default + Audited {
+pub(crate) trait Frequent: Message + Default + Audited {
     type Response: Message + 'static;
 
     fn counters(kv: &KvApi) -> &Call;

@@ -35,7 +35,7 @@ impl<'a> Metadata<'a> {
     }
 
     /// Whether the client wants an error at once when there is no leader.
-    pub fn requires_leader(&self) -> bool {
+    pub(crate) fn requires_leader(&self) -> bool {
         self.hasleader == Some(b"true")
     }
 
@@ -52,7 +52,7 @@ impl<'a> Metadata<'a> {
 
     /// The caller's proofs of identity. The token comes from a gRPC client or from the header of a
     /// JSON call.
-    pub fn proof(&self, extensions: &Extensions) -> Proof {
+    pub(crate) fn proof(&self, extensions: &Extensions) -> Proof {
         // A token that is no text is a wrong one, and is not taken for none.
         let token = self.token.or(self.authorization).map(|token| ascii(token).unwrap_or("?"));
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_string());

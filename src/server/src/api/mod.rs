@@ -4,18 +4,18 @@
 //! in `service/` then does the work. The simulator serves these adapters with `serve_clients`, and
 //! the daemon with `http/`.
 
-pub mod audit;
-pub mod auth;
-pub mod cluster;
-pub mod election;
-pub mod health;
-pub mod interceptor;
-pub mod kv;
-pub mod lease;
-pub mod lock;
-pub mod maintenance;
-pub mod metadata;
-pub mod watch;
+pub(crate) mod audit;
+pub(crate) mod auth;
+pub(crate) mod cluster;
+pub(crate) mod election;
+pub(crate) mod health;
+pub(crate) mod interceptor;
+pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod lock;
+pub(crate) mod maintenance;
+pub(crate) mod metadata;
+pub(crate) mod watch;
 
 use crate::api::auth::AuthApi;
 use crate::api::cluster::ClusterApi;
@@ -44,7 +44,7 @@ use std::net::SocketAddr;
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// The longest message that the client port accepts.
-pub fn max_message_bytes(handle: &Handle) -> usize {
+pub(crate) fn max_message_bytes(handle: &Handle) -> usize {
     handle.settings.limits.max_request_bytes + MESSAGE_OVERHEAD_BYTES
 }
 

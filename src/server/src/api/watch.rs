@@ -18,14 +18,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-pub struct WatchApi {
+pub(crate) struct WatchApi {
     interceptor: Arc<Interceptor>,
     service: Arc<WatchService>,
     watch: Call,
 }
 
 impl WatchApi {
-    pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> WatchApi {
+    pub(crate) fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> WatchApi {
         let watch = interceptor.call("etcdserverpb.Watch", "Watch");
         WatchApi { service: handle.watch.clone(), interceptor, watch }
     }
@@ -68,7 +68,7 @@ impl Watch for WatchApi {
 
 /// The responses of one stream. Requests are read only when a response is polled. So a single task
 /// does both, and the server stops reading requests from a client that does not read responses.
-pub struct Responses {
+pub(crate) struct Responses {
     interceptor: Arc<Interceptor>,
     /// Each new watcher is judged by what the client is permitted then.
     proof: Proof,

@@ -74,18 +74,18 @@ impl Periodic {
 }
 
 /// The task that requests compactions.
-pub struct AutoCompactor {
-    pub clock: Arc<dyn Clock>,
-    pub recorder: Arc<dyn Recorder>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub kv: Arc<KvService>,
+pub(crate) struct AutoCompactor {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) kv: Arc<KvService>,
 }
 
 impl AutoCompactor {
     /// Compacts as the setting says, while this member leads; runs until the server stops.
-    pub async fn run(self, setting: AutoCompaction) {
+    pub(crate) async fn run(self, setting: AutoCompaction) {
         match setting {
             AutoCompaction::Off => {}
             AutoCompaction::Periodic(period) => self.by_period(period).await,

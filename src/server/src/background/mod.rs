@@ -1,9 +1,9 @@
 //! The work that a member does by itself while it runs. Each file is one task, which sends ordinary
 //! requests.
 
-pub mod auto_compactor;
-pub mod publish;
-pub mod quorum;
-pub mod space_driver;
-pub mod state_check;
-pub mod versions;
+pub(crate) mod auto_compactor;
+pub(crate) mod publish;
+pub(crate) mod quorum;
+pub(crate) mod space_driver;
+pub(crate) mod state_check;
+pub(crate) mod versions;

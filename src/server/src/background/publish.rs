@@ -15,22 +15,22 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// The two tasks that make a member ready for clients.
 #[derive(Clone)]
-pub struct Publisher {
-    pub client_urls: Vec<String>,
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub consensus: Arc<Consensus>,
-    pub proposer: Arc<Proposer>,
+pub(crate) struct Publisher {
+    pub(crate) client_urls: Vec<String>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
 impl Publisher {
     /// Publishes the name and the client URLs until they are in the replicated state. If the
     /// cluster has no version yet, this also proposes one. Clients parse the version, so no client
     /// is served before it exists.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         // The other members accept nothing from a removed member.
         while !self.is_published() && !self.state.is_removed() {
             if self.status.has_leader() {
@@ -49,7 +49,7 @@ impl Publisher {
 
     /// Finds out when this member has caught up: after its start, and after each rebuild. Runs
     /// until the server stops.
-    pub async fn catch_up(self) {
+    pub(crate) async fn catch_up(self) {
         let clock = &self.clock;
         // How long the last linearizable read took.
         let mut before = Duration::MAX;

@@ -15,19 +15,19 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The task that logs missing members.
 #[derive(Clone)]
-pub struct QuorumLog {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub peers: Arc<Peers>,
+pub(crate) struct QuorumLog {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 impl QuorumLog {
     /// Logs the missing members from time to time while there is no leader; runs until the server
     /// stops. Only the daemon starts this task.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let clock = &self.clock;
         let timeout = TIMEOUT_ELECTIONS * self.settings.election_timeout;
         let mut report_at = clock.now() + timeout;

@@ -17,22 +17,22 @@ use tokio::sync::{mpsc, oneshot};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that acts on the quota and the disk.
-pub struct SpaceDriver {
-    pub clock: Arc<dyn Clock>,
-    pub recorder: Arc<dyn Recorder>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub inbox: mpsc::Sender<Event>,
-    pub space: Arc<Space>,
-    pub proposer: Arc<Proposer>,
+pub(crate) struct SpaceDriver {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
 impl SpaceDriver {
     /// Checks the quota and the disk in a loop; runs until the server stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut known_full = false;
         loop {
             self.space.look_at_disk();

@@ -44,13 +44,13 @@ const LOST_TURNS: usize = 20;
 
 /// A request to rebuild this member from the state of the member `from`.
 #[derive(Clone, Copy, Debug)]
-pub struct Rebuild {
-    pub from: NodeId,
+pub(crate) struct Rebuild {
+    pub(crate) from: NodeId,
 }
 
 /// The result of a comparison for the member that made it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// A majority of the voters has the same state as this member.
     Sound,
     /// A majority of the voters agrees on another state. These members have it.
@@ -63,7 +63,7 @@ pub enum Verdict {
 
 /// Judges this member by the voters' hashes at one index. `own` is `None` if it is known to be
 /// damaged.
-pub fn verdict_of(
+pub(crate) fn verdict_of(
     voters: &[NodeId],
     me: NodeId,
     own: Option<u64>,
@@ -102,7 +102,7 @@ struct Comparison {
 
 /// How the comparisons stand.
 #[derive(Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     clients: BTreeMap<NodeId, PeerClient<Channel>>,
     comparison: Option<Comparison>,
     /// The index of the last question, answered or not. The next one is chosen from there: members
@@ -115,24 +115,24 @@ pub struct Progress {
 }
 
 /// The task that compares states.
-pub struct StateChecker {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub quarantine: Arc<Quarantine>,
-    pub inbox: mpsc::Sender<Event>,
-    pub peers: Arc<Peers>,
-    pub consensus: Arc<Consensus>,
-    pub proposer: Arc<Proposer>,
-    pub rebuilds: mpsc::Sender<Rebuild>,
-    pub progress: Progress,
+pub(crate) struct StateChecker {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) rebuilds: mpsc::Sender<Rebuild>,
+    pub(crate) progress: Progress,
 }
 
 impl StateChecker {
     /// Compares states until the server stops.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         while self.lifecycle.stop_reason().is_none() {
             self.round().await;
             let pause = if self.lifecycle.is_trusted() { INTERVAL } else { INTERVAL / 4 };

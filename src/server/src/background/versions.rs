@@ -31,20 +31,20 @@ fn wanted(current: Version, target: Option<Version>, versions: &[Option<Version>
 }
 
 /// The task that raises the cluster version and the level.
-pub struct VersionMonitor {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub peers: Arc<Peers>,
-    pub proposer: Arc<Proposer>,
+pub(crate) struct VersionMonitor {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
 impl VersionMonitor {
     /// Updates the cluster version and the level while this member leads; runs until the server
     /// stops. The level rises when all members have been upgraded for `rollback_time`.
-    pub async fn run(self, rollback_time: Duration) {
+    pub(crate) async fn run(self, rollback_time: Duration) {
         // Since when this member has led with all members upgraded and the cluster at the old
         // level.
         let mut upgraded_since = None;

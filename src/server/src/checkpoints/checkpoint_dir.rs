@@ -11,7 +11,7 @@ use detcd_storage::StorageError;
 use tokio::sync::mpsc;
 
 /// Runs until the server stops or the disk fails.
-pub async fn run(
+pub(crate) async fn run(
     mut owner: Checkpointer,
     mut offers: mpsc::Receiver<SnapshotOffer>,
     mut rebuilds: mpsc::Receiver<Rebuild>,

@@ -62,27 +62,27 @@ enum Written {
 }
 
 /// What checkpoints, repairs and installs read and report to.
-pub struct CheckpointHandles {
-    pub clock: Arc<dyn Clock>,
-    pub disk: Arc<dyn Disk>,
-    pub recorder: Arc<dyn Recorder>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub records: Writer<Records>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub quarantine: Arc<Quarantine>,
-    pub inbox: mpsc::Sender<Event>,
-    pub space: Arc<Space>,
-    pub removal: Arc<Removal>,
-    pub checkpoints: Arc<Checkpointing>,
-    pub files: Arc<DataFileTable>,
-    pub peers: Arc<Peers>,
+pub(crate) struct CheckpointHandles {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) records: Writer<Records>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) removal: Arc<Removal>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
+    pub(crate) files: Arc<DataFileTable>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 /// Takes checkpoints, and owns the directory of runs.
-pub struct Checkpointer {
+pub(crate) struct Checkpointer {
     pub(super) handles: Arc<CheckpointHandles>,
     pub(super) dir: PathBuf,
     pub(super) next: NextNumbers,
@@ -104,7 +104,7 @@ pub struct Checkpointer {
 }
 
 impl Checkpointer {
-    pub fn new(handles: Arc<CheckpointHandles>, next: NextNumbers) -> Checkpointer {
+    pub(crate) fn new(handles: Arc<CheckpointHandles>, next: NextNumbers) -> Checkpointer {
         let (index, revision) = {
             let (state, newest) = (handles.state.read(), handles.checkpoints.newest());
             (newest, if newest == 0 { 0 } else { state.store.revision() })
@@ -127,12 +127,12 @@ impl Checkpointer {
     }
 
     /// Whether to take a checkpoint now. A state that is known to be damaged gets none.
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         !self.handles.lifecycle.is_quarantined() && self.handles.checkpoints.is_due()
     }
 
     /// Takes a checkpoint, and a second one if runs were rewritten after it.
-    pub async fn checkpoint(&mut self) -> Result<(), StorageError> {
+    pub(crate) async fn checkpoint(&mut self) -> Result<(), StorageError> {
         let is_frequent = self.handles.clock.now() - self.begun.0 < SOON;
         self.choose_burst();
         self.take().await?;

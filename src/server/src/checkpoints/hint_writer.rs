@@ -10,17 +10,17 @@ use detcd_storage::data_file::DataFileMeta;
 use std::sync::Arc;
 
 /// The task that writes outlines.
-pub struct HintWriter {
-    pub clock: Arc<dyn Clock>,
-    pub disk: Arc<dyn Disk>,
-    pub space: Arc<Space>,
-    pub checkpoints: Arc<Checkpointing>,
-    pub files: Arc<DataFileTable>,
+pub(crate) struct HintWriter {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
+    pub(crate) files: Arc<DataFileTable>,
 }
 
 impl HintWriter {
     /// Runs until the server stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         loop {
             let checkpoint = self.checkpoints.newest();
             if let Err(error) = self.update().await {

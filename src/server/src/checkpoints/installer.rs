@@ -63,7 +63,10 @@ impl From<StorageError> for Broken {
 ///
 /// # Errors
 /// When this member's disk fails.
-pub async fn install(owner: &mut Checkpointer, offer: SnapshotOffer) -> Result<(), StorageError> {
+pub(crate) async fn install(
+    owner: &mut Checkpointer,
+    offer: SnapshotOffer,
+) -> Result<(), StorageError> {
     let applied = owner.handles.status.view().applied;
     if offer.index <= applied {
         return Ok(());
@@ -99,7 +102,7 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
 ///
 /// # Errors
 /// When this member's disk fails.
-pub async fn rebuild(owner: &mut Checkpointer, wish: Rebuild) -> Result<(), StorageError> {
+pub(crate) async fn rebuild(owner: &mut Checkpointer, wish: Rebuild) -> Result<(), StorageError> {
     let handles = owner.handles.clone();
     if !handles.lifecycle.is_quarantined() {
         return Ok(());

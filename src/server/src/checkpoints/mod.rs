@@ -1,10 +1,10 @@
 //! Checkpoints: writing, sending, receiving and repairing them. One task, `checkpoint_dir`, owns
 //! the directory of runs.
 
-pub mod checkpoint_dir;
-pub mod checkpointer;
-pub mod hint_writer;
-pub mod installer;
-pub mod repair;
-pub mod scrub;
-pub mod snapshots;
+pub(crate) mod checkpoint_dir;
+pub(crate) mod checkpointer;
+pub(crate) mod hint_writer;
+pub(crate) mod installer;
+pub(crate) mod repair;
+pub(crate) mod scrub;
+pub(crate) mod snapshots;

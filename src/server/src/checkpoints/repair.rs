@@ -48,25 +48,25 @@ const RESPONSE_BYTES: usize = 1 << 20;
 const NOTHING_COMPACTED: i64 = -1;
 
 /// The task that fetches lost values from other members.
-pub struct Repairer {
-    pub clock: Arc<dyn Clock>,
-    pub recorder: Arc<dyn Recorder>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub repairs: Writer<Repairs>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub quarantine: Arc<Quarantine>,
-    pub watchers: Arc<Watchers>,
-    pub checkpoints: Arc<Checkpointing>,
-    pub files: Arc<DataFileTable>,
-    pub peers: Arc<Peers>,
+pub(crate) struct Repairer {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) repairs: Writer<Repairs>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) watchers: Arc<Watchers>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
+    pub(crate) files: Arc<DataFileTable>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 impl Repairer {
     /// Fetches values that can't be read here; runs until the server stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let corruption = &self.files.corruption;
         let mut pause = self.settings.election_timeout;
         // The entry that apply waited for when a value was last found to be gone on all other
@@ -236,7 +236,7 @@ struct Wanted {
 }
 
 /// The answer to another member that asks for values, up to the size limit.
-pub async fn values(
+pub(crate) async fn values(
     state: &State,
     files: &DataFileTable,
     revisions: &[RecordRevision],
@@ -263,7 +263,7 @@ impl Checkpointer {
     ///
     /// # Errors
     /// When the disk fails for another reason than damage.
-    pub async fn repair(&mut self) -> Result<(), StorageError> {
+    pub(crate) async fn repair(&mut self) -> Result<(), StorageError> {
         let handles = self.handles.clone();
         let corruption = &handles.files.corruption;
         while let Some(id) = corruption.next_healed() {

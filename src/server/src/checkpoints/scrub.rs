@@ -13,18 +13,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The task that scrubs.
-pub struct Scrubber {
-    pub clock: Arc<dyn Clock>,
-    pub disk: Arc<dyn Disk>,
-    pub recorder: Arc<dyn Recorder>,
-    pub metrics: Arc<Metrics>,
-    pub checkpoints: Arc<Checkpointing>,
-    pub files: Arc<DataFileTable>,
+pub(crate) struct Scrubber {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
+    pub(crate) files: Arc<DataFileTable>,
 }
 
 impl Scrubber {
     /// Reads all runs and manifests in a loop; runs until the server stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         if self.checkpoints.options.scrub_bytes_per_second == 0 {
             return;
         }

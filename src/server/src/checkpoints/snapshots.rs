@@ -22,17 +22,17 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 /// The checkpoints of this member, as other members can fetch them.
-pub struct Snapshots {
-    pub clock: Arc<dyn Clock>,
-    pub disk: Arc<dyn Disk>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub inbox: mpsc::Sender<Event>,
-    pub checkpoints: Arc<Checkpointing>,
-    pub files: Arc<DataFileTable>,
-    pub throttler: Arc<Throttler>,
-    pub peers: Arc<Peers>,
+pub(crate) struct Snapshots {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
+    pub(crate) files: Arc<DataFileTable>,
+    pub(crate) throttler: Arc<Throttler>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 impl Snapshots {
@@ -42,7 +42,7 @@ impl Snapshots {
     /// When this member's state is known to be damaged, or has not reached `index` within the
     /// request timeout.
     #[allow(clippy::result_large_err, reason = "a status is what the transport takes")]
-    pub async fn await_checkpoint(&self, index: Index) -> Result<(), Status> {
+    pub(crate) async fn await_checkpoint(&self, index: Index) -> Result<(), Status> {
         if self.lifecycle.is_quarantined() {
             return Err(Status::unavailable("the state of this member is damaged"));
         }
@@ -92,7 +92,7 @@ impl Snapshots {
 }
 
 /// The transfer of a checkpoint to one member.
-pub struct Outgoing {
+pub(crate) struct Outgoing {
     source: Arc<Snapshots>,
     to: NodeId,
     /// The number of this stream in `Transfers`, which holds the checkpoint. The stream itself must
@@ -114,7 +114,7 @@ impl Outgoing {
     /// # Errors
     /// `NotFound` before the first checkpoint, `DataLoss` when all checkpoints are damaged,
     /// `Internal` when they can't be read.
-    pub async fn open(
+    pub(crate) async fn open(
         source: &Arc<Snapshots>,
         to: NodeId,
         request: &FetchSnapshotRequest,
@@ -149,7 +149,7 @@ impl Outgoing {
     }
 
     /// The next piece; `None` at the end.
-    pub async fn next_piece(&mut self) -> Option<Result<SnapshotChunk, Status>> {
+    pub(crate) async fn next_piece(&mut self) -> Option<Result<SnapshotChunk, Status>> {
         if self.ended {
             return None;
         }

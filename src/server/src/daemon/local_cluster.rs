@@ -36,7 +36,7 @@ struct Plan {
     data_dir: String,
 }
 
-pub fn main(args: &[String]) -> ExitCode {
+pub(crate) fn main(args: &[String]) -> ExitCode {
     let args = args.iter().map(|arg| if arg == "help" || arg == "-help" { "--help" } else { arg });
     let Flags { members, data_dir } = Flags::parse_from(args);
     let plans = plan(members, &data_dir);
@@ -107,7 +107,7 @@ fn typed(command: &Command) -> String {
 }
 
 /// How to call the client that belongs to this program.
-pub fn client_command() -> String {
+pub(crate) fn client_command() -> String {
     const CLIENT: &str = "detcdctl";
     let client = std::env::current_exe().unwrap_or_default().with_file_name(CLIENT);
     let folder = client.parent().unwrap_or(Path::new(""));

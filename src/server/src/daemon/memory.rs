@@ -73,7 +73,7 @@ unsafe impl GlobalAlloc for Allocator {
 
 /// Turns transparent huge pages off for this process. With them, the first use of a page stops its
 /// thread while the kernel clears 2 MiB, and a small member takes a third more memory.
-pub fn use_small_pages() {
+pub(crate) fn use_small_pages() {
     let (disable, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
     // SAFETY: the call takes only numbers. If the kernel refuses it, nothing changes.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) };
@@ -81,7 +81,7 @@ pub fn use_small_pages() {
 
 /// Gives back what the allocator keeps for the time being. It does so by itself only while memory
 /// is taken and freed, so that a member that becomes idle would keep what its load has needed.
-pub async fn give_back_freed(clock: Arc<dyn Clock>) {
+pub(crate) async fn give_back_freed(clock: Arc<dyn Clock>) {
     loop {
         clock.sleep(INTERVAL).await;
         // SAFETY: the allocator allows this at any time, from any thread.

@@ -7,13 +7,13 @@ use lru::LruCache;
 
 /// Identifies a block by the id of its run and its number in the run. Run ids are never reused, so
 /// the cache can't be out of date.
-pub type BlockId = (u64, usize);
+pub(crate) type BlockId = (u64, usize);
 
 /// The most bytes of blocks in the cache.
 const BUDGET_BYTES: usize = if cfg!(test) { 1000 } else { 16 << 20 };
 
 /// Verified blocks, the most recently used first.
-pub struct BlockCache(Mutex<Inner>);
+pub(crate) struct BlockCache(Mutex<Inner>);
 
 /// Invariant: `bytes` is the sum of the lengths of all blocks.
 struct Inner {
@@ -33,12 +33,12 @@ impl BlockCache {
     }
 
     /// The block, if it is in the cache.
-    pub fn get(&self, id: BlockId) -> Option<Bytes> {
+    pub(crate) fn get(&self, id: BlockId) -> Option<Bytes> {
         self.lock().blocks.get(&id).cloned()
     }
 
     /// Adds a block. The least recently used blocks are dropped to make room.
-    pub fn keep(&self, id: BlockId, block: Bytes) {
+    pub(crate) fn keep(&self, id: BlockId, block: Bytes) {
         let mut inner = self.lock();
         inner.bytes += block.len();
         if let Some(replaced) = inner.blocks.put(id, block) {

@@ -20,7 +20,7 @@ const FETCHES_MAX: usize = 64;
 
 /// A block that can't be read, or does not verify.
 #[derive(Clone, Copy, Debug)]
-pub struct Corrupt;
+pub(crate) struct Corrupt;
 
 /// The blocks that one reader needs, over all of its attempts.
 #[derive(Default)]
@@ -35,12 +35,12 @@ pub struct NeededBlocks {
 impl NeededBlocks {
     /// Like the default, but also keeps the blocks that are read before one is missing. A reader
     /// needs this if it reads a value twice and must not fail the second time.
-    pub fn holding() -> NeededBlocks {
+    pub(crate) fn holding() -> NeededBlocks {
         NeededBlocks { holds: true, ..NeededBlocks::default() }
     }
 
     /// Whether the last attempt missed a block that can be fetched.
-    pub fn lacks_some(&self) -> bool {
+    pub(crate) fn lacks_some(&self) -> bool {
         !self.missing.is_empty()
     }
 
@@ -56,7 +56,7 @@ thread_local! {
 }
 
 /// Reads blocks from the cache and from the runs.
-pub struct BlockReader {
+pub(crate) struct BlockReader {
     cache: BlockCache,
     fetches: Semaphore,
 }
@@ -69,7 +69,7 @@ impl Default for BlockReader {
 
 impl BlockReader {
     /// Runs one attempt of a reader.
-    pub fn attempt<T>(&self, needs: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
+    pub(crate) fn attempt<T>(&self, needs: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
         needs.missing.clear();
         NEEDS.set(Some(std::mem::take(needs)));
         let response = read();
@@ -78,7 +78,7 @@ impl BlockReader {
     }
 
     /// The records of a block; `None` if that would mean waiting for the disk.
-    pub fn now(&self, file: &DataFile, number: usize) -> Result<Option<Bytes>, Corrupt> {
+    pub(crate) fn now(&self, file: &DataFile, number: usize) -> Result<Option<Bytes>, Corrupt> {
         let id = (file.meta().id, number);
         let held = NEEDS.with_borrow(|needs| needs.as_ref()?.held.get(&id).cloned());
         if let Some(held) = held {
@@ -104,7 +104,7 @@ impl BlockReader {
     }
 
     /// Fetches the blocks that the last attempt missed. `find` returns an open run by its id.
-    pub async fn fetch(
+    pub(crate) async fn fetch(
         &self,
         needs: &mut NeededBlocks,
         find: impl Fn(u64) -> Option<Arc<DataFile>>,

@@ -51,17 +51,17 @@ impl Corruption {
 
     /// Notes the entry that can't be applied because a value is missing; `None` once apply
     /// continues.
-    pub fn apply_waits(&self, index: Option<u64>) {
+    pub(crate) fn apply_waits(&self, index: Option<u64>) {
         self.lock().apply_waits = index;
     }
 
     /// The entry that can't be applied because a value is missing.
-    pub fn waiting_entry(&self) -> Option<u64> {
+    pub(crate) fn waiting_entry(&self) -> Option<u64> {
         self.lock().apply_waits
     }
 
     /// Notes that a manifest is damaged.
-    pub fn report_manifest(&self) {
+    pub(crate) fn report_manifest(&self) {
         self.lock().manifest = true;
     }
 
@@ -75,7 +75,7 @@ impl Corruption {
     }
 
     /// The damaged runs that were found since the last call.
-    pub fn take_unreported(&self) -> BTreeSet<u64> {
+    pub(crate) fn take_unreported(&self) -> BTreeSet<u64> {
         std::mem::take(&mut self.lock().unreported)
     }
 
@@ -96,14 +96,14 @@ impl Corruption {
     }
 
     /// Notes that all unreadable values of this run are in memory again.
-    pub fn healed(&self, file: u64) {
+    pub(crate) fn healed(&self, file: u64) {
         if let Some(stage) = self.lock().files.get_mut(&file) {
             *stage = Stage::Healed;
         }
     }
 
     /// Notes the end of a repair round, and wakes the tasks that wait for a value.
-    pub fn end_round(&self) {
+    pub(crate) fn end_round(&self) {
         self.rounds.update(|rounds| *rounds += 1);
     }
 
@@ -114,12 +114,12 @@ impl Corruption {
     }
 
     /// Completes once a round after `round` has ended.
-    pub async fn repaired_since(&self, round: u64) {
+    pub(crate) async fn repaired_since(&self, round: u64) {
         self.rounds.wait_for(|now| *now != round).await;
     }
 
     /// A run that is ready to be replaced.
-    pub fn next_healed(&self) -> Option<u64> {
+    pub(crate) fn next_healed(&self) -> Option<u64> {
         self.in_stage(Stage::Healed).first().copied()
     }
 
@@ -130,12 +130,12 @@ impl Corruption {
     }
 
     /// Notes that a manifest was written, which replaces a damaged one.
-    pub fn manifest_written(&self) {
+    pub(crate) fn manifest_written(&self) {
         self.lock().manifest = false;
     }
 
     /// Forgets a run that no longer belongs to the state.
-    pub fn forget(&self, file: u64) {
+    pub(crate) fn forget(&self, file: u64) {
         self.lock().files.remove(&file);
     }
 

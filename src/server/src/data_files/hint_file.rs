@@ -24,16 +24,16 @@ const DIR: &str = "outlines";
 const SUMMARY_BYTES: usize = 28;
 
 /// The outlines that a start may use.
-pub struct HintFiles {
-    pub disk: Arc<dyn Disk>,
-    pub checkpoint_dir: PathBuf,
+pub(crate) struct HintFiles {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) checkpoint_dir: PathBuf,
     /// The runs whose values need not be read. If a value of another run is damaged, the start can
     /// still go back to the checkpoint before, whose log it has.
-    pub files: BTreeSet<u64>,
+    pub(crate) files: BTreeSet<u64>,
 }
 
 impl HintFiles {
-    pub async fn open(&self, file: &DataFile) -> Option<Arc<DataFile>> {
+    pub(crate) async fn open(&self, file: &DataFile) -> Option<Arc<DataFile>> {
         if !self.files.contains(&file.meta().id) {
             return None;
         }
@@ -42,7 +42,7 @@ impl HintFiles {
 }
 
 /// The outline of a run, if it has one.
-pub async fn open(
+pub(crate) async fn open(
     disk: &dyn Disk,
     checkpoint_dir: &Path,
     file: &DataFile,
@@ -66,7 +66,7 @@ fn summary(file: &DataFile, location: Location, digest: u64) -> Bytes {
 }
 
 /// Reads a record of the outline of `run`.
-pub fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageError> {
+pub(crate) fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageError> {
     if stored.record.value.is_empty() {
         return Ok(Loaded::new(stored));
     }
@@ -87,7 +87,7 @@ pub fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageError> {
 }
 
 /// Writes the outline of a run.
-pub async fn write(
+pub(crate) async fn write(
     disk: &Arc<dyn Disk>,
     checkpoint_dir: &Path,
     file: &Arc<DataFile>,
@@ -113,7 +113,7 @@ pub async fn write(
 
 /// Rewrites one run like `data_file_writer::rewrite`, but reads only the values that it keeps.
 /// After a compaction, most runs keep few or none.
-pub async fn rewrite(
+pub(crate) async fn rewrite(
     mut writer: DataFileWriter,
     (file, hints): (&DataFile, &DataFile),
     keep: impl Fn(&Record) -> bool,
@@ -144,13 +144,13 @@ pub async fn rewrite(
 }
 
 /// The runs that have an outline. Creates the directory if it is missing.
-pub fn list(disk: &dyn Disk, checkpoint_dir: &Path) -> io::Result<BTreeSet<u64>> {
+pub(crate) fn list(disk: &dyn Disk, checkpoint_dir: &Path) -> io::Result<BTreeSet<u64>> {
     let dir = checkpoint_dir.join(DIR);
     disk.create_dir_all(&dir)?;
     Ok(disk.list(&dir)?.iter().filter_map(|name| data_file::parse_name(name)).collect())
 }
 
 /// Removes the outline of a run.
-pub async fn remove(disk: &dyn Disk, checkpoint_dir: &Path, id: u64) -> io::Result<()> {
+pub(crate) async fn remove(disk: &dyn Disk, checkpoint_dir: &Path, id: u64) -> io::Result<()> {
     disk.remove_long(&checkpoint_dir.join(DIR).join(data_file::file_name(id))).await
 }

@@ -13,14 +13,14 @@ use std::sync::Arc;
 type Result<T> = std::result::Result<T, StorageError>;
 
 /// A record of a run, with what depends on its value.
-pub struct Loaded {
+pub(crate) struct Loaded {
     /// Without its value, if it comes from an outline.
-    pub record: Record,
+    pub(crate) record: Record,
     /// None for an empty value. It takes no memory and is not moved by a rewrite, so it stays in
     /// memory.
-    pub location: Option<Location>,
+    pub(crate) location: Option<Location>,
     /// The record's part of the state hash.
-    pub digest: u64,
+    pub(crate) digest: u64,
 }
 
 impl Loaded {
@@ -40,7 +40,7 @@ fn location(stored: &Stored) -> Option<Location> {
 
 /// Where the values of a run are, from a revision on, and perhaps of some records before it. Empty
 /// values have no place.
-pub fn positions(
+pub(crate) fn positions(
     file: &Arc<DataFile>,
     from: RecordRevision,
 ) -> impl Stream<Item = Result<Vec<(Revision, Option<Location>)>>> {

@@ -1,10 +1,10 @@
 //! Reads values that are on the disk and not in memory. They are in files of records, the "runs",
 //! which the newest checkpoint names.
 
-pub mod block_cache;
-pub mod block_reader;
-pub mod corruption;
-pub mod hint_file;
-pub mod load;
-pub mod restore;
-pub mod table;
+pub(crate) mod block_cache;
+pub(crate) mod block_reader;
+pub(crate) mod corruption;
+pub(crate) mod hint_file;
+pub(crate) mod load;
+pub(crate) mod restore;
+pub(crate) mod table;

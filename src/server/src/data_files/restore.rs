@@ -20,7 +20,7 @@ const PARTS_AHEAD: usize = 4;
 ///
 /// # Errors
 /// When a run is damaged or can't be read.
-pub async fn restore(
+pub(crate) async fn restore(
     table: &Arc<DataFileTable>,
     files: &[DataFileMeta],
     restored: Restored,
@@ -38,7 +38,7 @@ pub async fn restore(
 }
 
 /// Fills a store with one run after the other.
-pub struct Loader {
+pub(crate) struct Loader {
     restore: Restore,
     /// How many more bytes of runs may have their values in memory.
     space_bytes: u64,
@@ -46,7 +46,7 @@ pub struct Loader {
 
 impl Loader {
     /// `least_bytes` is what all runs together are known to hold. It may be too low.
-    pub fn new(table: &Arc<DataFileTable>, least_bytes: u64, budget_bytes: u64) -> Loader {
+    pub(crate) fn new(table: &Arc<DataFileTable>, least_bytes: u64, budget_bytes: u64) -> Loader {
         let space_bytes = if least_bytes > budget_bytes { 0 } else { budget_bytes };
         Loader { restore: Restore::new(Some(table.clone())), space_bytes }
     }
@@ -55,7 +55,7 @@ impl Loader {
     ///
     /// # Errors
     /// When the run is damaged or can't be read. The loader is then useless.
-    pub async fn add(
+    pub(crate) async fn add(
         &mut self,
         file: &Arc<DataFile>,
         hint_files: Option<&HintFiles>,
@@ -83,7 +83,7 @@ impl Loader {
     }
 
     /// The store. All its runs must be open in the table by now.
-    pub fn finish(self, restored: Restored) -> Store {
+    pub(crate) fn finish(self, restored: Restored) -> Store {
         self.restore.finish(restored)
     }
 }

@@ -96,7 +96,7 @@ impl DataFileTable {
     }
 
     /// The number of open runs. Each uses a file descriptor.
-    pub fn open_count(&self) -> usize {
+    pub(crate) fn open_count(&self) -> usize {
         self.lock().open.len()
     }
 
@@ -129,7 +129,7 @@ impl DataFileTable {
     }
 
     /// Sets the runs of the state. They must be open already.
-    pub fn set_current(&self, files: &[DataFileMeta]) {
+    pub(crate) fn set_current(&self, files: &[DataFileMeta]) {
         let mut inner = self.lock();
         let open =
             |file: &DataFileMeta| inner.open.get(&file.id).expect("the runs of a state are open");
@@ -146,7 +146,7 @@ impl DataFileTable {
     }
 
     /// Closes all runs that the state does not need.
-    pub fn close_others(&self) {
+    pub(crate) fn close_others(&self) {
         let mut inner = self.lock();
         let mut needed: BTreeSet<u64> = inner.current.iter().map(|file| file.meta.id).collect();
         needed.extend(&inner.held);
@@ -172,7 +172,7 @@ impl DataFileTable {
 
     /// Repeats `read` until no value has to be fetched from the disk. It may still fail because of
     /// damage.
-    pub async fn when_fetched<T>(&self, mut read: impl FnMut() -> T) -> T {
+    pub(crate) async fn when_fetched<T>(&self, mut read: impl FnMut() -> T) -> T {
         let mut needs = NeededBlocks::default();
         loop {
             let response = self.attempt(&mut needs, &mut read);
@@ -184,7 +184,7 @@ impl DataFileTable {
     }
 
     /// Waits until a repair round after `round` has brought back damaged values, or until `until`.
-    pub async fn repaired_since(&self, round: u64, clock: &dyn Clock, until: Mono) {
+    pub(crate) async fn repaired_since(&self, round: u64, clock: &dyn Clock, until: Mono) {
         tokio::select! {
             biased;
             () = self.corruption.repaired_since(round) => {}
@@ -193,7 +193,7 @@ impl DataFileTable {
     }
 
     /// Counts the records that compaction has removed.
-    pub fn count_swept(&self, swept: Vec<Swept>) {
+    pub(crate) fn count_swept(&self, swept: Vec<Swept>) {
         let mut inner = self.lock();
         for Swept { revision, tombstone, bytes } in swept {
             let at = inner.current.partition_point(|file| to_revision(file.meta.last) < revision);
@@ -211,7 +211,7 @@ impl DataFileTable {
 
     /// The tombstones up to revision `up_to`, in order, that memory has dropped and that are in no
     /// run yet, although older runs may still hold the deleted keys.
-    pub fn buried(&self, up_to: i64) -> Vec<(Revision, Bytes)> {
+    pub(crate) fn buried(&self, up_to: i64) -> Vec<(Revision, Bytes)> {
         let mut buried = self.lock().buried.clone();
         buried.retain(|(revision, _)| revision.main <= up_to);
         buried.sort_unstable();
@@ -237,11 +237,11 @@ impl ColdValues for DataFileTable {
     }
 }
 
-pub fn to_position(location: Location) -> ValuePosition {
+pub(crate) fn to_position(location: Location) -> ValuePosition {
     ValuePosition { file: location.file, offset: location.offset, length: location.len }
 }
 
-pub fn to_revision(revision: RecordRevision) -> Revision {
+pub(crate) fn to_revision(revision: RecordRevision) -> Revision {
     Revision::new(revision.main, revision.sub)
 }
 

@@ -28,20 +28,20 @@ const CALL_BYTES: usize = 14 << 10;
 const HEAD_FACTOR: usize = 4;
 
 /// The other end of one connection.
-pub struct Client {
-    pub listener: Arc<HttpListener>,
+pub(crate) struct Client {
+    pub(crate) listener: Arc<HttpListener>,
     /// The client's address. A unix socket has none.
-    pub from: Option<IpAddr>,
+    pub(crate) from: Option<IpAddr>,
     /// The client's certificate and address. Each request gets a copy.
-    pub extensions: Extensions,
-    pub is_secure: bool,
+    pub(crate) extensions: Extensions,
+    pub(crate) is_secure: bool,
     /// When the client last sent something in HTTP/2.
-    pub heard: Signal<Mono>,
+    pub(crate) heard: Signal<Mono>,
 }
 
 impl Client {
     /// Answers any request.
-    pub async fn respond(&self, mut request: Request<Body>) -> Response<Body> {
+    pub(crate) async fn respond(&self, mut request: Request<Body>) -> Response<Body> {
         *request.extensions_mut() = self.extensions.clone();
         self.listener.respond(request, self.is_secure).await
     }
@@ -109,7 +109,7 @@ impl Client {
 }
 
 /// Starts the calls of one connection.
-pub struct ClientCalls(pub Arc<Client>);
+pub(crate) struct ClientCalls(pub Arc<Client>);
 
 impl Calls for ClientCalls {
     fn heard(&mut self) {

@@ -27,14 +27,14 @@ use tonic::body::Body;
 
 /// How long the last answers may take to leave after the server has stopped, and how long a client
 /// may take to notice that its connection is closing.
-pub const DRAIN: Duration = Duration::from_secs(1);
+pub(crate) const DRAIN: Duration = Duration::from_secs(1);
 /// The time for the first request. An idle client can connect again when it needs to.
 const FIRST_REQUEST: Duration = Duration::from_secs(60);
 /// The time for the one request on a connection beyond the limit.
 const LATE: Duration = Duration::from_secs(5);
 
 /// Serves one connection to its end. Errors concern only its client.
-pub async fn serve(
+pub(crate) async fn serve(
     accepted: Accepted,
     listener: Arc<HttpListener>,
     mut stopped: watch::Receiver<bool>,
@@ -216,7 +216,7 @@ impl Ending<'_> {
 
 /// Answers one plain HTTP request on a connection beyond the limit, such as `/metrics`, and closes
 /// it.
-pub async fn serve_late(
+pub(crate) async fn serve_late(
     accepted: Accepted,
     listener: Arc<HttpListener>,
     _permit: ConnectionPermit,

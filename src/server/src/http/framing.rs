@@ -3,35 +3,35 @@
 
 use bytes::Buf;
 
-pub const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// The prefix of a message that is not compressed. `None` if the message is too long for one.
-pub fn prefix(length: usize) -> Option<[u8; PREFIX_BYTES]> {
+pub(crate) fn prefix(length: usize) -> Option<[u8; PREFIX_BYTES]> {
     let [a, b, c, d] = u32::try_from(length).ok()?.to_be_bytes();
     Some([0, a, b, c, d])
 }
 
 /// The length of the message that `data` begins with. `None` if the prefix is not complete.
-pub fn length(data: &[u8]) -> Option<usize> {
+pub(crate) fn length(data: &[u8]) -> Option<usize> {
     Some(data.get(1..PREFIX_BYTES)?.get_u32() as usize)
 }
 
 /// Follows the messages of a body while they arrive, and keeps only the last prefix.
 #[derive(Default)]
-pub struct Unfinished {
+pub(crate) struct Unfinished {
     prefix: [u8; PREFIX_BYTES],
     bytes: usize,
 }
 
 impl Unfinished {
     /// The bytes of the unfinished message so far, with those of its prefix.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Takes bytes from `data` up to the end of the present message. Returns its length, once that
     /// is known. If the message is complete, `bytes` is 0 afterwards.
-    pub fn take(&mut self, data: &mut &[u8]) -> Option<usize> {
+    pub(crate) fn take(&mut self, data: &mut &[u8]) -> Option<usize> {
         while self.bytes < PREFIX_BYTES {
             self.prefix[self.bytes] = *data.split_off_first()?;
             self.bytes += 1;

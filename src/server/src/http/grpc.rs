@@ -84,7 +84,7 @@ impl Services {
     }
 
     /// The KV service without the gRPC library around it (`unary`).
-    pub fn kv_methods(&self) -> &KvApi {
+    pub(crate) fn kv_methods(&self) -> &KvApi {
         &self.kv_methods
     }
 }

@@ -24,7 +24,7 @@ const TIME_IF_BUSY: Duration = Duration::from_secs(2);
 const HOLD: Duration = Duration::from_secs(2);
 
 /// Opens the connections of one port.
-pub struct TlsAcceptor {
+pub(crate) struct TlsAcceptor {
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
     port: &'static str,
@@ -37,7 +37,7 @@ pub struct TlsAcceptor {
 }
 
 impl TlsAcceptor {
-    pub fn new(handle: &Handle, port: &'static str, most: i64) -> TlsAcceptor {
+    pub(crate) fn new(handle: &Handle, port: &'static str, most: i64) -> TlsAcceptor {
         let refusal = match port {
             "members" => "rejected connection on peer endpoint",
             _ => "rejected connection on client endpoint",
@@ -49,7 +49,7 @@ impl TlsAcceptor {
     /// Makes a connection ready for requests. Also returns the names in the client's certificate,
     /// if they tell who it is. `None` if the connection must be closed. Without
     /// `prefers_http2`, a client that offers both versions of HTTP gets the first.
-    pub async fn open(
+    pub(crate) async fn open(
         &self,
         accepted: Accepted,
         prefers_http2: bool,
@@ -102,7 +102,7 @@ impl TlsAcceptor {
 }
 
 /// The address of a client, for the log.
-pub fn shown(from: Option<IpAddr>) -> String {
+pub(crate) fn shown(from: Option<IpAddr>) -> String {
     from.map_or("a unix socket".to_string(), |from| from.to_string())
 }
 
@@ -113,7 +113,7 @@ async fn until_closed(mut socket: Socket) {
 }
 
 /// Makes the TLS handshake, if the connection has one. It has no time limit.
-pub async fn handshake(
+pub(crate) async fn handshake(
     accepted: Accepted,
     prefers_http2: bool,
 ) -> Result<(Stream, Option<CertificateName>), Refusal> {

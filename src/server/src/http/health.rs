@@ -9,20 +9,20 @@ use detcd_proto::to_status;
 use std::sync::Arc;
 
 /// What the probes and the other plain HTTP pages read.
-pub struct Pages {
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub budgets: Arc<Budgets>,
-    pub kv: Arc<KvService>,
-    pub internals: Arc<Internals>,
+pub(crate) struct Pages {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) budgets: Arc<Budgets>,
+    pub(crate) kv: Arc<KvService>,
+    pub(crate) internals: Arc<Internals>,
 }
 
 /// One health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Check {
+pub(crate) enum Check {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
@@ -34,7 +34,7 @@ const READYZ: &[Check] =
     &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 /// The probe that a path names, with all of its checks or a single one.
-pub fn checks_at(path: &str) -> Option<(&'static str, &'static [Check])> {
+pub(crate) fn checks_at(path: &str) -> Option<(&'static str, &'static [Check])> {
     let (probe, single) = match path.split_once('/') {
         Some((probe, single)) => (probe, Some(single)),
         None => (path, None),
@@ -50,7 +50,7 @@ pub fn checks_at(path: &str) -> Option<(&'static str, &'static [Check])> {
 }
 
 impl Check {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Check::DataCorruption => "data_corruption",
             Check::SerializableRead => "serializable_read",
@@ -60,7 +60,7 @@ impl Check {
     }
 
     /// Runs the check for the probe `kind`. Returns the reason if it fails.
-    pub async fn run(self, kind: &str, pages: &Pages) -> Option<String> {
+    pub(crate) async fn run(self, kind: &str, pages: &Pages) -> Option<String> {
         let state = pages.lifecycle.member_state();
         match self {
             Check::DataCorruption if state == MemberState::Quarantined => not_serving(state),
@@ -82,7 +82,7 @@ impl Check {
 }
 
 /// Why a member in this state takes no new clients; `None` if it does.
-pub fn not_serving(state: MemberState) -> Option<String> {
+pub(crate) fn not_serving(state: MemberState) -> Option<String> {
     match state.rules().calls {
         Calls::Served => None,
         Calls::Delayed | Calls::Drained | Calls::Refused => {
@@ -101,7 +101,11 @@ async fn read(pages: &Pages, serializable: bool) -> Option<String> {
 }
 
 /// The result of `/health`: the first problem, if there is one.
-pub async fn unhealthy(pages: &Pages, excluded: &[String], serializable: bool) -> Option<String> {
+pub(crate) async fn unhealthy(
+    pages: &Pages,
+    excluded: &[String],
+    serializable: bool,
+) -> Option<String> {
     if let Some(reason) = not_serving(pages.lifecycle.member_state()) {
         return Some(reason);
     }
@@ -119,7 +123,7 @@ pub async fn unhealthy(pages: &Pages, excluded: &[String], serializable: bool) -
 }
 
 /// Counts the result of one check.
-pub fn record(metrics: &Metrics, kind: &str, name: &str, healthy: bool) {
+pub(crate) fn record(metrics: &Metrics, kind: &str, name: &str, healthy: bool) {
     metrics.healthcheck.with_label_values(&[kind, name]).set(i64::from(healthy));
     let status = if healthy { "success" } else { "error" };
     metrics.healthchecks_total.with_label_values(&[kind, name, status]).inc();

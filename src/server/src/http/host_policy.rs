@@ -29,7 +29,7 @@ impl HostPolicy {
 
     /// Why a request must be refused, if its host name is not allowed. The name may belong to an
     /// attacker's page that currently resolves to this server ("DNS rebinding", CVE-2018-5702).
-    pub fn refusal<B>(&self, request: &Request<B>) -> Option<String> {
+    pub(crate) fn refusal<B>(&self, request: &Request<B>) -> Option<String> {
         let host = host(request);
         if self.hosts.is_empty() || self.hosts.iter().any(|known| known == host) {
             return None;
@@ -43,13 +43,13 @@ impl HostPolicy {
 
     /// Like `refusal`, for the ports of members and of metrics. Probes call these by an address or
     /// as `localhost`, which no attacker's page has as its host.
-    pub fn refusal_of_name<B>(&self, request: &Request<B>) -> Option<String> {
+    pub(crate) fn refusal_of_name<B>(&self, request: &Request<B>) -> Option<String> {
         let host = host(request);
         self.refusal(request).filter(|_| host != "localhost" && host.parse::<IpAddr>().is_err())
     }
 
     /// Adds the CORS headers to an answer, if a page of the origin `from` may read it.
-    pub fn allow(&self, from: Option<&HeaderValue>, headers: &mut HeaderMap) {
+    pub(crate) fn allow(&self, from: Option<&HeaderValue>, headers: &mut HeaderMap) {
         let allowed = if self.origins.is_empty() {
             HeaderValue::from_static("*")
         } else {

@@ -72,9 +72,9 @@ pub struct HttpListener {
     pub role: Role,
     pub options: Options,
     /// Opens the connections of this port.
-    pub acceptor: TlsAcceptor,
+    pub(crate) acceptor: TlsAcceptor,
     /// Keeps the log short while many calls are refused.
-    pub refusals: RateLimiter,
+    pub(crate) refusals: RateLimiter,
     /// The gRPC connections and JSON calls of clients that a stopping member waits for.
     busy: Signal<usize>,
 }
@@ -159,7 +159,7 @@ impl HttpListener {
     }
 
     /// Completes when the connections of clients must end, with what happens to their calls.
-    pub async fn closing(&self) -> Calls {
+    pub(crate) async fn closing(&self) -> Calls {
         if !matches!(self.role, Role::Clients(..)) {
             return std::future::pending().await;
         }
@@ -168,7 +168,7 @@ impl HttpListener {
     }
 
     /// Completes when no admitted connection or call is left, or all have had their time.
-    pub async fn drained(&self) {
+    pub(crate) async fn drained(&self) {
         tokio::select! {
             biased;
             _ = self.busy.wait_for(|busy| *busy == 0) => {}
@@ -178,7 +178,7 @@ impl HttpListener {
     }
 
     /// Counts a new connection; `None` if there are too many.
-    pub fn permit(&self) -> Option<ConnectionPermit> {
+    pub(crate) fn permit(&self) -> Option<ConnectionPermit> {
         let (port, most) = match &self.role {
             Role::Clients(..) => {
                 let files = self.files.open_count();
@@ -191,7 +191,7 @@ impl HttpListener {
     }
 
     /// Counts a connection beyond the limit, if this port allows some.
-    pub fn late_permit(&self) -> Option<ConnectionPermit> {
+    pub(crate) fn late_permit(&self) -> Option<ConnectionPermit> {
         match &self.role {
             Role::Clients(..) => permits::late(&self.metrics),
             Role::Peers(_) | Role::Probes => None,
@@ -240,7 +240,7 @@ impl HttpListener {
 
     /// Answers a request that may come from a web page: a JSON call if `calls` is given, or a plain
     /// HTTP request.
-    pub async fn serve_page(
+    pub(crate) async fn serve_page(
         &self,
         calls: Option<(&Services, &Gateway)>,
         request: Request<Body>,
@@ -288,16 +288,16 @@ impl HttpListener {
     }
 
     /// Counts the bytes of an answer until its client has read it.
-    pub fn counted(&self, response: Response<Body>) -> Response<Body> {
+    pub(crate) fn counted(&self, response: Response<Body>) -> Response<Body> {
         let (responses, clock) = (self.budgets.responses.clone(), self.clock.clone());
         response.map(|body| Body::new(ResponseBody::new(body, responses, clock)))
     }
 }
 
-pub fn is_grpc(headers: &HeaderMap) -> bool {
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|kind| is_grpc_type(kind.as_bytes()))
 }
 
-pub fn is_grpc_type(content_type: &[u8]) -> bool {
+pub(crate) fn is_grpc_type(content_type: &[u8]) -> bool {
     content_type.starts_with(b"application/grpc")
 }

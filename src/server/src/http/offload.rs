@@ -10,7 +10,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// Encodes an answer that is marked as long. All others are encoded when they are sent.
-pub async fn encode(response: Response<Body>) -> Response<Body> {
+pub(crate) async fn encode(response: Response<Body>) -> Response<Body> {
     if response.extensions().get::<LargeResponse>().is_none() {
         return response;
     }

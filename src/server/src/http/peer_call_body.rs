@@ -24,7 +24,7 @@ const FIRST_BYTES_MAX: usize = 64 << 10;
 const FIRST_TIME: Duration = Duration::from_secs(10);
 
 /// The body of a call from another member.
-pub struct PeerCallBody {
+pub(crate) struct PeerCallBody {
     body: Body,
     /// `None` once the first message is complete.
     first: Option<First>,
@@ -37,7 +37,7 @@ struct First {
 }
 
 impl PeerCallBody {
-    pub fn new(body: Body, clock: &dyn Clock, permit: ConnectionPermit) -> PeerCallBody {
+    pub(crate) fn new(body: Body, clock: &dyn Clock, permit: ConnectionPermit) -> PeerCallBody {
         let timeout = clock.sleep(FIRST_TIME);
         let first = First { message: Unfinished::default(), timeout, _permit: permit };
         PeerCallBody { body, first: Some(first) }

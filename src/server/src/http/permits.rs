@@ -12,9 +12,9 @@ use prometheus::IntGauge;
 /// and the connections below.
 const RESERVED: u64 = 150 + (MEMBERS_MAX + PROBES_MAX + LATE_MAX).unsigned_abs();
 /// Connections from other members. Each has a few, and those of a lost process remain for a while.
-pub const MEMBERS_MAX: i64 = 128;
+pub(crate) const MEMBERS_MAX: i64 = 128;
 /// Connections to the ports of `--listen-metrics-urls`.
-pub const PROBES_MAX: i64 = 16;
+pub(crate) const PROBES_MAX: i64 = 16;
 /// Connections beyond the limit for clients. Each may make one plain HTTP request.
 const LATE_MAX: i64 = 16;
 /// Peer calls whose first message has not arrived yet.
@@ -23,7 +23,7 @@ const PEER_CALLS_MAX: i64 = 1000;
 const CLIENTS_MIN: u64 = 16;
 
 /// One connection that counts towards a limit, until this is dropped.
-pub struct ConnectionPermit(IntGauge);
+pub(crate) struct ConnectionPermit(IntGauge);
 
 impl ConnectionPermit {
     fn take(taken: IntGauge, most: i64) -> Option<ConnectionPermit> {
@@ -42,7 +42,7 @@ impl Drop for ConnectionPermit {
 }
 
 /// Counts a new connection to the port `port`; `None` if there are `most` already.
-pub fn connection(metrics: &Metrics, port: &str, most: i64) -> Option<ConnectionPermit> {
+pub(crate) fn connection(metrics: &Metrics, port: &str, most: i64) -> Option<ConnectionPermit> {
     let permit = ConnectionPermit::take(metrics.connections.with_label_values(&[port]), most);
     if permit.is_none() {
         metrics.refused_connections_total.with_label_values(&[port]).inc();
@@ -51,25 +51,29 @@ pub fn connection(metrics: &Metrics, port: &str, most: i64) -> Option<Connection
 }
 
 /// Counts a client connection beyond the limit: an operator can still read health and metrics then.
-pub fn late(metrics: &Metrics) -> Option<ConnectionPermit> {
+pub(crate) fn late(metrics: &Metrics) -> Option<ConnectionPermit> {
     ConnectionPermit::take(metrics.connections.with_label_values(&["late"]), LATE_MAX)
 }
 
 /// Counts a call on the peer port that has not identified its caller yet.
-pub fn peer_call(metrics: &Metrics) -> Option<ConnectionPermit> {
+pub(crate) fn peer_call(metrics: &Metrics) -> Option<ConnectionPermit> {
     ConnectionPermit::take(metrics.opening_peer_calls.clone(), PEER_CALLS_MAX)
 }
 
 /// Counts a TLS handshake that begins on the port `port`, and tells whether half of the places are
 /// taken; `None` if all are.
-pub fn handshake(metrics: &Metrics, port: &str, most: i64) -> Option<(ConnectionPermit, bool)> {
+pub(crate) fn handshake(
+    metrics: &Metrics,
+    port: &str,
+    most: i64,
+) -> Option<(ConnectionPermit, bool)> {
     let taken = metrics.handshakes.with_label_values(&[port]);
     let is_busy = taken.get() >= most / 2;
     ConnectionPermit::take(taken, most).map(|permit| (permit, is_busy))
 }
 
 /// The most client connections, given the descriptors of the process and the number of open runs.
-pub fn clients_max(descriptors: u64, files: usize) -> i64 {
+pub(crate) fn clients_max(descriptors: u64, files: usize) -> i64 {
     let left = descriptors.saturating_sub(RESERVED + files as u64);
     i64::try_from(left.max(CLIENTS_MIN)).unwrap_or(i64::MAX)
 }

@@ -20,7 +20,7 @@ const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// Answers one request. Its body is ignored.
-pub async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
+pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
     if request.method() == Method::OPTIONS {
         return reply(StatusCode::OK, JSON, String::new());
     }
@@ -42,7 +42,7 @@ pub async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
 }
 
 /// Answers for the member `name` while it loads its data.
-pub fn serve_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
+pub(crate) fn serve_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
     let state = MemberState::Starting;
     let reason = health::not_serving(state).unwrap_or_default();
     let path = request.uri().path().trim_start_matches('/');
@@ -60,7 +60,7 @@ pub fn serve_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
 }
 
 /// Answers on the peer port.
-pub fn serve_peer<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
+pub(crate) fn serve_peer<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
     match request.uri().path() {
         "/version" => get(request, || reply(StatusCode::OK, JSON, version(pages))),
         "/members" => get(request, || reply(StatusCode::OK, JSON, members(pages))),
@@ -73,17 +73,17 @@ pub fn serve_peer<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
 }
 
 /// Refuses a request whose host name is not allowed.
-pub fn misdirected(text: String) -> Response<Body> {
+pub(crate) fn misdirected(text: String) -> Response<Body> {
     reply(StatusCode::MISDIRECTED_REQUEST, TEXT, text)
 }
 
 /// Refuses a JSON call that has only a certificate to say who it comes from. The text is etcd's.
-pub fn name_ignored() -> Response<Body> {
+pub(crate) fn name_ignored() -> Response<Body> {
     reply(StatusCode::BAD_REQUEST, TEXT, format!("{NAME_IGNORED}\n"))
 }
 
 /// The text of `name_ignored`, which is etcd's.
-pub const NAME_IGNORED: &str = "CommonName of client sending a request against gateway will be \
+pub(crate) const NAME_IGNORED: &str = "CommonName of client sending a request against gateway will be \
                                 ignored and not used as expected";
 
 fn not_found() -> Response<Body> {

@@ -18,7 +18,7 @@ use tonic::body::Body;
 const FREE_BYTES: usize = 16 << 10;
 
 /// The body of a client's gRPC request.
-pub struct RequestBody {
+pub(crate) struct RequestBody {
     body: Body,
     budget: Arc<Budget>,
     message: Unfinished,
@@ -29,7 +29,7 @@ pub struct RequestBody {
 }
 
 impl RequestBody {
-    pub fn new(body: Body, budget: Arc<Budget>) -> RequestBody {
+    pub(crate) fn new(body: Body, budget: Arc<Budget>) -> RequestBody {
         RequestBody {
             body,
             budget,

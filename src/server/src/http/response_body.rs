@@ -17,14 +17,14 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// Shorter parts of an answer are not counted, because the call itself takes as much memory.
-pub const COUNTED_BYTES_MIN: usize = 4 << 10;
+pub(crate) const COUNTED_BYTES_MIN: usize = 4 << 10;
 /// Bytes passed to the connection at once. It keeps them until they are sent.
 const CHUNK_BYTES: usize = 64 << 10;
 /// When memory is scarce, a client must read something within this time.
 const STALLED: Duration = Duration::from_secs(10);
 
 /// The body of an answer.
-pub struct ResponseBody {
+pub(crate) struct ResponseBody {
     body: Body,
     part: Option<Arc<Mutex<Part>>>,
     budget: Arc<Budget>,
@@ -54,7 +54,7 @@ fn lock(part: &Mutex<Part>) -> MutexGuard<'_, Part> {
 }
 
 impl ResponseBody {
-    pub fn new(body: Body, budget: Arc<Budget>, clock: Arc<dyn Clock>) -> ResponseBody {
+    pub(crate) fn new(body: Body, budget: Arc<Budget>, clock: Arc<dyn Clock>) -> ResponseBody {
         ResponseBody { body, part: None, budget, clock }
     }
 

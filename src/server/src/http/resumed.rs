@@ -8,7 +8,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// A frame of a body; `None` at its end.
-pub type Next = Option<Result<Frame<Bytes>, Status>>;
+pub(crate) type Next = Option<Result<Frame<Bytes>, Status>>;
 
 struct Resumed {
     first: [Next; 2],
@@ -16,7 +16,7 @@ struct Resumed {
 }
 
 /// A body that has up to two frames before those of `rest`.
-pub fn resumed(first: [Next; 2], rest: Body) -> Body {
+pub(crate) fn resumed(first: [Next; 2], rest: Body) -> Body {
     Body::new(Resumed { first, rest })
 }
 

@@ -23,7 +23,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The settings of the HTTP/1 library. They are all named, because defaults may change.
-pub fn http1() -> http1::Builder {
+pub(crate) fn http1() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
@@ -38,7 +38,7 @@ pub fn http1() -> http1::Builder {
     builder
 }
 
-pub fn http2(listener: &HttpListener) -> Settings {
+pub(crate) fn http2(listener: &HttpListener) -> Settings {
     match listener.role {
         Role::Clients(..) | Role::Probes => Settings {
             streams_max: listener.options.max_concurrent_streams,
@@ -50,7 +50,7 @@ pub fn http2(listener: &HttpListener) -> Settings {
 }
 
 /// How long an HTTP/2 connection may be silent before it gets a ping.
-pub fn ping_interval(listener: &HttpListener) -> Duration {
+pub(crate) fn ping_interval(listener: &HttpListener) -> Duration {
     match listener.role {
         Role::Clients(..) | Role::Probes => listener.options.keepalive_interval,
         Role::Peers(_) => MEMBER_PING,

@@ -24,7 +24,7 @@ const TIME: Duration = Duration::from_secs(2);
 
 /// Answers plain HTTP/1 requests for the member `name`, and closes the connections of all calls.
 /// It never completes; the caller drops it when the server has started.
-pub async fn serve<'a>(
+pub(crate) async fn serve<'a>(
     clients: &'a [Listener],
     probes: &'a [Listener],
     name: &str,

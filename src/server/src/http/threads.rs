@@ -57,7 +57,7 @@ impl Threads {
 
     /// The number of threads for this machine. With two cores, one thread does everything faster
     /// than two that wake each other.
-    pub fn usual() -> usize {
+    pub(crate) fn usual() -> usize {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         if cores > 2 { (cores - 1).min(USUAL_MAX) } else { 0 }
     }

@@ -32,7 +32,7 @@ const HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
 const TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
 
 /// The work that the short way leaves to its caller.
-pub enum Rest {
+pub(crate) enum Rest {
     Nothing,
     /// The request is unusual. This is its whole body, and its head is unchanged.
     Request(Body),
@@ -41,7 +41,7 @@ pub enum Rest {
 }
 
 /// Answers a call whose request is a `T`. `from` says who the client is.
-pub async fn respond<T: Frequent>(
+pub(crate) async fn respond<T: Frequent>(
     kv: &KvApi,
     from: &Extensions,
     head: &mut Head,

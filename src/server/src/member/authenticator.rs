@@ -6,12 +6,12 @@ use detcd_env::{Passwords, Signal};
 use detcd_state::auth::Signer;
 use std::sync::Arc;
 
-pub struct Authenticator {
+pub(crate) struct Authenticator {
     /// The tokens of users who have shown their password.
-    pub tokens: Tokens,
+    pub(crate) tokens: Tokens,
     /// Signs tokens, if the members do not remember them.
-    pub signer: Option<Arc<dyn Signer>>,
-    pub passwords: Passwords,
+    pub(crate) signer: Option<Arc<dyn Signer>>,
+    pub(crate) passwords: Passwords,
     /// Grows whenever users or roles may have changed. Long calls wait on it.
-    pub changes: Signal<u64>,
+    pub(crate) changes: Signal<u64>,
 }

@@ -9,7 +9,7 @@ pub struct Budgets {
     /// The budget for answers that clients have not read yet.
     pub responses: Arc<Budget>,
     /// The budget for JSON requests that are being read or answered.
-    pub json_requests: Arc<Budget>,
+    pub(crate) json_requests: Arc<Budget>,
     /// The memory for gRPC requests that are still arriving (`http/arriving`).
     pub arriving_requests: Arc<Budget>,
     /// The memory for open calls (`http/calls`).
@@ -51,17 +51,17 @@ impl Budget {
     }
 
     /// Whether the other callers alone use the whole budget.
-    pub fn is_full_beside(&self, share: &Share) -> bool {
+    pub(crate) fn is_full_beside(&self, share: &Share) -> bool {
         self.held() - share.bytes >= self.bytes_max
     }
 
     /// Whether at least half of the budget is in use.
-    pub fn is_scarce(&self) -> bool {
+    pub(crate) fn is_scarce(&self) -> bool {
         self.held() >= self.bytes_max / 2
     }
 
     /// Completes once there is room.
-    pub async fn has_space(&self) {
+    pub(crate) async fn has_space(&self) {
         self.held.wait_for(|held| *held < self.bytes_max).await;
     }
 

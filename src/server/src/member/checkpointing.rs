@@ -52,7 +52,7 @@ impl Default for CheckpointOptions {
 pub struct Checkpointing {
     pub options: CheckpointOptions,
     /// The directory of the runs and manifests.
-    pub checkpoint_dir: PathBuf,
+    pub(crate) checkpoint_dir: PathBuf,
     due: Notify,
     /// The last entry in the newest checkpoint.
     newest: Signal<Index>,
@@ -98,7 +98,7 @@ impl Checkpointing {
     }
 
     /// Completes when a checkpoint may be due.
-    pub async fn woken(&self) {
+    pub(crate) async fn woken(&self) {
         self.due.notified().await;
     }
 
@@ -111,13 +111,13 @@ impl Checkpointing {
     }
 
     /// Bytes of all entries applied since the start.
-    pub fn applied_bytes(&self) -> u64 {
+    pub(crate) fn applied_bytes(&self) -> u64 {
         self.progress().applied_bytes
     }
 
     /// Notes this member's position among `members`. They take their checkpoints in turn, so that a
     /// quorum is seldom busy with them at the same time.
-    pub fn set_turn(&self, position: usize, members: usize) {
+    pub(crate) fn set_turn(&self, position: usize, members: usize) {
         self.progress().offset = self.options.entries / members as u64 * position as u64;
     }
 

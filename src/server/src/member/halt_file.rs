@@ -13,21 +13,21 @@ const TEXT_BYTES_MAX: u64 = 4096;
 
 /// The file `halted` beside the log of a member. It holds the cause and the cure as text.
 #[derive(Clone, Debug)]
-pub struct HaltFile {
+pub(crate) struct HaltFile {
     dir: PathBuf,
 }
 
 impl HaltFile {
-    pub fn new(dir: &Path) -> HaltFile {
+    pub(crate) fn new(dir: &Path) -> HaltFile {
         HaltFile { dir: dir.to_path_buf() }
     }
 
-    pub fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.dir.join("halted")
     }
 
     /// Makes the file durable. Its name comes first, because a full disk may refuse the text.
-    pub async fn write(&self, disk: &dyn Disk, text: &str) -> io::Result<()> {
+    pub(crate) async fn write(&self, disk: &dyn Disk, text: &str) -> io::Result<()> {
         let file = disk.create(&self.path())?;
         disk.sync_dir(&self.dir).await?;
         file.write(0, Bytes::copy_from_slice(text.as_bytes())).await?;
@@ -35,7 +35,7 @@ impl HaltFile {
     }
 
     /// The text of the file, which may be empty; `None` if there is no file.
-    pub async fn read(&self, disk: &dyn Disk) -> io::Result<Option<String>> {
+    pub(crate) async fn read(&self, disk: &dyn Disk) -> io::Result<Option<String>> {
         if !disk.exists(&self.path())? {
             return Ok(None);
         }
@@ -44,7 +44,7 @@ impl HaltFile {
         Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
     }
 
-    pub async fn remove(&self, disk: &dyn Disk) -> io::Result<()> {
+    pub(crate) async fn remove(&self, disk: &dyn Disk) -> io::Result<()> {
         disk.remove(&self.path())?;
         disk.sync_dir(&self.dir).await
     }

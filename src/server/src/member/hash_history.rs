@@ -52,7 +52,7 @@ impl HashHistory {
 
     /// The index for the next comparison, after one at `compared`. Every member that is not far
     /// behind will know its hash at this index for some seconds.
-    pub fn agreed_index(&self, compared: Index) -> Option<Index> {
+    pub(crate) fn agreed_index(&self, compared: Index) -> Option<Index> {
         let (newest, _) = *self.recent.back()?;
         let multiple = newest - newest % STRIDE;
         let is_busy = newest.saturating_sub(compared) > BUSY && self.at(multiple).is_some();

@@ -34,17 +34,17 @@ impl Lifecycle {
         Lifecycle { findings: Signal::new(first), stopped: Signal::new(None), metrics, recorder }
     }
 
-    pub fn member_state(&self) -> MemberState {
+    pub(crate) fn member_state(&self) -> MemberState {
         self.findings.get().state()
     }
 
     /// Completes with the state of this member once `is_wanted` holds for it.
-    pub async fn await_state(&self, is_wanted: impl Fn(MemberState) -> bool) -> MemberState {
+    pub(crate) async fn await_state(&self, is_wanted: impl Fn(MemberState) -> bool) -> MemberState {
         self.findings.wait_for(|findings| is_wanted(findings.state())).await.state()
     }
 
     /// Completes when this member has to catch up with a leader before it can serve.
-    pub async fn must_catch_up(&self) {
+    pub(crate) async fn must_catch_up(&self) {
         self.findings.wait_for(|findings| findings.must_catch_up()).await;
     }
 
@@ -58,7 +58,7 @@ impl Lifecycle {
 
     /// Completes when calls without an end of their own must end, with the error for them. Its code
     /// makes their clients go on at another member.
-    pub async fn closing(&self) -> Error {
+    pub(crate) async fn closing(&self) -> Error {
         match self.await_state(|state| state.rules().calls != Calls::Served).await {
             MemberState::Stopping | MemberState::Stopped | MemberState::Removed => Error::Stopped,
             MemberState::Starting
@@ -74,21 +74,21 @@ impl Lifecycle {
         self.findings.get().data()
     }
 
-    pub fn is_quarantined(&self) -> bool {
+    pub(crate) fn is_quarantined(&self) -> bool {
         self.integrity() == Integrity::Quarantined
     }
 
-    pub fn is_trusted(&self) -> bool {
+    pub(crate) fn is_trusted(&self) -> bool {
         self.integrity() == Integrity::Trusted
     }
 
     /// Refuses to go on with a call, if the data was found damaged since the call began.
-    pub fn check_trusted(&self) -> Result<()> {
+    pub(crate) fn check_trusted(&self) -> Result<()> {
         if self.is_trusted() { Ok(()) } else { Err(Error::NotServing) }
     }
 
     /// Notes what this member has found out about itself, and reports a new state.
-    pub fn change_state(&self, change: Change) {
+    pub(crate) fn change_state(&self, change: Change) {
         let mut states = None;
         self.findings.update(|findings| {
             let before = findings.state();
@@ -112,7 +112,7 @@ impl Lifecycle {
         self.change_state(Change::Stopped);
     }
 
-    pub fn stop_reason(&self) -> Option<StopReason> {
+    pub(crate) fn stop_reason(&self) -> Option<StopReason> {
         self.stopped.get()
     }
 

@@ -8,7 +8,7 @@ use detcd_state::membership::Members;
 
 /// `current` is the member in the replicated state. It has no name before its first start; then the
 /// settings of this process (`configured`) may know one.
-pub fn describe(id: NodeId, current: Option<&Member>, configured: &Members) -> String {
+pub(crate) fn describe(id: NodeId, current: Option<&Member>, configured: &Members) -> String {
     if id == 0 {
         return "nobody".to_string();
     }

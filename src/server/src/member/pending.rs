@@ -68,7 +68,7 @@ impl Pending {
     }
 
     /// Adds a caller; refuses it if too many wait already.
-    pub fn enter(
+    pub(crate) fn enter(
         &mut self,
         bytes: usize,
         deadline: Mono,
@@ -98,7 +98,7 @@ impl Pending {
     /// Takes back the requests that earlier leaders have lost. Call it when an entry of `term` is
     /// applied, and all before it: what was sent in an earlier term and is not answered by now will
     /// never be in the log.
-    pub fn take_lost(&mut self, term: Term) -> Vec<(u64, Bytes)> {
+    pub(crate) fn take_lost(&mut self, term: Term) -> Vec<(u64, Bytes)> {
         let mut lost = Vec::new();
         for (&id, waiting) in &mut self.waiting {
             let sent = waiting.sent.take_if(|sent| sent.term < term && sent.request.is_some());
@@ -114,7 +114,7 @@ impl Pending {
 
     /// A state was installed that may include requests whose callers still wait. Nobody can tell
     /// any more whether those were lost.
-    pub fn lose_track(&mut self) {
+    pub(crate) fn lose_track(&mut self) {
         for waiting in self.waiting.values_mut() {
             if let Some(sent) = &mut waiting.sent {
                 sent.request = None;
@@ -137,13 +137,13 @@ impl Pending {
         }
     }
 
-    pub fn respond_to_all(&mut self, responses: Vec<(u64, Result<Response>)>) {
+    pub(crate) fn respond_to_all(&mut self, responses: Vec<(u64, Result<Response>)>) {
         responses.into_iter().for_each(|(id, result)| self.respond(id, result));
     }
 
     /// Answers all callers that have timed out: with `NoLeader` if the request was never sent, with
     /// `Timeout` if its outcome is unknown. Returns their number.
-    pub fn expire(&mut self, now: Mono) -> usize {
+    pub(crate) fn expire(&mut self, now: Mono) -> usize {
         let mut expired = 0;
         while let Some((&id, waiting)) = self.waiting.first_key_value() {
             if waiting.deadline > now {

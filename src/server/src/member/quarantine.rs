@@ -16,20 +16,20 @@ use std::time::Duration;
 const STEP_RECORDS: usize = 512;
 
 /// Puts this member into quarantine, and takes it out again.
-pub struct Quarantine {
-    pub clock: Arc<dyn Clock>,
-    pub recorder: Arc<dyn Recorder>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub repairs: Writer<Repairs>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub watchers: Arc<Watchers>,
+pub(crate) struct Quarantine {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) repairs: Writer<Repairs>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) watchers: Arc<Watchers>,
 }
 
 impl Quarantine {
     /// Sets whether the data of this member is trusted. A quarantine ends all watchers.
-    pub fn set_integrity(&self, integrity: Integrity) {
+    pub(crate) fn set_integrity(&self, integrity: Integrity) {
         if self.lifecycle.integrity() == integrity {
             return;
         }
@@ -53,7 +53,7 @@ impl Quarantine {
 
     /// Checks every value in memory against its digest, once per interval; runs until the server
     /// stops. Values on disk are checked whenever they are read.
-    pub async fn recheck(self: Arc<Self>, interval: Duration) {
+    pub(crate) async fn recheck(self: Arc<Self>, interval: Duration) {
         if interval.is_zero() {
             return;
         }
@@ -64,7 +64,7 @@ impl Quarantine {
     }
 
     /// Checks all records once. Damage that is found also changes the state hash.
-    pub async fn recheck_once(&self) {
+    pub(crate) async fn recheck_once(&self) {
         let swaps = self.state.swaps();
         let mut next = Some(Revision::default());
         let mut corruption = 0_u64;

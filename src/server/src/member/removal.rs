@@ -26,7 +26,7 @@ impl Removal {
     }
 
     /// Completes when there may be records to remove.
-    pub async fn woken(&self) {
+    pub(crate) async fn woken(&self) {
         self.due.notified().await;
     }
 
@@ -36,12 +36,12 @@ impl Removal {
     }
 
     /// Whether everything is removed that was compacted at `revision`.
-    pub fn is_done(&self, revision: i64) -> bool {
+    pub(crate) fn is_done(&self, revision: i64) -> bool {
         self.done.get() >= revision
     }
 
     /// Completes when everything is removed that was compacted at `revision`.
-    pub async fn wait_done(&self, revision: i64) {
+    pub(crate) async fn wait_done(&self, revision: i64) {
         self.done.wait_for(|done| *done >= revision).await;
     }
 
@@ -52,12 +52,12 @@ impl Removal {
         RemovalPin(self.clone())
     }
 
-    pub fn pins(&self) -> usize {
+    pub(crate) fn pins(&self) -> usize {
         self.pins.get()
     }
 
     /// Completes when nobody holds the removal back.
-    pub async fn unpinned(&self) {
+    pub(crate) async fn unpinned(&self) {
         self.pins.wait_for(|pins| *pins == 0).await;
     }
 }

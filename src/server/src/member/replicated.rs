@@ -42,7 +42,7 @@ impl State {
 
     /// The state between two entries, for a checkpoint or a comparison. An entry that touches many
     /// keys is applied in several steps, and between those steps the state is half changed.
-    pub async fn between_entries(&self) -> ReadGuard<'_> {
+    pub(crate) async fn between_entries(&self) -> ReadGuard<'_> {
         loop {
             {
                 let state = self.read();
@@ -84,12 +84,12 @@ impl State {
     }
 
     /// How often an installed snapshot has replaced the whole state.
-    pub fn swaps(&self) -> u64 {
+    pub(crate) fn swaps(&self) -> u64 {
         self.swaps.get()
     }
 
     /// Caches what a read has found: the next query for the first or last of these keys is fast.
-    pub fn cache_queues(&self, found: Vec<Creations>) {
+    pub(crate) fn cache_queues(&self, found: Vec<Creations>) {
         if !found.is_empty() {
             let mut state = self.write::<Everything>();
             found.into_iter().for_each(|found| state.store.keep_queue(found));
@@ -105,7 +105,7 @@ pub struct Known<'a>(ReadGuard<'a>);
 
 impl Known<'_> {
     /// Decides what a caller may do now.
-    pub fn authorizer<'a>(&'a self, who: &'a Identity) -> Authorizer<'a> {
+    pub(crate) fn authorizer<'a>(&'a self, who: &'a Identity) -> Authorizer<'a> {
         self.0.authorizer(who)
     }
 
@@ -123,9 +123,9 @@ pub struct Guard<'a, G: Deref<Target = StateMachine>, P> {
 }
 
 /// The state, locked for reading.
-pub type ReadGuard<'a> = Guard<'a, RwLockReadGuard<'a, StateMachine>, ()>;
+pub(crate) type ReadGuard<'a> = Guard<'a, RwLockReadGuard<'a, StateMachine>, ()>;
 /// The state, locked for changes of the part `P`.
-pub type WriteGuard<'a, P> = Guard<'a, RwLockWriteGuard<'a, StateMachine>, P>;
+pub(crate) type WriteGuard<'a, P> = Guard<'a, RwLockWriteGuard<'a, StateMachine>, P>;
 
 impl<G: Deref<Target = StateMachine>, P> Deref for Guard<'_, G, P> {
     type Target = StateMachine;
@@ -170,12 +170,12 @@ impl Writer<Everything> {
         Writer(Arc::new(State { machine, hashes, swaps, clock, settings }), PhantomData)
     }
 
-    pub fn reader(&self) -> Arc<State> {
+    pub(crate) fn reader(&self) -> Arc<State> {
         self.0.clone()
     }
 
     /// A writer for one of the parts that are not replicated. `Clone` rules out `Everything`.
-    pub fn part<P: Clone>(&self) -> Writer<P> {
+    pub(crate) fn part<P: Clone>(&self) -> Writer<P> {
         Writer(self.0.clone(), PhantomData)
     }
 }
@@ -203,7 +203,7 @@ impl WriteGuard<'_, LeaseDeadlines> {
         self.machine.lessor.promote(now, options);
     }
 
-    pub fn demote(&mut self) {
+    pub(crate) fn demote(&mut self) {
         self.machine.lessor.demote();
     }
 
@@ -215,15 +215,15 @@ impl WriteGuard<'_, LeaseDeadlines> {
         self.machine.lessor.expired(now, max)
     }
 
-    pub fn not_expired(&mut self, grants: &[Grant]) {
+    pub(crate) fn not_expired(&mut self, grants: &[Grant]) {
         self.machine.lessor.not_expired(grants);
     }
 
-    pub fn due_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(Grant, i64)> {
+    pub(crate) fn due_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(Grant, i64)> {
         self.machine.lessor.due_checkpoints(now, max)
     }
 
-    pub fn not_checkpointed(&mut self, grants: impl Iterator<Item = Grant>) {
+    pub(crate) fn not_checkpointed(&mut self, grants: impl Iterator<Item = Grant>) {
         self.machine.lessor.not_checkpointed(grants);
     }
 }
@@ -235,15 +235,15 @@ pub struct Records;
 
 impl WriteGuard<'_, Records> {
     /// Returns whether more records are to be removed, and those that were.
-    pub fn compact_step(&mut self, max_records: usize) -> (bool, Vec<Swept>) {
+    pub(crate) fn compact_step(&mut self, max_records: usize) -> (bool, Vec<Swept>) {
         (self.machine.store.compact_step(max_records), self.machine.store.take_swept())
     }
 
-    pub fn relocate(&mut self, revision: Revision, location: Location) {
+    pub(crate) fn relocate(&mut self, revision: Revision, location: Location) {
         self.machine.store.relocate(revision, location);
     }
 
-    pub fn moved(&mut self, revision: Revision, location: Location) {
+    pub(crate) fn moved(&mut self, revision: Revision, location: Location) {
         self.machine.store.moved(revision, location);
     }
 }
@@ -261,7 +261,7 @@ impl WriteGuard<'_, Repairs> {
         self.machine.store.set_corruption(corruption);
     }
 
-    pub fn lose(&mut self) {
+    pub(crate) fn lose(&mut self) {
         self.machine.lose();
     }
 

@@ -56,12 +56,12 @@ struct State {
 pub struct SpaceParts {
     pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
-    pub quota_bytes: i64,
+    pub(crate) quota_bytes: i64,
     pub segment_bytes: u64,
     pub next_segment_bytes: u64,
     pub reserve: Reserve,
-    pub reserve_bytes: u64,
-    pub reserve_bytes_min: u64,
+    pub(crate) reserve_bytes: u64,
+    pub(crate) reserve_bytes_min: u64,
 }
 
 impl Space {
@@ -84,11 +84,11 @@ impl Space {
         self.state.lock().expect("no holder of this lock panics and goes on")
     }
 
-    pub fn quota(&self) -> Quota {
+    pub(crate) fn quota(&self) -> Quota {
         self.quota
     }
 
-    pub fn is_disk_full(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         self.lock().disk_full
     }
 
@@ -125,7 +125,7 @@ impl Space {
     }
 
     /// Notes the size of the next segment of the log.
-    pub fn log_grew(&self, next_segment_bytes: u64) {
+    pub(crate) fn log_grew(&self, next_segment_bytes: u64) {
         self.lock().next_segment_bytes = next_segment_bytes;
     }
 
@@ -140,7 +140,7 @@ impl Space {
 
     /// Notes that the log found the disk full. Returns true if it got the reserve and may try
     /// again.
-    pub fn free_reserve_for_log(&self) -> bool {
+    pub(crate) fn free_reserve_for_log(&self) -> bool {
         self.lock().disk_full = true;
         self.changed.notify_one();
         self.reserve.spend().unwrap_or_else(|error| {
@@ -157,7 +157,7 @@ impl Space {
     }
 
     /// How to change this member's alarm, given whether it is raised and the size of the live data.
-    pub fn alarm_action(&self, live_bytes: u64, is_raised: bool) -> Option<AlarmAction> {
+    pub(crate) fn alarm_action(&self, live_bytes: u64, is_raised: bool) -> Option<AlarmAction> {
         let relieved = self.quota.is_relieved(live_bytes);
         let mut state = self.lock();
         state.alarm_due &= !is_raised && !relieved;
@@ -169,7 +169,7 @@ impl Space {
     }
 
     /// Notes that the change from `alarm_action` was applied.
-    pub fn alarm_changed(&self) {
+    pub(crate) fn alarm_changed(&self) {
         self.lock().alarm_due = false;
     }
 
@@ -179,7 +179,7 @@ impl Space {
     }
 
     /// Checks the free space on the disk, and restores the reserve if there is room for it.
-    pub fn look_at_disk(&self) {
+    pub(crate) fn look_at_disk(&self) {
         let before = self.lock().disk_full;
         let free = match self.disk.free_bytes(&self.dir) {
             Ok(free) => free,

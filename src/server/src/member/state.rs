@@ -34,19 +34,19 @@ pub enum Calls {
 
 /// One row of the table of states.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
+pub(crate) struct Rules {
     /// The name in `/status`, the metric `detcd_member_state` and the log.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// What the member is doing, for the operator. It continues "this member ...".
-    pub reason: &'static str,
+    pub(crate) reason: &'static str,
     /// `/readyz` and `/health` fail unless calls are `Served`.
-    pub calls: Calls,
+    pub(crate) calls: Calls,
     /// Whether it votes and acknowledges entries.
-    pub votes: bool,
+    pub(crate) votes: bool,
     /// Whether it may raise an alarm, which stops writes on all members.
-    pub raises_alarms: bool,
+    pub(crate) raises_alarms: bool,
     /// Whether `/livez` passes. A restart would only make a member that waits begin again.
-    pub is_live: bool,
+    pub(crate) is_live: bool,
 }
 
 impl MemberState {
@@ -63,7 +63,7 @@ impl MemberState {
     ];
 
     /// The table of states.
-    pub fn rules(self) -> Rules {
+    pub(crate) fn rules(self) -> Rules {
         use Calls::{Delayed, Drained, Refused, Served};
         let (name, calls, votes, raises_alarms, is_live) = match self {
             MemberState::Starting => ("starting", Delayed, false, false, true),
@@ -156,7 +156,7 @@ impl Findings {
     }
 
     /// Whether the member still has to catch up with a leader before it can serve.
-    pub fn must_catch_up(&self) -> bool {
+    pub(crate) fn must_catch_up(&self) -> bool {
         !self.is_caught_up && self.data != Integrity::Quarantined && self.end.is_none()
     }
 

@@ -17,16 +17,16 @@ pub struct View {
     /// 0 when no leader is known.
     pub leader: NodeId,
     pub is_leader: bool,
-    pub is_learner: bool,
+    pub(crate) is_learner: bool,
     pub last_index: Index,
     pub commit: Index,
     pub applied: Index,
     /// Linearizable reads that wait for their read index.
     pub readers: usize,
     /// Entries of the log that are in memory.
-    pub log_entries: u64,
+    pub(crate) log_entries: u64,
     /// Since when no leader has been known. Meaningless while a leader is known.
-    pub leaderless_since: Mono,
+    pub(crate) leaderless_since: Mono,
 }
 
 /// The latest [`View`]. The consensus task and the applier update it.
@@ -35,7 +35,7 @@ pub struct RaftStatus {
     state: Arc<State>,
     view: Mutex<View>,
     /// Wakes the transfers that pause until an entry is applied.
-    pub next_apply: Notify,
+    pub(crate) next_apply: Notify,
 }
 
 impl RaftStatus {
@@ -53,12 +53,12 @@ impl RaftStatus {
         update(&mut self.view.lock().expect("no holder of the view panics and goes on"));
     }
 
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.view().leader != 0
     }
 
     /// Returns an error if this member is a learner.
-    pub fn check_voter(&self) -> Result<()> {
+    pub(crate) fn check_voter(&self) -> Result<()> {
         if self.view().is_learner { Err(Error::NotSupportedForLearner) } else { Ok(()) }
     }
 
@@ -68,13 +68,13 @@ impl RaftStatus {
     }
 
     /// The response header for this revision.
-    pub fn header_at(&self, revision: i64) -> ResponseHeader {
+    pub(crate) fn header_at(&self, revision: i64) -> ResponseHeader {
         let Settings { cluster_id, member_id, .. } = *self.settings;
         ResponseHeader { cluster_id, member_id, revision, raft_term: self.view().term }
     }
 
     /// Fills in the fields that the apply path does not know: this member's id and the term.
-    pub fn complete(&self, header: &mut Option<ResponseHeader>) {
+    pub(crate) fn complete(&self, header: &mut Option<ResponseHeader>) {
         *header = Some(self.header_at(header.map_or(0, |header| header.revision)));
     }
 }

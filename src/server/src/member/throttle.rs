@@ -18,7 +18,7 @@ const LEAD: u64 = 4;
 
 /// How long a transfer pauses for a write.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Pause {
+pub(crate) enum Pause {
     /// Until the next entry is applied, but not longer than `PAUSE_MAX`.
     UntilApplied,
     /// Always `PAUSE_MAX`. Shorter pauses were measured to bring a new member its data no sooner.
@@ -33,7 +33,7 @@ pub struct Throttler {
 }
 
 /// The pauses of one transfer.
-pub struct Throttle {
+pub(crate) struct Throttle {
     pause: Pause,
     /// `Checkpointing::applied_bytes` when the transfer began.
     applied_bytes: u64,
@@ -43,13 +43,13 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    pub fn new(writes: &Throttler, pause: Pause) -> Throttle {
+    pub(crate) fn new(writes: &Throttler, pause: Pause) -> Throttle {
         let applied_bytes = writes.checkpoints.applied_bytes();
         Throttle { pause, applied_bytes, sent_bytes: 0, step_end: 0 }
     }
 
     /// Must be awaited for each piece of the transfer.
-    pub async fn pass(&mut self, bytes: usize, writes: &Throttler) {
+    pub(crate) async fn pass(&mut self, bytes: usize, writes: &Throttler) {
         if !self.may_pause(bytes as u64, writes.checkpoints.applied_bytes()) {
             return;
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 const TOKENS_MAX: usize = 100_000;
 
 /// The valid tokens, as far as this member knows.
-pub struct Tokens {
+pub(crate) struct Tokens {
     /// How long a token is valid after its last use.
     ttl: Duration,
     held: Mutex<BTreeMap<String, Token>>,
@@ -23,7 +23,7 @@ struct Token {
 }
 
 impl Tokens {
-    pub fn new(ttl: Duration) -> Tokens {
+    pub(crate) fn new(ttl: Duration) -> Tokens {
         Tokens { ttl, held: Mutex::default() }
     }
 
@@ -32,7 +32,7 @@ impl Tokens {
     }
 
     /// Adds a token that was issued `age` ago: its entry may be applied long after that.
-    pub fn add(&self, user: &str, token: String, age: Duration, now: Mono) {
+    pub(crate) fn add(&self, user: &str, token: String, age: Duration, now: Mono) {
         let Some(left) = self.ttl.checked_sub(age) else { return };
         let mut held = self.lock();
         if held.len() >= TOKENS_MAX {
@@ -47,7 +47,7 @@ impl Tokens {
     }
 
     /// The user of a token, which is valid for its full time again.
-    pub fn user(&self, token: &str, now: Mono) -> Option<Arc<str>> {
+    pub(crate) fn user(&self, token: &str, now: Mono) -> Option<Arc<str>> {
         let mut held = self.lock();
         let found = held.get_mut(token)?;
         if found.until <= now {
@@ -59,11 +59,11 @@ impl Tokens {
     }
 
     /// Ends the tokens of one user.
-    pub fn end(&self, user: &str) {
+    pub(crate) fn end(&self, user: &str) {
         self.lock().retain(|_, token| *token.user != *user);
     }
 
-    pub fn end_all(&self) {
+    pub(crate) fn end_all(&self) {
         self.lock().clear();
     }
 }

@@ -28,7 +28,7 @@ impl Watchers {
     }
 
     /// Completes when watchers may lag behind.
-    pub async fn woken(&self) {
+    pub(crate) async fn woken(&self) {
         self.behind.notified().await;
     }
 

@@ -24,35 +24,35 @@ use tokio::sync::mpsc;
 const CHUNK_ENTRIES: usize = 64;
 
 /// A job for the state machine; jobs are done in order.
-pub enum ApplyJob {
+pub(crate) enum ApplyJob {
     Entries(Vec<Entry>),
     Install(Box<Swap>),
 }
 
 /// The task that changes the replicated state. No other can.
-pub struct Applier {
-    pub writer: Writer<Everything>,
-    pub clock: Arc<dyn Clock>,
-    pub recorder: Arc<dyn Recorder>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub quarantine: Arc<Quarantine>,
-    pub inbox: mpsc::Sender<Event>,
-    pub pending: Arc<PendingTable>,
-    pub space: Arc<Space>,
-    pub authenticator: Arc<Authenticator>,
-    pub watchers: Arc<Watchers>,
-    pub removal: Arc<Removal>,
-    pub checkpoints: Arc<Checkpointing>,
-    pub files: Arc<DataFileTable>,
+pub(crate) struct Applier {
+    pub(crate) writer: Writer<Everything>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) pending: Arc<PendingTable>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) watchers: Arc<Watchers>,
+    pub(crate) removal: Arc<Removal>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
+    pub(crate) files: Arc<DataFileTable>,
 }
 
 impl Applier {
     /// Runs until the consensus task is gone.
-    pub async fn run(self, jobs: mpsc::UnboundedReceiver<ApplyJob>) {
+    pub(crate) async fn run(self, jobs: mpsc::UnboundedReceiver<ApplyJob>) {
         let mut jobs = Jobs { inbox: jobs, waiting: VecDeque::new() };
         while let Some(job) = jobs.next().await {
             let sent = match job {

@@ -6,7 +6,7 @@ use detcd_state::mvcc::Operations;
 use std::time::Duration;
 
 /// Updates the metrics for one applied entry. One that took longer than `slow` is logged too.
-pub fn count(metrics: &Metrics, outcome: &Outcome, took: Duration, slow: Duration) {
+pub(crate) fn count(metrics: &Metrics, outcome: &Outcome, took: Duration, slow: Duration) {
     if outcome.op.is_empty() {
         return;
     }

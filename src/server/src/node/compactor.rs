@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The task that removes compacted records.
-pub struct Compactor {
-    pub clock: Arc<dyn Clock>,
-    pub metrics: Arc<Metrics>,
-    pub records: Writer<Records>,
-    pub removal: Arc<Removal>,
-    pub files: Arc<DataFileTable>,
+pub(crate) struct Compactor {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) records: Writer<Records>,
+    pub(crate) removal: Arc<Removal>,
+    pub(crate) files: Arc<DataFileTable>,
 }
 
 impl Compactor {
     /// Removes compacted records in bounded steps, between which the other tasks run.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         /// Takes a few tenths of a millisecond.
         const STEP_RECORDS: usize = 250;
         /// How long to wait before the next try while a reader still needs an earlier revision.

@@ -15,7 +15,7 @@ use detcd_state::auth::Identity;
 
 impl Node {
     /// Queues a change that a caller of this member or another member requests.
-    pub fn enter_conf_change(&mut self, asked: MemberChange) {
+    pub(crate) fn enter_conf_change(&mut self, asked: MemberChange) {
         // It may have timed out in the inbox, like any proposal.
         if self.handles.pending.lock().contains(asked.change.id) {
             self.conf_changes.push_back((self.core.commit_index(), asked));
@@ -25,7 +25,7 @@ impl Node {
     /// Proposes the waiting changes one at a time. Each waits until the previous one is applied,
     /// and all wait until an entry of this leader's own term is committed. The permissions that
     /// were committed when a change arrived are applied before its caller is authorized.
-    pub fn propose_conf_changes(&mut self) {
+    pub(crate) fn propose_conf_changes(&mut self) {
         while let Some((commit, MemberChange { change, who })) = self.conf_changes.front() {
             let id = change.id;
             if self.core.is_leader() && !self.core.may_change_conf() {

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 /// The last task of a removed member.
 #[derive(Clone)]
-pub struct Leave {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub state: Arc<State>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub peers: Arc<Peers>,
+pub(crate) struct Leave {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) state: Arc<State>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 impl Leave {
@@ -27,7 +27,7 @@ impl Leave {
     ///
     /// A member that was down during its removal learns of it from another member, and then does
     /// the same. That other member may fail, and the rest would still need a vote.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         tracing::warn!(
             "the member has been permanently removed from the cluster: it stops once a quorum of \
              the others has applied that; stop it by hand only if they will not come back"

@@ -9,13 +9,13 @@ use tokio::task::JoinHandle;
 
 /// The task that deletes segments. It ends when this is dropped, so that it never deletes files of
 /// a member that has restarted in the same directory.
-pub struct LogRemover {
+pub(crate) struct LogRemover {
     queue: mpsc::UnboundedSender<Detached>,
     task: JoinHandle<()>,
 }
 
 impl LogRemover {
-    pub fn start(lifecycle: Arc<Lifecycle>) -> LogRemover {
+    pub(crate) fn start(lifecycle: Arc<Lifecycle>) -> LogRemover {
         let (queue, mut detached) = mpsc::unbounded_channel::<Detached>();
         let task = tokio::spawn(async move {
             while let Some(segments) = detached.recv().await {
@@ -29,7 +29,7 @@ impl LogRemover {
     }
 
     /// Queues segments to be deleted.
-    pub fn remove(&self, segments: Detached) {
+    pub(crate) fn remove(&self, segments: Detached) {
         // If the task has failed, the server is stopping.
         let _stopping = self.queue.send(segments);
     }

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 const BATCH_WRITES_MAX: usize = 1024;
 
 /// A job for the log.
-pub enum LogJob {
+pub(crate) enum LogJob {
     Write(Write),
     /// Delete the log up to this index, because checkpoints include it.
     Release {
@@ -29,25 +29,25 @@ pub enum LogJob {
 }
 
 /// The task that owns the log.
-pub struct LogWriter {
-    pub wal: Wal,
-    pub jobs: mpsc::UnboundedReceiver<LogJob>,
+pub(crate) struct LogWriter {
+    pub(crate) wal: Wal,
+    pub(crate) jobs: mpsc::UnboundedReceiver<LogJob>,
     /// Jobs that arrived while the log waited for space, in order. They come before those in
     /// `jobs`.
-    pub put_off: VecDeque<LogJob>,
-    pub clock: Arc<dyn Clock>,
-    pub recorder: Arc<dyn Recorder>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub inbox: mpsc::Sender<Event>,
-    pub space: Arc<Space>,
-    pub peers: Arc<Peers>,
+    pub(crate) put_off: VecDeque<LogJob>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 impl LogWriter {
     /// Runs until the consensus task has ended or the disk has failed.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let remover = LogRemover::start(self.lifecycle.clone());
         while let Some(job) = self.next().await {
             let done = match job {

@@ -2,16 +2,16 @@
 //! core and hands entries to `log_writer`, which owns the log, and to `applier`, which changes the
 //! state machine by them. Both report back to `node`.
 
-pub mod applier;
-pub mod apply_metrics;
-pub mod compactor;
-pub mod conf_changes;
-pub mod leave;
-pub mod log_remover;
-pub mod log_writer;
-pub mod raft_node;
-pub mod reads;
-pub mod reconfig_check;
-pub mod rounds;
-pub mod ticker;
-pub mod violations;
+pub(crate) mod applier;
+pub(crate) mod apply_metrics;
+pub(crate) mod compactor;
+pub(crate) mod conf_changes;
+pub(crate) mod leave;
+pub(crate) mod log_remover;
+pub(crate) mod log_writer;
+pub(crate) mod raft_node;
+pub(crate) mod reads;
+pub(crate) mod reconfig_check;
+pub(crate) mod rounds;
+pub(crate) mod ticker;
+pub(crate) mod violations;

@@ -39,29 +39,29 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// The queues that receive the core's decisions. They have no bound of their own, but the core's
 /// limit on uncommitted data and the table of pending requests limit what they can hold.
-pub struct Outlets {
-    pub peers: Arc<Peers>,
-    pub log: mpsc::UnboundedSender<LogJob>,
-    pub apply: mpsc::UnboundedSender<ApplyJob>,
+pub(crate) struct Outlets {
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) log: mpsc::UnboundedSender<LogJob>,
+    pub(crate) apply: mpsc::UnboundedSender<ApplyJob>,
     /// Holds one offer. If it is full, the offer is dropped and the leader repeats it.
-    pub offers: mpsc::Sender<SnapshotOffer>,
-    pub violations: Arc<Violations>,
-    pub leave: Leave,
+    pub(crate) offers: mpsc::Sender<SnapshotOffer>,
+    pub(crate) violations: Arc<Violations>,
+    pub(crate) leave: Leave,
 }
 
 /// What the consensus task reads and reports to.
-pub struct NodeHandles {
-    pub clock: Arc<dyn Clock>,
-    pub recorder: Arc<dyn Recorder>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub rng: Arc<SharedRng>,
-    pub state: Arc<State>,
-    pub deadlines: Writer<LeaseDeadlines>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub pending: Arc<PendingTable>,
-    pub checkpoints: Arc<Checkpointing>,
+pub(crate) struct NodeHandles {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) rng: Arc<SharedRng>,
+    pub(crate) state: Arc<State>,
+    pub(crate) deadlines: Writer<LeaseDeadlines>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) pending: Arc<PendingTable>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
 }
 
 /// A request that waits for a leader.
@@ -73,7 +73,7 @@ struct Unsent {
 }
 
 /// The consensus task.
-pub struct Node {
+pub(crate) struct Node {
     pub(super) core: RaftCore,
     pub(super) handles: NodeHandles,
     pub(super) outlets: Outlets,
@@ -106,7 +106,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(
+    pub(crate) fn new(
         core: RaftCore,
         handles: NodeHandles,
         outlets: Outlets,
@@ -134,7 +134,7 @@ impl Node {
     }
 
     /// Runs until the server stops.
-    pub async fn run(mut self, mut inbox: mpsc::Receiver<Event>) {
+    pub(crate) async fn run(mut self, mut inbox: mpsc::Receiver<Event>) {
         self.hold_while_lost();
         // The process may have been killed while it was leaving.
         self.note_membership();
@@ -593,7 +593,7 @@ impl Node {
 }
 
 /// The election timeout in ticks of the core.
-pub fn election_ticks(election_ms: u64, heartbeat_ms: u64) -> u32 {
+pub(crate) fn election_ticks(election_ms: u64, heartbeat_ms: u64) -> u32 {
     let ticks = election_ms * u64::from(TICKS_PER_HEARTBEAT) / heartbeat_ms.max(1);
     u32::try_from(ticks).unwrap_or(u32::MAX).max(2)
 }

@@ -28,7 +28,7 @@ struct Round {
 ///
 /// Invariant: a reader is in `waiting`, in `round`, or under one index of `ready`. Every round has
 /// its own number, even if it repeats a lost one.
-pub struct Reads {
+pub(crate) struct Reads {
     waiting: Vec<Reader>,
     round: Option<Round>,
     /// Readers whose read index is known but not yet applied here.
@@ -44,23 +44,23 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 impl Reads {
     /// `first_ctx` is random for each start of the process, so that a late answer from before a
     /// restart can't confirm a round after it.
-    pub fn new(first_ctx: u64) -> Reads {
+    pub(crate) fn new(first_ctx: u64) -> Reads {
         let next_ctx = first_ctx >> 1;
         Reads { waiting: Vec::new(), round: None, ready: BTreeMap::new(), next_ctx, lost: 0 }
     }
 
-    pub fn enter(&mut self, deadline: Mono, reply: Reply) {
+    pub(crate) fn enter(&mut self, deadline: Mono, reply: Reply) {
         self.waiting.push(Reader { deadline, reply });
     }
 
     /// Whether no reader waits for the current round or the next one.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.round.is_none()
     }
 
     /// The number of a new round, if readers wait and no round is running, or the running one is
     /// lost.
-    pub fn begin(&mut self, now: Mono) -> Option<u64> {
+    pub(crate) fn begin(&mut self, now: Mono) -> Option<u64> {
         let mut readers = match self.round.take() {
             Some(round) if round.retry_at > now => {
                 self.round = Some(round);
@@ -83,7 +83,7 @@ impl Reads {
     }
 
     /// Notes that a round was refused or could not be started. Its readers join the next one.
-    pub fn refused(&mut self, ctx: u64) {
+    pub(crate) fn refused(&mut self, ctx: u64) {
         if let Some(round) = self.round.take_if(|round| round.ctx == ctx) {
             let later = std::mem::replace(&mut self.waiting, round.readers);
             self.waiting.extend(later);
@@ -91,7 +91,7 @@ impl Reads {
     }
 
     /// Notes that a round is confirmed. Its readers may read once `index` is applied.
-    pub fn confirmed(&mut self, ctx: u64, index: Index, applied: Index) {
+    pub(crate) fn confirmed(&mut self, ctx: u64, index: Index, applied: Index) {
         let Some(round) = self.round.take_if(|round| round.ctx == ctx) else { return };
         let replies = round.readers.into_iter().map(|reader| reader.reply);
         if index <= applied {
@@ -102,7 +102,7 @@ impl Reads {
     }
 
     /// Notes that the entries up to `applied` are applied.
-    pub fn applied(&mut self, applied: Index) {
+    pub(crate) fn applied(&mut self, applied: Index) {
         while let Some(first) = self.ready.first_entry()
             && *first.key() <= applied
         {
@@ -111,7 +111,7 @@ impl Reads {
     }
 
     /// Answers the readers that have timed out before they got a read index. Returns their number.
-    pub fn expire(&mut self, now: Mono, error: &Error) -> usize {
+    pub(crate) fn expire(&mut self, now: Mono, error: &Error) -> usize {
         let mut expired = 0;
         let round = self.round.iter_mut().map(|round| &mut round.readers);
         for readers in round.chain(std::iter::once(&mut self.waiting)) {
@@ -124,12 +124,12 @@ impl Reads {
     }
 
     /// The number of lost rounds since the last call.
-    pub fn take_lost(&mut self) -> u64 {
+    pub(crate) fn take_lost(&mut self) -> u64 {
         std::mem::take(&mut self.lost)
     }
 
     /// The number of waiting readers.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         let round = self.round.as_ref().map_or(0, |round| round.readers.len());
         self.waiting.len() + round + self.ready.values().map(Vec::len).sum::<usize>()
     }

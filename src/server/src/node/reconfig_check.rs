@@ -31,17 +31,17 @@ impl Default for MembershipOptions {
 
 /// The state of another member, as the leader knows it.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Health {
+pub(crate) struct Health {
     /// How long it has been connected; `None` if it is not.
-    pub connected: Option<Duration>,
+    pub(crate) connected: Option<Duration>,
     /// The last entry that is durable on it; `None` if it is not in the leader's configuration.
-    pub matched: Option<u64>,
+    pub(crate) matched: Option<u64>,
 }
 
 /// Checks whether the leader, whose log ends at `last_index`, may propose this change. A change
 /// that would be refused when it is applied is refused here with the same error, and does not get
 /// into the log.
-pub fn check(
+pub(crate) fn check(
     change: &ConfChange,
     members: &Members,
     (me, last_index): (NodeId, u64),

@@ -19,7 +19,7 @@ const FULL_PROPOSALS: usize = 64;
 /// It needs no timer: the end of a round is an event for the consensus task. If a round never
 /// ends, the next tick ends the wait.
 #[derive(Default)]
-pub struct Rounds {
+pub(crate) struct Rounds {
     /// The last entry of the running round, and when the round began.
     running: Option<(Index, Mono)>,
     /// How long the round before it took.
@@ -28,7 +28,7 @@ pub struct Rounds {
 
 impl Rounds {
     /// Notes the last entry of the log, and the last one whose round has ended for this member.
-    pub fn note(&mut self, now: Mono, (done, last): (Index, Index)) {
+    pub(crate) fn note(&mut self, now: Mono, (done, last): (Index, Index)) {
         // A new leader may have made the log shorter.
         if let Some((_, begun)) = self.running.take_if(|(index, _)| last.min(*index) <= done) {
             self.took = now - begun;
@@ -39,7 +39,7 @@ impl Rounds {
     }
 
     /// Whether this many proposals should wait for the end of the running round.
-    pub fn should_wait(&self, now: Mono, proposals: usize) -> bool {
+    pub(crate) fn should_wait(&self, now: Mono, proposals: usize) -> bool {
         let is_short = |(_, begun): (Index, Mono)| self.took.max(now - begun) < SHORT;
         proposals < FULL_PROPOSALS && self.running.is_some_and(is_short)
     }

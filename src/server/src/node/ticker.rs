@@ -9,20 +9,20 @@ use tokio::sync::mpsc;
 
 /// Ticks in one heartbeat interval. More than one, so that election timeouts are drawn finely
 /// enough to keep two members from campaigning at once.
-pub const TICKS_PER_HEARTBEAT: u32 = 4;
+pub(crate) const TICKS_PER_HEARTBEAT: u32 = 4;
 
 /// The task that sends ticks.
-pub struct Ticker {
-    pub clock: Arc<dyn Clock>,
-    pub metrics: Arc<Metrics>,
-    pub status: Arc<RaftStatus>,
-    pub inbox: mpsc::Sender<Event>,
+pub(crate) struct Ticker {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) inbox: mpsc::Sender<Event>,
 }
 
 impl Ticker {
     /// Sends a tick every `period` until the consensus task has ended. Late ticks are not repeated:
     /// after a pause of this process, a burst of ticks would make the other members look dead.
-    pub async fn run(self, period: Duration) {
+    pub(crate) async fn run(self, period: Duration) {
         let clock = &self.clock;
         let mut next = clock.now() + period;
         loop {

@@ -10,20 +10,20 @@ use std::sync::Arc;
 const RUNBOOK: &str = "docs/runbooks/corruption.md";
 
 /// Acts on the violations of one member.
-pub struct Violations {
-    pub clock: Arc<dyn Clock>,
-    pub disk: Arc<dyn Disk>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub file: HaltFile,
+pub(crate) struct Violations {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) file: HaltFile,
     /// Most violations are found again at every heartbeat.
-    pub logged: RateLimiter,
+    pub(crate) logged: RateLimiter,
 }
 
 impl Violations {
-    pub fn report(self: &Arc<Self>, violation: Violation) {
+    pub(crate) fn report(self: &Arc<Self>, violation: Violation) {
         self.metrics.raft_violations_total.inc();
         if violation.halts() {
             let text = self.explain(violation);

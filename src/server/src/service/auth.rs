@@ -24,12 +24,12 @@ const TOKEN_LETTERS: usize = 16;
 /// Authenticates clients, and changes users and roles.
 pub struct AuthService {
     pub clock: Arc<dyn Clock>,
-    pub secrets: Arc<dyn Secrets>,
+    pub(crate) secrets: Arc<dyn Secrets>,
     pub state: Arc<State>,
     pub status: Arc<RaftStatus>,
-    pub authenticator: Arc<Authenticator>,
+    pub(crate) authenticator: Arc<Authenticator>,
     pub consensus: Arc<Consensus>,
-    pub permissions: Arc<Permissions>,
+    pub(crate) permissions: Arc<Permissions>,
     pub proposer: Arc<Proposer>,
 }
 
@@ -160,7 +160,10 @@ impl AuthService {
     }
 
     /// Reads users and roles, as they are after everything that was committed before.
-    pub async fn read_auth<T>(&self, read: impl FnOnce(&AuthStore) -> Result<T>) -> Result<T> {
+    pub(crate) async fn read_auth<T>(
+        &self,
+        read: impl FnOnce(&AuthStore) -> Result<T>,
+    ) -> Result<T> {
         self.consensus.linearizable_barrier().await?;
         read(&self.state.read().auth)
     }

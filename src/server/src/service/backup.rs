@@ -44,7 +44,7 @@ pub struct Piece {
 }
 
 /// The pieces of a backup, as its reader receives them.
-pub type Pieces = mpsc::Receiver<Result<Piece>>;
+pub(crate) type Pieces = mpsc::Receiver<Result<Piece>>;
 
 /// Makes backups, and hashes what they would contain.
 pub struct Backups {

@@ -31,7 +31,7 @@ pub struct ClusterService {
     pub lifecycle: Arc<Lifecycle>,
     pub peers: Arc<Peers>,
     pub consensus: Arc<Consensus>,
-    pub permissions: Arc<Permissions>,
+    pub(crate) permissions: Arc<Permissions>,
     pub proposer: Arc<Proposer>,
 }
 
@@ -206,7 +206,7 @@ impl ClusterService {
     }
 
     /// Makes a change that another member has forwarded, and returns the answer to that member.
-    pub async fn serve_forwarded(
+    pub(crate) async fn serve_forwarded(
         &self,
         change: ConfChange,
         caller: Option<raftpb::Caller>,

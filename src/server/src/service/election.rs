@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// Runs elections among clients.
 pub struct ElectionService {
-    pub permissions: Arc<Permissions>,
+    pub(crate) permissions: Arc<Permissions>,
     pub queues: Arc<KeyQueues>,
 }
 
@@ -85,7 +85,7 @@ fn may_observe(authorizer: &Authorizer, prefix: &[u8]) -> Result<()> {
 
 impl Observer {
     /// The next value of a leader, or the refusal once the caller may no longer read it.
-    pub async fn next_if_permitted(&mut self) -> Result<LeaderResponse> {
+    pub(crate) async fn next_if_permitted(&mut self) -> Result<LeaderResponse> {
         let (permissions, who) = (self.service.permissions.clone(), self.caller.who.clone());
         let prefix = self.prefix.clone();
         let check = |authorizer: &Authorizer| may_observe(authorizer, &prefix);

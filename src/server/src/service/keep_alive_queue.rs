@@ -33,7 +33,7 @@ impl KeepAlives {
         self.waiting.lock().expect("no holder of keep-alives panics")
     }
 
-    pub fn enter(&self, id: i64) -> Result<oneshot::Receiver<Result<i64>>> {
+    pub(crate) fn enter(&self, id: i64) -> Result<oneshot::Receiver<Result<i64>>> {
         let (reply, response) = oneshot::channel();
         match &mut *self.waiting() {
             None => return Err(Error::Stopped),
@@ -49,7 +49,7 @@ impl KeepAlives {
         self.waiting().as_ref().map_or(0, Vec::len)
     }
 
-    pub fn take_batch(&self) -> Vec<Waiting> {
+    pub(crate) fn take_batch(&self) -> Vec<Waiting> {
         let mut waiting = self.waiting();
         let Some(waiting) = &mut *waiting else { return Vec::new() };
         let count = waiting.len().min(BATCH_MAX);

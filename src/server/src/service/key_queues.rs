@@ -57,14 +57,14 @@ impl Drop for Guard {
 pub struct Entered {
     pub header: ResponseHeader,
     pub queue_key: QueueKey,
-    pub claim: Claim,
+    pub(crate) claim: Claim,
     /// Another key is first in the queue.
     pub waits: bool,
 }
 
 /// The queues of keys below locks and elections.
 pub struct KeyQueues {
-    pub permissions: Arc<Permissions>,
+    pub(crate) permissions: Arc<Permissions>,
     pub abandoned: Arc<Abandoned>,
     pub kv: Arc<KvService>,
     pub lease: Arc<LeaseService>,
@@ -102,7 +102,7 @@ impl KeyQueues {
 
     /// The caller's lease, or a new one if it has none. A caller who may not read the keys that the
     /// lease is meant for gets none.
-    pub async fn session_lease(
+    pub(crate) async fn session_lease(
         &self,
         caller: &Caller,
         lease: i64,
@@ -298,7 +298,7 @@ impl KeyQueues {
     }
 
     /// The first key in a queue.
-    pub async fn first_in_queue(
+    pub(crate) async fn first_in_queue(
         &self,
         caller: &Caller,
         prefix: &Bytes,
@@ -307,7 +307,12 @@ impl KeyQueues {
     }
 
     /// Watches one key from a revision on.
-    pub fn watch_key(&self, caller: &Caller, key: &Bytes, from: i64) -> Result<WatchSession> {
+    pub(crate) fn watch_key(
+        &self,
+        caller: &Caller,
+        key: &Bytes,
+        from: i64,
+    ) -> Result<WatchSession> {
         let session = self.watch.open(false)?;
         let key = key.clone();
         let request = WatchCreateRequest { key, start_revision: from, ..Default::default() };

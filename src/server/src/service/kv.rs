@@ -27,7 +27,7 @@ pub struct KvService {
     pub state: Arc<State>,
     pub status: Arc<RaftStatus>,
     pub lifecycle: Arc<Lifecycle>,
-    pub removal: Arc<Removal>,
+    pub(crate) removal: Arc<Removal>,
     pub files: Arc<DataFileTable>,
     pub budgets: Arc<Budgets>,
     pub consensus: Arc<Consensus>,
@@ -143,7 +143,7 @@ impl KvService {
     }
 
     /// Opens a range that is read in chunks. The header is that of the whole answer.
-    pub async fn open_range(
+    pub(crate) async fn open_range(
         &self,
         caller: &Caller,
         request: &api::RangeRequest,
@@ -165,7 +165,7 @@ impl KvService {
     /// # Errors
     /// `Compacted` when the revision of the range was compacted meanwhile; a refusal when the
     /// caller may no longer read the keys of `request`.
-    pub async fn next_chunk(
+    pub(crate) async fn next_chunk(
         &self,
         caller: &Caller,
         request: &api::RangeRequest,

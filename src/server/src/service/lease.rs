@@ -36,10 +36,10 @@ pub struct LeaseService {
     pub lifecycle: Arc<Lifecycle>,
     pub peers: Arc<Peers>,
     pub consensus: Arc<Consensus>,
-    pub permissions: Arc<Permissions>,
+    pub(crate) permissions: Arc<Permissions>,
     pub proposer: Arc<Proposer>,
     pub keep_alives: Arc<KeepAlives>,
-    pub lease_driver: Arc<LeaseDriver>,
+    pub(crate) lease_driver: Arc<LeaseDriver>,
 }
 
 impl LeaseService {

@@ -33,23 +33,23 @@ const EXPIRE_BATCH: usize = 256;
 const CHECKPOINT_BATCH: usize = 1000;
 
 /// The answer for a lease that is being revoked. The caller should ask again, or find it gone.
-pub const EXPIRING: i64 = -1;
+pub(crate) const EXPIRING: i64 = -1;
 
 /// The leader's side of leases.
-pub struct LeaseDriver {
-    pub clock: Arc<dyn Clock>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub deadlines: Writer<LeaseDeadlines>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub consensus: Arc<Consensus>,
-    pub proposer: Arc<Proposer>,
+pub(crate) struct LeaseDriver {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) deadlines: Writer<LeaseDeadlines>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
 impl LeaseDriver {
     /// Revokes expired leases while this member leads; runs until the server stops.
-    pub async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         loop {
             let pause = match self.lead() {
                 Some(term) => {
@@ -133,7 +133,7 @@ impl LeaseDriver {
     ///
     /// # Errors
     /// When this member is not the leader, or can't confirm that it is.
-    pub async fn renew_here(&self, ids: &[i64]) -> Result<Vec<i64>> {
+    pub(crate) async fn renew_here(&self, ids: &[i64]) -> Result<Vec<i64>> {
         let term = self.lead().ok_or(Error::NotLeader)?;
         // The barrier confirms leadership after the callers have asked. It also waits until
         // everything committed before is applied, so that every acknowledged lease is found. If
@@ -179,7 +179,7 @@ impl LeaseDriver {
     ///
     /// # Errors
     /// When this member is not the leader, or can't confirm that it is.
-    pub async fn time_to_live_here(&self, id: i64) -> Result<Option<TimeToLive>> {
+    pub(crate) async fn time_to_live_here(&self, id: i64) -> Result<Option<TimeToLive>> {
         let term = self.lead().ok_or(Error::NotLeader)?;
         self.consensus.linearizable_barrier().await?;
         let state = self.state.read();

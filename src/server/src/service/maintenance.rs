@@ -26,12 +26,12 @@ const HASH_STEP_RECORDS: usize = 2_000;
 const EMPTY_DB_BYTES: u64 = 20 << 10;
 
 /// The database size that the status reports. It is never 0, because some tools divide by it.
-pub fn db_size(live_bytes: u64) -> i64 {
+pub(crate) fn db_size(live_bytes: u64) -> i64 {
     i64::try_from(EMPTY_DB_BYTES.saturating_add(live_bytes)).unwrap_or(i64::MAX)
 }
 
 /// The storage version in etcd's sense. It always equals the cluster version.
-pub fn storage_version(members: &Members) -> &str {
+pub(crate) fn storage_version(members: &Members) -> &str {
     match members.cluster_version() {
         "" => CLUSTER_VERSION,
         version => version,
@@ -46,7 +46,7 @@ pub struct MaintenanceService {
     pub status: Arc<RaftStatus>,
     pub space: Arc<Space>,
     pub consensus: Arc<Consensus>,
-    pub permissions: Arc<Permissions>,
+    pub(crate) permissions: Arc<Permissions>,
     pub proposer: Arc<Proposer>,
     pub backups: Arc<Backups>,
 }
@@ -216,14 +216,14 @@ impl MaintenanceService {
 
 /// A version without its patch number, which may differ between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version {
+pub(crate) struct Version {
     major: u64,
     minor: u64,
 }
 
 impl Version {
     /// Parses `3.6` or `3.6.5`.
-    pub fn parse(text: &str) -> Option<Version> {
+    pub(crate) fn parse(text: &str) -> Option<Version> {
         let numbers: Option<Vec<u64>> = text.split('.').map(|part| part.parse().ok()).collect();
         match numbers?[..] {
             [major, minor] | [major, minor, _] => Some(Version { major, minor }),

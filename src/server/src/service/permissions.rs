@@ -24,7 +24,7 @@ impl Caller {
     }
 
     /// The same caller in a long call; see `Identity::for_long`.
-    pub fn for_long(&self) -> Caller {
+    pub(crate) fn for_long(&self) -> Caller {
         Caller { who: self.who.for_long(), ..*self }
     }
 
@@ -35,18 +35,18 @@ impl Caller {
 }
 
 /// Authorizes callers by the users and roles in the state.
-pub struct Permissions {
-    pub clock: Arc<dyn Clock>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub authenticator: Arc<Authenticator>,
-    pub consensus: Arc<Consensus>,
+pub(crate) struct Permissions {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) consensus: Arc<Consensus>,
 }
 
 impl Permissions {
     /// Checks a permission. A member that lags behind may not know the newest ones, so it refuses
     /// only after it has caught up.
-    pub async fn check(
+    pub(crate) async fn check(
         &self,
         caller: &Caller,
         is_permitted: impl Fn(&Authorizer) -> Result<()>,
@@ -65,7 +65,7 @@ impl Permissions {
     ///
     /// A member that lags behind may not know that a token or a role is gone, so it catches up
     /// first. Without a leader it decides by what it knows: a backup must be possible then.
-    pub async fn check_admin(&self, caller: &Caller) -> Result<()> {
+    pub(crate) async fn check_admin(&self, caller: &Caller) -> Result<()> {
         if matches!(caller.who, Identity::User(_)) && self.status.has_leader() {
             let caught_up = Box::pin(self.consensus.linearizable_barrier()).await;
             caught_up
@@ -75,13 +75,13 @@ impl Permissions {
     }
 
     /// Checks that the caller is a user. Passes if authentication is off.
-    pub async fn check_user(&self, caller: &Caller) -> Result<()> {
+    pub(crate) async fn check_user(&self, caller: &Caller) -> Result<()> {
         self.check(caller, |authorizer| authorizer.check(&Needs::User)).await
     }
 
     /// Completes with the refusal as soon as a long call is no longer permitted. `who` comes from
     /// `Identity::for_long`.
-    pub async fn refused(
+    pub(crate) async fn refused(
         &self,
         who: &Identity,
         check: impl Fn(&Authorizer) -> Result<()>,
@@ -103,7 +103,7 @@ impl Permissions {
 ///
 /// The tasks of this member share a thread, and their proposals enter the log in the order in
 /// which they decide on them (`lease_driver`). So they are not interrupted.
-pub async fn next_step(clock: &dyn Clock, who: &Identity) {
+pub(crate) async fn next_step(clock: &dyn Clock, who: &Identity) {
     if *who == Identity::Server {
         return;
     }

@@ -33,7 +33,7 @@ pub struct Proposer {
     pub space: Arc<Space>,
     pub peers: Arc<Peers>,
     pub consensus: Arc<Consensus>,
-    pub permissions: Arc<Permissions>,
+    pub(crate) permissions: Arc<Permissions>,
 }
 
 impl Proposer {
@@ -75,7 +75,7 @@ impl Proposer {
 
     /// Proposes a request of this member itself, without the checks of `propose` for learners,
     /// overload, damaged state, the quota and permissions.
-    pub async fn propose_own(&self, op: Op) -> Result<Response> {
+    pub(crate) async fn propose_own(&self, op: Op) -> Result<Response> {
         admission::admit(&op, self.settings.limits.max_txn_ops)?;
         self.propose_checked(&Identity::Server, op).await
     }
@@ -110,7 +110,7 @@ impl Proposer {
         response.await.map_err(|_| Error::Stopped)?
     }
 
-    pub fn admit_write(&self, caller: &Caller) -> Result<()> {
+    pub(crate) fn admit_write(&self, caller: &Caller) -> Result<()> {
         self.lifecycle.check_running()?;
         let view = self.status.view();
         if view.is_learner {
@@ -127,13 +127,17 @@ impl Proposer {
 
     /// Refuses a transaction whose compares read too many keys. Every member evaluates the compares
     /// before it writes, and later writes wait for that.
-    pub fn check_compares(&self, state: &StateMachine, request: &api::TxnRequest) -> Result<()> {
+    pub(crate) fn check_compares(
+        &self,
+        state: &StateMachine,
+        request: &api::TxnRequest,
+    ) -> Result<()> {
         let compared = state.store.compared_keys(request);
         let is_bounded = compared <= self.settings.limits.max_compared_keys;
         if is_bounded { Ok(()) } else { Err(Error::TooManyOps) }
     }
 
-    pub fn enter(&self, bytes: usize) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
+    pub(crate) fn enter(&self, bytes: usize) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
         let mut pending = self.pending.lock();
         // A server that stops answers everybody in this table once, so nobody may enter it later.
         self.lifecycle.check_running()?;
@@ -154,7 +158,7 @@ impl Proposer {
     ///
     /// # Errors
     /// `NotCapable` when a member is older than that, or does not answer.
-    pub async fn await_feature_version(&self, feature_version: u32) -> Result<()> {
+    pub(crate) async fn await_feature_version(&self, feature_version: u32) -> Result<()> {
         if self.settings.feature_version < feature_version {
             return Err(Error::NotCapable);
         }
@@ -179,7 +183,7 @@ impl Proposer {
     }
 
     /// The highest level that every member knows; 0 if one of them does not answer.
-    pub async fn common_feature_version(&self) -> u32 {
+    pub(crate) async fn common_feature_version(&self) -> u32 {
         let others = self.ask_feature_versions().await.into_iter();
         others.map(|(_, known)| known.unwrap_or(0)).fold(self.settings.feature_version, u32::min)
     }

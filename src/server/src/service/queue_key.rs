@@ -20,7 +20,7 @@ pub struct Claim {
     /// The revision in which this call wrote the key.
     pub revision: i64,
     /// The revision of the previous write of this key; `None` if this call created the key.
-    pub before: Option<i64>,
+    pub(crate) before: Option<i64>,
 }
 
 /// The claims of callers that disconnected while they waited.

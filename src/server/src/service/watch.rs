@@ -196,7 +196,7 @@ impl WatchSession {
     }
 
     /// Replies that a watcher was not created, with the reason.
-    pub fn refuse(&self, cancel_reason: String) {
+    pub(crate) fn refuse(&self, cancel_reason: String) {
         if let Some(mut hub) = self.hub() {
             hub.refuse(self.stream, cancel_reason);
         }
@@ -219,12 +219,15 @@ impl WatchSession {
     }
 
     /// Whether so many replies wait that no more requests should be read.
-    pub fn is_congested(&self) -> bool {
+    pub(crate) fn is_congested(&self) -> bool {
         self.hub().is_some_and(|hub| hub.is_congested(self.stream))
     }
 
     /// The next response. There are none after an error.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<WatchResponse>>> {
+    pub(crate) fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<WatchResponse>>> {
         if self.ended {
             return Poll::Ready(None);
         }

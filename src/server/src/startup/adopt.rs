@@ -30,7 +30,7 @@ const BEFORE: &str = "member.etcd";
 ///
 /// # Errors
 /// When the etcd directory can't be converted, or when the log directory holds a log of etcd's.
-pub async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), StartError> {
+pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), StartError> {
     let root = &config.data_dir;
     let failed = |error: io::Error| refuse(format!("looking into {}: {error}", root.display()));
     let (member, staging, before) = (root.join("member"), root.join(STAGING), root.join(BEFORE));

@@ -9,7 +9,11 @@ use detcd_raft::{Entry, EntryKind};
 use detcd_state::apply::request;
 
 /// The first state of a member. It is recorded if the data is not trusted.
-pub fn first_state(found: &Recovery, config: &ServerConfig, recorder: &dyn Recorder) -> Findings {
+pub(crate) fn first_state(
+    found: &Recovery,
+    config: &ServerConfig,
+    recorder: &dyn Recorder,
+) -> Findings {
     let integrity = match (found.is_corrupt, config.initial_corrupt_check) {
         (true, _) => Integrity::Quarantined,
         (false, true) => Integrity::Unverified,

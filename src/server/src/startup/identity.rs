@@ -13,7 +13,7 @@ use detcd_state::membership::{Members, member_id};
 ///
 /// # Errors
 /// When the data belongs to another member of `--initial-cluster`.
-pub fn check(config: &ServerConfig, me: u64, members: &Members) -> Result<(), StartError> {
+pub(crate) fn check(config: &ServerConfig, me: u64, members: &Members) -> Result<(), StartError> {
     let recorded = members.get(me).filter(|member| !member.name.is_empty());
     let owner = match recorded {
         Some(member) if member.name == config.name => return Ok(()),

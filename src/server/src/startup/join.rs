@@ -14,16 +14,16 @@ use detcd_storage::WalMetadata;
 use std::collections::BTreeSet;
 
 /// The answer of the cluster to a joining member.
-pub struct Joined {
-    pub metadata: WalMetadata,
+pub(crate) struct Joined {
+    pub(crate) metadata: WalMetadata,
     /// The members of the cluster, including this one.
-    pub members: Vec<Member>,
+    pub(crate) members: Vec<Member>,
 }
 
 /// Refuses to found a cluster that already knows this member. Without its data this member could
 /// vote twice in a term, and would lack entries that it has acknowledged. Also refuses to found
 /// one in the place of another cluster.
-pub async fn check_bootstrap(
+pub(crate) async fn check_bootstrap(
     config: &ServerConfig,
     env: &Env,
     metadata: WalMetadata,
@@ -47,7 +47,7 @@ pub async fn check_bootstrap(
 }
 
 /// Finds out the id of this member in the cluster that it joins.
-pub async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError> {
+pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError> {
     let own = own_urls(config)?;
     let neighbors = Neighbors::of_settings(config, env, None).await;
     neighbors.check_no_etcd()?;
@@ -90,7 +90,7 @@ pub async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError
 ///
 /// # Errors
 /// When this member was removed.
-pub async fn ask_about_members(
+pub(crate) async fn ask_about_members(
     config: &ServerConfig,
     env: &Env,
     me: WalMetadata,
@@ -149,7 +149,7 @@ fn sorted(urls: &[String]) -> Vec<String> {
 }
 
 /// The id of this member if it is a founder.
-pub fn initial_member_id(config: &ServerConfig) -> Result<u64, StartError> {
+pub(crate) fn initial_member_id(config: &ServerConfig) -> Result<u64, StartError> {
     Ok(member_id(&own_urls(config)?, &config.initial_cluster_token, None))
 }
 
@@ -162,7 +162,7 @@ fn bootstrapped(config: &ServerConfig, id: u64) -> StartError {
 }
 
 /// The error for a member that was removed.
-pub fn removed(id: u64) -> StartError {
+pub(crate) fn removed(id: u64) -> StartError {
     StartError::Config(format!(
         "the member has been permanently removed from the cluster: {id:x} can't come back; \
          remove its data directory, and its --wal-dir if it has one, and add it again, which gives \

@@ -18,14 +18,14 @@ use detcd_storage::{Base, DataDir, StorageError, Wal, WalMetadata, WalOptions, W
 
 /// Run ids that are skipped if no manifest says which were used. Other members may still hold runs
 /// of this member that it no longer has.
-pub const FILE_IDS_SKIPPED: u64 = 1 << 16;
+pub(crate) const FILE_IDS_SKIPPED: u64 = 1 << 16;
 
 /// The result of opening a member without a usable checkpoint.
-pub struct LostState {
+pub(crate) struct LostState {
     /// An empty state, which only waits to be replaced.
-    pub state: StateMachine,
-    pub wal: Wal,
-    pub log: WalState,
+    pub(crate) state: StateMachine,
+    pub(crate) wal: Wal,
+    pub(crate) log: WalState,
 }
 
 /// Opens the log of a member whose checkpoints are damaged, if other members can provide a state.
@@ -33,7 +33,7 @@ pub struct LostState {
 /// # Errors
 /// The damage, when there are no other members or they are not known. Another error when the log is
 /// damaged too, or lacks entries that it had: then this member can't know what it has promised.
-pub async fn open(
+pub(crate) async fn open(
     data_dir: &DataDir,
     options: WalOptions,
     config: &ServerConfig,
@@ -150,7 +150,7 @@ fn initial_members(config: &ServerConfig, ours: WalMetadata) -> Members {
 }
 
 /// The error for damage that no other member can repair.
-pub fn alone(corruption: StorageError) -> StorageError {
+pub(crate) fn alone(corruption: StorageError) -> StorageError {
     match corruption {
         StorageError::Corrupt { path, offset, what } => {
             let what = format!("{what}, and there is no other member to get the data from");

@@ -1,13 +1,13 @@
 //! Everything that happens before the tasks run: a member reads its disk, founds or joins a
 //! cluster, or converts a directory of etcd's tools.
 
-pub mod adopt;
-pub mod first_state;
-pub mod identity;
-pub mod import_advice;
-pub mod join;
-pub mod lost_state;
-pub mod neighbors;
-pub mod recovery;
-pub mod server_config;
-pub mod start_error;
+pub(crate) mod adopt;
+pub(crate) mod first_state;
+pub(crate) mod identity;
+pub(crate) mod import_advice;
+pub(crate) mod join;
+pub(crate) mod lost_state;
+pub(crate) mod neighbors;
+pub(crate) mod recovery;
+pub(crate) mod server_config;
+pub(crate) mod start_error;

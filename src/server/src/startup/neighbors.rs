@@ -17,15 +17,19 @@ use std::time::Duration;
 
 /// Those that have answered, each with its peer URL.
 #[derive(Default)]
-pub struct Neighbors {
-    pub members: Vec<(String, InfoResponse)>,
+pub(crate) struct Neighbors {
+    pub(crate) members: Vec<(String, InfoResponse)>,
     /// The servers that are etcd and not detcd, with their versions.
     etcds: Vec<(String, String)>,
 }
 
 impl Neighbors {
     /// Asks the other members of the initial cluster. `me` is unknown to a member that joins.
-    pub async fn of_settings(config: &ServerConfig, env: &Env, me: Option<WalMetadata>) -> Self {
+    pub(crate) async fn of_settings(
+        config: &ServerConfig,
+        env: &Env,
+        me: Option<WalMetadata>,
+    ) -> Self {
         let timeout = Duration::from_millis(config.election_ms);
         Neighbors::ask(config, env, me, configured_urls(config), timeout).await
     }
@@ -64,7 +68,7 @@ impl Neighbors {
     }
 
     /// Refuses to start beside members that are etcd.
-    pub fn check_no_etcd(&self) -> Result<(), StartError> {
+    pub(crate) fn check_no_etcd(&self) -> Result<(), StartError> {
         if self.etcds.is_empty() {
             return Ok(());
         }
@@ -90,7 +94,11 @@ impl Neighbors {
     }
 
     /// Refuses to found an empty cluster in the place of one that has data.
-    pub fn check_no_data(&self, me: WalMetadata, own_urls: &[String]) -> Result<(), StartError> {
+    pub(crate) fn check_no_data(
+        &self,
+        me: WalMetadata,
+        own_urls: &[String],
+    ) -> Result<(), StartError> {
         // A founder with other settings has nothing to lose, and must not keep the rest down.
         let has_data = |info: &InfoResponse| {
             let is_restored = info.cluster_id != cluster_id(info.members.iter().map(|m| m.id));
@@ -112,7 +120,7 @@ impl Neighbors {
 
 /// Refuses the first start of a restored member while the cluster that it replaces still takes
 /// writes. These would be lost, and clients would see two histories.
-pub async fn check_restored(
+pub(crate) async fn check_restored(
     config: &ServerConfig,
     env: &Env,
     me: WalMetadata,
@@ -155,7 +163,7 @@ pub async fn check_restored(
 
 /// Refuses `--force-new-cluster` while the cluster works without it. The other members would learn
 /// that they were removed, and stop.
-pub async fn check_forced(
+pub(crate) async fn check_forced(
     config: &ServerConfig,
     env: &Env,
     me: WalMetadata,

@@ -30,27 +30,27 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Everything that a server needs to start.
-pub struct Recovery {
-    pub data_dir: DataDir,
-    pub wal: Wal,
-    pub cluster_id: u64,
-    pub member_id: u64,
-    pub state: StateMachine,
+pub(crate) struct Recovery {
+    pub(crate) data_dir: DataDir,
+    pub(crate) wal: Wal,
+    pub(crate) cluster_id: u64,
+    pub(crate) member_id: u64,
+    pub(crate) state: StateMachine,
     /// The state differs from the one that the checkpoint was taken of, or there is no state.
-    pub is_corrupt: bool,
+    pub(crate) is_corrupt: bool,
     /// If the state is lost, this has no configuration, so that this member never stands for
     /// election.
-    pub core: Recovered,
+    pub(crate) core: Recovered,
     /// The runs of the checkpoint that the state was loaded from.
-    pub files: Arc<DataFileTable>,
-    pub next: NextNumbers,
+    pub(crate) files: Arc<DataFileTable>,
+    pub(crate) next: NextNumbers,
     /// The members that a joining member knows before it has applied its own addition.
-    pub remotes: Vec<raftpb::Member>,
+    pub(crate) remotes: Vec<raftpb::Member>,
 }
 
 impl Recovery {
     /// Records what was recovered.
-    pub fn report(&self, recorder: &dyn Recorder) {
+    pub(crate) fn report(&self, recorder: &dyn Recorder) {
         let (state, core) = (&self.state, &self.core);
         recorder.record(&recorder::Event::Recovered {
             member: self.member_id,
@@ -67,7 +67,7 @@ impl Recovery {
 }
 
 /// Opens the data directory, or creates it at the first start.
-pub async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, StartError> {
+pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, StartError> {
     let (disk, wal_dir) = (env.disk.clone(), config.wal_dir.as_deref());
     let data_dir = DataDir::open_with_wal(disk, &config.data_dir, wal_dir).await?;
     check_halted(&data_dir, config).await?;

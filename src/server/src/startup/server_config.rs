@@ -71,12 +71,12 @@ pub struct ServerConfig {
 impl ServerConfig {
     /// The shortest TTL that a lease can get, in whole seconds. It is long enough for an election
     /// (etcd, `etcdserver/server.go`, `minTTL`).
-    pub fn lease_ttl_secs_min(&self) -> i64 {
+    pub(crate) fn lease_ttl_secs_min(&self) -> i64 {
         let ms = (3 * self.election_ms).div_ceil(2);
         i64::try_from(ms.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
-    pub fn wal_options(&self) -> WalOptions {
+    pub(crate) fn wal_options(&self) -> WalOptions {
         let (segment_bytes, first_segment_bytes) = (self.segment_bytes, self.first_segment_bytes);
         WalOptions { segment_bytes, first_segment_bytes }
     }

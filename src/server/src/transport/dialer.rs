@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 
 /// The longest message between members. A batch holds up to 1 MiB and then one more message, which
 /// is at most as long as the longest request, or another 1 MiB.
-pub const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (4 << 20);
+pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (4 << 20);
 
 /// Connects without TLS.
 struct Plain;
@@ -35,14 +35,14 @@ impl Dialer {
 
     /// A client for the member at this address; `None` if the address is not valid. The connection
     /// is opened with the first call.
-    pub fn dial(&self, url: &str, timeout: Duration) -> Option<PeerClient<Channel>> {
+    pub(crate) fn dial(&self, url: &str, timeout: Duration) -> Option<PeerClient<Channel>> {
         let client = PeerClient::new(self.connect.channel(url, timeout)?);
         Some(client.max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// The version of the server at this address if it is etcd, and not detcd. The caller limits
     /// the time.
-    pub async fn etcd_version(&self, url: &str) -> Option<String> {
+    pub(crate) async fn etcd_version(&self, url: &str) -> Option<String> {
         let page = self.connect.version_page(url).await?;
         let page: serde_json::Value = serde_json::from_slice(&page).ok()?;
         let version = page["etcdserver"].as_str().filter(|_| page["detcd"].is_null())?;

@@ -1,9 +1,9 @@
 //! The connections to the other members: one stream to each, its queue, and the encoding of
 //! messages.
 
-pub mod dialer;
-pub mod outbox;
-pub mod prober;
-pub mod streams;
-pub mod transfers;
-pub mod wire;
+pub(crate) mod dialer;
+pub(crate) mod outbox;
+pub(crate) mod prober;
+pub(crate) mod streams;
+pub(crate) mod transfers;
+pub(crate) mod wire;

@@ -26,22 +26,22 @@ const BATCH_BYTES: usize = 1 << 20;
 const NOTICE_PAUSE: Duration = Duration::from_millis(1);
 
 /// The facts about its two ends that a stream needs.
-pub struct Ends {
-    pub clock: Arc<dyn Clock>,
+pub(crate) struct Ends {
+    pub(crate) clock: Arc<dyn Clock>,
     /// Whether a client or watcher of the peer waits for the next commit, according to its last
     /// batch.
-    pub peer_awaits: Arc<AtomicBool>,
+    pub(crate) peer_awaits: Arc<AtomicBool>,
     /// Whether a client or watcher of this member does.
-    pub we_await: Box<dyn Fn() -> bool + Send>,
+    pub(crate) we_await: Box<dyn Fn() -> bool + Send>,
     /// Counts the bytes of messages handed to the transport.
-    pub sent: IntCounter,
+    pub(crate) sent: IntCounter,
 }
 
 /// The queue of messages for one peer, lent to one stream.
 ///
 /// The transport may keep a stream alive for a while after its call was dropped. Once the queue is
 /// taken back, the old stream can't read from it, and ends at its next poll.
-pub struct Outbox {
+pub(crate) struct Outbox {
     borrowed: Arc<Mutex<BorrowedQueue>>,
 }
 
@@ -62,7 +62,7 @@ struct BorrowedQueue {
 }
 
 /// The batches of one stream, each built when the transport asks for it.
-pub struct Batches {
+pub(crate) struct Batches {
     first_batch: Option<PeerBatch>,
     borrowed: Arc<Mutex<BorrowedQueue>>,
 }
@@ -73,7 +73,7 @@ fn lock(borrowed: &Mutex<BorrowedQueue>) -> MutexGuard<'_, BorrowedQueue> {
 
 impl Outbox {
     /// Lends a queue to a stream that starts with `opening`, followed by `first` if there is one.
-    pub fn open(
+    pub(crate) fn open(
         queue: mpsc::Receiver<Message>,
         first_batch: PeerBatch,
         first: Option<Message>,
@@ -96,7 +96,7 @@ impl Outbox {
     }
 
     /// Sends an empty batch if nothing was sent since the last call.
-    pub fn ping_if_idle(&self) {
+    pub(crate) fn ping_if_idle(&self) {
         let transport = {
             let mut borrowed = lock(&self.borrowed);
             if !std::mem::replace(&mut borrowed.is_quiet, true) {
@@ -111,7 +111,7 @@ impl Outbox {
     }
 
     /// Ends the stream and returns the queue.
-    pub fn take_back(self) -> mpsc::Receiver<Message> {
+    pub(crate) fn take_back(self) -> mpsc::Receiver<Message> {
         lock(&self.borrowed).queue.take().expect("only this takes it, once")
     }
 }

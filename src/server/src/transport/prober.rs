@@ -26,18 +26,18 @@ struct Probe {
 }
 
 /// The task that probes the other members.
-pub struct Prober {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub peers: Arc<Peers>,
+pub(crate) struct Prober {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 impl Prober {
     /// Sends the requests; runs until the server stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut probes: BTreeMap<NodeId, Probe> = BTreeMap::new();
         while self.lifecycle.stop_reason().is_none() {
             let members: Vec<NodeId> =

@@ -26,13 +26,13 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 /// The version of the peer protocol. A member refuses peers with a newer version.
-pub const PROTOCOL_VERSION: u32 = 1;
+pub(crate) const PROTOCOL_VERSION: u32 = 1;
 
 /// The least time between two log lines about members that refuse each other.
-pub const REFUSALS_LOG_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const REFUSALS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The error with which a member that has lost its state answers the others.
-pub const NO_STATE: &str = "this member has no state yet";
+pub(crate) const NO_STATE: &str = "this member has no state yet";
 
 /// The most messages that wait for one peer. The core's in-flight limits keep it far below this.
 const QUEUE_MESSAGES: usize = 4096;
@@ -69,7 +69,7 @@ pub struct PeerHandles {
     pub state: Arc<State>,
     pub inbox: mpsc::Sender<Event>,
     /// Whether a caller or a watcher on this member waits for the next commit.
-    pub awaits_commit: Box<dyn Fn() -> bool + Send + Sync>,
+    pub(crate) awaits_commit: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// The other members, and how to reach them.
@@ -97,7 +97,7 @@ impl Peers {
         self.versions.lock().expect("no holder of the versions panics").get(&id).cloned()
     }
 
-    pub fn set_version(&self, id: NodeId, version: String, feature_version: u32) {
+    pub(crate) fn set_version(&self, id: NodeId, version: String, feature_version: u32) {
         let mut versions = self.versions.lock().expect("no holder of the versions panics");
         versions.insert(id, (version, feature_version));
     }
@@ -153,7 +153,7 @@ impl Peers {
     }
 
     /// Sets the complete list of members that can be reached.
-    pub fn set_all(self: &Arc<Peers>, members: &[Member]) {
+    pub(crate) fn set_all(self: &Arc<Peers>, members: &[Member]) {
         let known: Vec<NodeId> = self.lock().keys().copied().collect();
         for id in known.into_iter().filter(|id| members.iter().all(|member| member.id != *id)) {
             self.remove(id);
@@ -171,7 +171,10 @@ impl Peers {
     }
 
     /// A connection to the leader, which calls share, and the header for requests to it.
-    pub fn leader_client(&self, leader: NodeId) -> Option<(PeerClient<Channel>, PeerHeader)> {
+    pub(crate) fn leader_client(
+        &self,
+        leader: NodeId,
+    ) -> Option<(PeerClient<Channel>, PeerHeader)> {
         let mut last = self.leader.lock().expect("no holder of the connection panics");
         if last.as_ref().is_none_or(|(id, _)| *id != leader) {
             *last = Some((leader, self.client(leader)?));
@@ -180,7 +183,7 @@ impl Peers {
     }
 
     /// Drops that connection after a failure, so that the next call chooses an address again.
-    pub fn forget_leader(&self) {
+    pub(crate) fn forget_leader(&self) {
         *self.leader.lock().expect("no holder of the connection panics") = None;
     }
 
@@ -218,7 +221,7 @@ impl Peers {
     }
 
     /// Adds a member that contacts this one before its addition is applied here.
-    pub fn introduce(self: &Arc<Peers>, id: NodeId, urls: &[String]) {
+    pub(crate) fn introduce(self: &Arc<Peers>, id: NodeId, urls: &[String]) {
         if !urls.is_empty() && !self.lock().contains_key(&id) {
             self.set(id, urls);
         }
@@ -294,7 +297,7 @@ impl Peers {
     }
 
     /// How long a peer has been connected; `None` if it is silent.
-    pub fn connected_for(&self, id: NodeId) -> Option<Duration> {
+    pub(crate) fn connected_for(&self, id: NodeId) -> Option<Duration> {
         let now = self.handles.clock.now();
         let peers = self.lock();
         let peer = peers.get(&id)?;
@@ -303,7 +306,7 @@ impl Peers {
     }
 
     /// Whether a peer was heard from lately, and has not refused a connection since.
-    pub fn is_in_contact(&self, id: NodeId) -> bool {
+    pub(crate) fn is_in_contact(&self, id: NodeId) -> bool {
         self.connected_for(id).is_some() && self.lock().get(&id).is_some_and(|peer| !peer.gone)
     }
 

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A receiver must take a piece within this many election timeouts.
-pub const TIMEOUT_ELECTIONS: u32 = 15;
+pub(crate) const TIMEOUT_ELECTIONS: u32 = 15;
 /// After the last piece, the receiver gets this much more time for each record. It has to remove
 /// the compacted ones, and to free its old state.
 const MICROS_PER_RECORD: u64 = 5;
@@ -55,12 +55,12 @@ impl Transfer {
 }
 
 /// The current values by which `review` judges a transfer.
-pub struct Moment {
-    pub now: Mono,
+pub(crate) struct Moment {
+    pub(crate) now: Mono,
     /// Bytes of all entries that this member has applied.
-    pub applied_bytes: u64,
-    pub timeout: Duration,
-    pub margin_bytes: u64,
+    pub(crate) applied_bytes: u64,
+    pub(crate) timeout: Duration,
+    pub(crate) margin_bytes: u64,
 }
 
 impl Transfers {
@@ -76,7 +76,7 @@ impl Transfers {
     }
 
     /// The oldest checkpoint in transfer. The log after its index must be kept.
-    pub fn oldest_index(&self) -> Option<Index> {
+    pub(crate) fn oldest_index(&self) -> Option<Index> {
         self.lock().values().map(|transfer| transfer.checkpoint.manifest.applied_index).min()
     }
 
@@ -90,7 +90,13 @@ impl Transfers {
 
     /// Notes that a member starts to receive a checkpoint, or resumes it, over a new stream.
     /// Returns the number of that stream.
-    pub fn enter(&self, to: NodeId, checkpoint: Arc<Checkpoint>, now: Mono, applied: u64) -> u64 {
+    pub(crate) fn enter(
+        &self,
+        to: NodeId,
+        checkpoint: Arc<Checkpoint>,
+        now: Mono,
+        applied: u64,
+    ) -> u64 {
         let mut inner = self.lock();
         let before = inner.remove(&to);
         let stream = before.as_ref().map_or(0, |before| before.stream + 1);
@@ -123,7 +129,7 @@ impl Transfers {
     /// Ends the transfers that are complete, and gives up those whose receivers hang or are too
     /// slow. `has_arrived` says whether a member has reached the index of its checkpoint. Returns
     /// the receivers that were given up, each with the reason.
-    pub fn review(
+    pub(crate) fn review(
         &self,
         moment: &Moment,
         has_arrived: impl Fn(NodeId, Index) -> bool,

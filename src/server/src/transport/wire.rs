@@ -6,7 +6,7 @@ use detcd_raft::{ConfState, Entry, EntryKind, Message, NodeId, Payload, RejectHi
 use detcd_state::apply::request;
 
 /// The approximate size of a message on the wire.
-pub fn size_bytes(message: &Message) -> usize {
+pub(crate) fn size_bytes(message: &Message) -> usize {
     const FIXED_BYTES: usize = 32;
     FIXED_BYTES
         + match &message.payload {
@@ -17,7 +17,7 @@ pub fn size_bytes(message: &Message) -> usize {
 }
 
 /// Encodes a message without its sender and receiver, which are known from the stream.
-pub fn encode(message: Message) -> pb::RaftMessage {
+pub(crate) fn encode(message: Message) -> pb::RaftMessage {
     pb::RaftMessage { term: message.term, payload: Some(encode_payload(message.payload)) }
 }
 
@@ -71,7 +71,7 @@ fn encode_payload(payload: Payload) -> Wire {
 }
 
 /// Decodes a message; `None` if this member does not know its kind, or can't read its proposals.
-pub fn decode(from: NodeId, to: NodeId, message: pb::RaftMessage) -> Option<Message> {
+pub(crate) fn decode(from: NodeId, to: NodeId, message: pb::RaftMessage) -> Option<Message> {
     let payload = decode_payload(message.payload?)?;
     Some(Message { from, to, term: message.term, payload })
 }

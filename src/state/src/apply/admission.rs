@@ -29,10 +29,10 @@ use std::collections::BTreeSet;
 /// How deep transactions may be nested, including the outermost one. In a log entry, each
 /// transaction needs two levels of the protobuf decoder, which stops at 100 (prost,
 /// `RECURSION_LIMIT`).
-pub const TXN_DEPTH_MAX: usize = 32;
+pub(crate) const TXN_DEPTH_MAX: usize = 32;
 /// Limit for the operations and compares in a transaction and all its nested transactions together,
 /// as a multiple of `--max-txn-ops`, which limits a single list.
-pub const TXN_TOTAL_FACTOR: usize = 4;
+pub(crate) const TXN_TOTAL_FACTOR: usize = 4;
 
 /// Checks an operation before it becomes a log entry.
 ///

@@ -49,7 +49,7 @@ impl Fingerprint {
 }
 
 /// The revision of a user in a long call, which no change makes old.
-pub const ANY_REVISION: u64 = u64::MAX;
+pub(crate) const ANY_REVISION: u64 = u64::MAX;
 
 impl Identity {
     pub fn user(name: &str, revision: u64) -> Identity {

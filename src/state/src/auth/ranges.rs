@@ -9,12 +9,12 @@ use std::ops::Bound::{Included, Unbounded};
 /// Invariant: maps the begin of each range to its end, which is exclusive, or `None` for no end. No
 /// two ranges overlap or touch, so a look-up is one step in the map for any number of ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ranges(BTreeMap<Bytes, Option<Bytes>>);
+pub(crate) struct Ranges(BTreeMap<Bytes, Option<Bytes>>);
 
 impl Ranges {
     /// Adds a range in the form of the API: without an end it is a single key, and the end `"\0"`
     /// means no end. A range that ends before it begins is empty.
-    pub fn insert(&mut self, key: &Bytes, range_end: &Bytes) {
+    pub(crate) fn insert(&mut self, key: &Bytes, range_end: &Bytes) {
         match &range_end[..] {
             [] => self.add(key.clone(), Some(successor(key))),
             [0] => self.add(key.clone(), None),
@@ -43,7 +43,7 @@ impl Ranges {
         self.0.insert(begin, end);
     }
 
-    pub fn union(&mut self, other: Ranges) {
+    pub(crate) fn union(&mut self, other: Ranges) {
         for (begin, end) in other.0 {
             self.add(begin, end);
         }
@@ -51,7 +51,7 @@ impl Ranges {
 
     /// Whether all keys of a range in the form of the API belong to the union. For an empty range,
     /// its first key must.
-    pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
+    pub(crate) fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
         let before = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back();
         let Some((_, end)) = before else { return false };
         match (end, range_end) {
@@ -61,7 +61,7 @@ impl Ranges {
         }
     }
 
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         let before = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back();
         before.is_some_and(|(_, end)| end.as_ref().is_none_or(|end| key < &end[..]))
     }

@@ -13,7 +13,7 @@ use prost::Message;
 use std::collections::BTreeMap;
 
 /// The user and the role that may do everything. Both have this name.
-pub const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 /// The revision before the first change.
 const FIRST_REVISION: u64 = 1;
 
@@ -214,7 +214,7 @@ impl AuthStore {
         Ok(())
     }
 
-    pub fn disable(&mut self) {
+    pub(crate) fn disable(&mut self) {
         if self.is_enabled() {
             self.enabled = Some(false);
             self.count_change();
@@ -246,7 +246,7 @@ impl AuthStore {
         Ok(())
     }
 
-    pub fn delete_user(&mut self, name: &str) -> Result<()> {
+    pub(crate) fn delete_user(&mut self, name: &str) -> Result<()> {
         if self.is_enabled() && name == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
@@ -259,14 +259,14 @@ impl AuthStore {
     }
 
     /// Changes the hash of a user's password.
-    pub fn change_password(&mut self, name: &str, password: Bytes) -> Result<()> {
+    pub(crate) fn change_password(&mut self, name: &str, password: Bytes) -> Result<()> {
         let user = self.user(name)?.clone();
         let password = if has_no_password(&user) { Bytes::new() } else { password };
         self.put_password(name, User { password, ..user });
         Ok(())
     }
 
-    pub fn grant_role(&mut self, name: &str, role: &str) -> Result<()> {
+    pub(crate) fn grant_role(&mut self, name: &str, role: &str) -> Result<()> {
         let mut user = self.user(name)?.clone();
         if role != ROOT {
             self.role(role)?;
@@ -279,7 +279,7 @@ impl AuthStore {
         Ok(())
     }
 
-    pub fn revoke_role(&mut self, name: &str, role: &str) -> Result<()> {
+    pub(crate) fn revoke_role(&mut self, name: &str, role: &str) -> Result<()> {
         if self.is_enabled() && name == ROOT && role == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
@@ -294,7 +294,7 @@ impl AuthStore {
         Ok(())
     }
 
-    pub fn add_role(&mut self, name: &str) -> Result<()> {
+    pub(crate) fn add_role(&mut self, name: &str) -> Result<()> {
         if name.is_empty() {
             return Err(Error::RoleEmpty);
         }
@@ -306,7 +306,7 @@ impl AuthStore {
         Ok(())
     }
 
-    pub fn delete_role(&mut self, name: &str) -> Result<()> {
+    pub(crate) fn delete_role(&mut self, name: &str) -> Result<()> {
         if self.is_enabled() && name == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
@@ -321,7 +321,11 @@ impl AuthStore {
     }
 
     /// Adds a permission to a role, or changes the one with the same keys.
-    pub fn grant_permission(&mut self, name: &str, granted: Option<&Permission>) -> Result<()> {
+    pub(crate) fn grant_permission(
+        &mut self,
+        name: &str,
+        granted: Option<&Permission>,
+    ) -> Result<()> {
         let granted = granted.ok_or(Error::PermissionNotGiven)?;
         if !is_range(&granted.key, &granted.range_end) {
             return Err(Error::InvalidAuthManagement);
@@ -337,7 +341,12 @@ impl AuthStore {
         Ok(())
     }
 
-    pub fn revoke_permission(&mut self, name: &str, key: &[u8], range_end: &[u8]) -> Result<()> {
+    pub(crate) fn revoke_permission(
+        &mut self,
+        name: &str,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<()> {
         let mut role = self.role(name)?.clone();
         let before = role.key_permission.len();
         role.key_permission.retain(|known| known.key != key || known.range_end != range_end);
@@ -397,7 +406,7 @@ impl AuthStore {
     // --- the form of etcd's database ---
 
     /// All of it, as etcd's database has it. Checkpoints and backups contain this form.
-    pub fn to_stored(&self) -> StoredAuth {
+    pub(crate) fn to_stored(&self) -> StoredAuth {
         let item = |key: &[u8], value: Vec<u8>| StoredItem {
             key: Bytes::copy_from_slice(key),
             value: value.into(),
@@ -413,7 +422,7 @@ impl AuthStore {
 
     /// # Errors
     /// A description of the item that can't be read.
-    pub fn from_stored(kept: &StoredAuth) -> std::result::Result<AuthStore, String> {
+    pub(crate) fn from_stored(kept: &StoredAuth) -> std::result::Result<AuthStore, String> {
         let mut auth = AuthStore::default();
         for item in &kept.auth {
             match &item.key[..] {

@@ -19,7 +19,7 @@ pub struct Change {
 
 impl Change {
     /// The lease that the key was attached to before this change; 0 for none.
-    pub fn prev_lease(&self) -> i64 {
+    pub(crate) fn prev_lease(&self) -> i64 {
         self.prev.as_ref().map_or(0, |prev| prev.lease)
     }
 }

@@ -31,7 +31,7 @@ impl Pins {
 
 /// Protects one revision of one store for a reader.
 #[derive(Debug)]
-pub struct Pin {
+pub(crate) struct Pin {
     pins: Pins,
     revision: i64,
 }

@@ -20,7 +20,7 @@ impl Revision {
 
 /// A point between two changes. A reader there sees every change before it and none after it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Point {
+pub(crate) struct Point {
     /// The change after the point: the transaction, and the change within it.
     pub(super) main: i64,
     pub(super) sub: u32,
@@ -54,14 +54,14 @@ pub fn stored_key(main: i64, sub: u64, tombstone: bool) -> ([u8; 18], usize) {
 /// Without a `range_end`, it is the key alone. A `range_end` of one zero byte means every key from
 /// `key` on. Any other means the half-open interval, which is empty if it ends before it begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyRange {
+pub(crate) enum KeyRange {
     One(Bytes),
     From(Bytes),
     Between(Bytes, Bytes),
 }
 
 impl KeyRange {
-    pub fn new(key: &Bytes, range_end: &Bytes) -> KeyRange {
+    pub(crate) fn new(key: &Bytes, range_end: &Bytes) -> KeyRange {
         match range_end.as_ref() {
             [] => KeyRange::One(key.clone()),
             [0] => KeyRange::From(key.clone()),
@@ -69,7 +69,7 @@ impl KeyRange {
         }
     }
 
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         match self {
             KeyRange::One(one) => one == key,
             KeyRange::From(start) => start.as_ref() <= key,
@@ -78,7 +78,7 @@ impl KeyRange {
     }
 
     /// The bounds for a visit in key order. A range that ends before it begins has equal bounds.
-    pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    pub(crate) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         match self {
             KeyRange::One(one) => (Bound::Included(one), Bound::Included(one)),
             KeyRange::From(start) => (Bound::Included(start), Bound::Unbounded),

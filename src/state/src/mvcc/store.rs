@@ -19,14 +19,14 @@ use std::sync::Arc;
 
 /// The bytes that the quota counts for a record besides its key and its value. All members must use
 /// the same number, because the result is part of the replicated state.
-pub const RECORD_OVERHEAD_BYTES: u64 = 96;
+pub(crate) const RECORD_OVERHEAD_BYTES: u64 = 96;
 
 /// The version of the computation behind `state_hash`. Hashes of different versions can't be
 /// compared.
 pub const STATE_HASH_VERSION: u32 = 1;
 
 /// Reads the values that are not in memory.
-pub type SharedColdValues = Arc<dyn ColdValues + Send + Sync>;
+pub(crate) type SharedColdValues = Arc<dyn ColdValues + Send + Sync>;
 
 /// The multi-version store.
 ///
@@ -123,7 +123,7 @@ impl Store {
     }
 
     /// Whether a transaction has made changes and is not complete.
-    pub fn is_writing(&self) -> bool {
+    pub(crate) fn is_writing(&self) -> bool {
         self.unfinished > 0
     }
 
@@ -172,7 +172,7 @@ impl Store {
 
     /// The number of records in the log, including those that compaction has killed and the sweep
     /// has not yet removed.
-    pub fn record_count(&self) -> usize {
+    pub(crate) fn record_count(&self) -> usize {
         self.log.len()
     }
 
@@ -194,7 +194,7 @@ impl Store {
     ///
     /// # Errors
     /// `Unreadable` when the value lies in a corrupt part of the disk.
-    pub fn fill_prev(&self, change: &mut Change) -> Result<()> {
+    pub(crate) fn fill_prev(&self, change: &mut Change) -> Result<()> {
         if change.prev_is_cold {
             let is_compacted = change.kv.mod_revision <= self.compacted;
             change.prev = if is_compacted { None } else { self.read_prev(change)? };

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::vec::IntoIter;
 
 /// Whether a lease exists.
-pub type LeaseExists<'a> = &'a dyn Fn(i64) -> bool;
+pub(crate) type LeaseExists<'a> = &'a dyn Fn(i64) -> bool;
 
 /// The result of a write.
 #[derive(Debug)]
@@ -83,7 +83,7 @@ impl Transaction {
     }
 
     /// Deletes those of `keys` that exist, in key order. Used when a lease ends.
-    pub fn deletion_of(mut keys: Vec<Bytes>) -> Transaction {
+    pub(crate) fn deletion_of(mut keys: Vec<Bytes>) -> Transaction {
         keys.sort_unstable_by(|a, b| b.cmp(a));
         keys.dedup();
         Transaction::at(Stage::Write(vec![Step::DeleteKeys(keys)].into_iter()))

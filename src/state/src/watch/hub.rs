@@ -19,7 +19,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 /// The watch id for all watchers of a stream, and for a watcher that was not created.
-pub const NO_WATCH_ID: i64 = -1;
+pub(crate) const NO_WATCH_ID: i64 = -1;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";

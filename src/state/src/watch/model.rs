@@ -10,19 +10,19 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 #[derive(Default)]
-pub struct ModelStore {
+pub(crate) struct ModelStore {
     live: BTreeMap<Bytes, KeyValue>,
-    pub past: Vec<Revision>,
-    pub compacted: i64,
+    pub(crate) past: Vec<Revision>,
+    pub(crate) compacted: i64,
 }
 
 impl ModelStore {
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         1 + self.past.len() as i64
     }
 
     /// Applies a transaction; None if it changes nothing.
-    pub fn write(&mut self, ops: &[(Bytes, Option<Bytes>)]) -> Option<Revision> {
+    pub(crate) fn write(&mut self, ops: &[(Bytes, Option<Bytes>)]) -> Option<Revision> {
         let main = self.revision() + 1;
         let mut changes = Vec::new();
         for (key, value) in ops {
@@ -52,7 +52,7 @@ impl ModelStore {
         self.past.last().cloned()
     }
 
-    pub fn compact(&mut self, revision: i64) {
+    pub(crate) fn compact(&mut self, revision: i64) {
         self.compacted = self.compacted.max(revision);
     }
 }
@@ -83,7 +83,7 @@ impl History for ModelStore {
 }
 
 /// Prints a response in one line, with all fields that are not at their default.
-pub fn print(response: &WatchResponse) -> String {
+pub(crate) fn print(response: &WatchResponse) -> String {
     let revision = response.header.as_ref().expect("the hub sets it").revision;
     let mut line = format!("w{} rev={revision}", response.watch_id);
     if response.created {

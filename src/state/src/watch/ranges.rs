@@ -5,11 +5,11 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// The slot of a watcher in its hub.
-pub type Slot = u32;
+pub(crate) type Slot = u32;
 
 /// The end of a key range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum End {
+pub(crate) enum End {
     /// The range contains only its first key.
     Single,
     /// The range ends before this key.
@@ -20,9 +20,9 @@ pub enum End {
 
 /// The keys that a watcher watches.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyRange {
-    pub start: Bytes,
-    pub end: End,
+pub(crate) struct KeyRange {
+    pub(crate) start: Bytes,
+    pub(crate) end: End,
 }
 
 impl KeyRange {
@@ -32,7 +32,7 @@ impl KeyRange {
     ///
     /// An authorization check for watches must read the two fields in the same way as this
     /// function: only here does a single key differ from all keys from there on.
-    pub fn of_request(key: &Bytes, range_end: &Bytes) -> Option<KeyRange> {
+    pub(crate) fn of_request(key: &Bytes, range_end: &Bytes) -> Option<KeyRange> {
         let start = if key.is_empty() { Bytes::from_static(&[0]) } else { key.clone() };
         let end = match range_end.as_ref() {
             [] => End::Single,
@@ -45,7 +45,7 @@ impl KeyRange {
         Some(KeyRange { start, end })
     }
 
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             End::Single => self.start == key,
             End::Before(end) => self.start <= key && key < end.as_ref(),
@@ -57,13 +57,13 @@ impl KeyRange {
 /// All watchers by the keys that they watch. Watchers of the same range share an entry. So the cost
 /// of a change is the logarithm of the number of different ranges, plus the number of its watchers.
 #[derive(Default)]
-pub struct RangeIndex {
+pub(crate) struct RangeIndex {
     exact: BTreeMap<Bytes, Vec<Slot>>,
     tree: IntervalTree,
 }
 
 impl RangeIndex {
-    pub fn insert(&mut self, range: &KeyRange, slot: Slot) {
+    pub(crate) fn insert(&mut self, range: &KeyRange, slot: Slot) {
         match &range.end {
             End::Single => self.exact.entry(range.start.clone()).or_default().push(slot),
             End::Before(_) | End::Open => self.tree.insert(range, slot),
@@ -71,7 +71,7 @@ impl RangeIndex {
     }
 
     /// Removes a watcher. It must have been inserted with exactly this range.
-    pub fn remove(&mut self, range: &KeyRange, slot: Slot) {
+    pub(crate) fn remove(&mut self, range: &KeyRange, slot: Slot) {
         match &range.end {
             End::Single => {
                 let slots = self.exact.get_mut(&range.start).expect("the key is watched");
@@ -85,7 +85,7 @@ impl RangeIndex {
     }
 
     /// Calls `found` with groups of watchers that watch this key.
-    pub fn for_key(&self, key: &[u8], found: &mut dyn FnMut(&[Slot])) {
+    pub(crate) fn for_key(&self, key: &[u8], found: &mut dyn FnMut(&[Slot])) {
         if let Some(slots) = self.exact.get(key) {
             found(slots);
         }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 /// Limit for the progress notifications for all watchers that may wait at once. A further request
 /// is ignored, like a request on a stream that is not synced.
-pub const PROGRESS_IN_LINE_MAX: usize = 4;
+pub(crate) const PROGRESS_IN_LINE_MAX: usize = 4;
 
 /// The next thing to send. A turn names its watcher by slot and serial number: before the turn
 /// comes, the watcher may be cancelled, and another one may get its slot.
 #[derive(Debug)]
-pub enum Turn {
+pub(crate) enum Turn {
     /// The response to a request.
     Reply(Box<WatchResponse>),
     /// All events that wait for a watcher when its turn comes.
@@ -34,30 +34,30 @@ pub enum Turn {
 /// - events that were queued for any watcher before a `Progress` turn are sent before it: each
 ///   watcher with pending items has an earlier turn, and a turn that leaves items behind returns to
 ///   the front of the line.
-pub struct Stream {
+pub(crate) struct Stream {
     /// The watchers by their ids.
-    pub ids: BTreeMap<i64, Slot>,
-    pub next_id: i64,
-    pub line: VecDeque<Turn>,
+    pub(crate) ids: BTreeMap<i64, Slot>,
+    pub(crate) next_id: i64,
+    pub(crate) line: VecDeque<Turn>,
     /// The rest of a response that was split into fragments. It is sent before anything else.
-    pub fragments: VecDeque<WatchResponse>,
-    pub queued: usize,
-    pub queued_bytes: usize,
+    pub(crate) fragments: VecDeque<WatchResponse>,
+    pub(crate) queued: usize,
+    pub(crate) queued_bytes: usize,
     /// The number of `Reply` turns in `line`.
-    pub replies: usize,
+    pub(crate) replies: usize,
     /// The number of `Progress` turns in `line`.
-    pub progress_in_line: usize,
-    pub parked: Vec<Slot>,
+    pub(crate) progress_in_line: usize,
+    pub(crate) parked: Vec<Slot>,
     /// Wakes the reader when there is something to send. Set by a reader that found nothing.
-    pub waker: Option<Waker>,
-    pub progress_watchers: usize,
+    pub(crate) waker: Option<Waker>,
+    pub(crate) progress_watchers: usize,
     /// When the progress timer fires; None while no watcher wants progress notifications.
-    pub progress_at: Option<Duration>,
-    pub progress_interval: Duration,
+    pub(crate) progress_at: Option<Duration>,
+    pub(crate) progress_interval: Duration,
 }
 
 impl Stream {
-    pub fn new(progress_interval: Duration) -> Stream {
+    pub(crate) fn new(progress_interval: Duration) -> Stream {
         Stream {
             ids: BTreeMap::new(),
             next_id: 0,
@@ -77,7 +77,7 @@ impl Stream {
 
     /// Assigns a watch id: the requested one, or if that is 0, the lowest one that was not used
     /// yet. Returns None if the requested id is in use.
-    pub fn take_id(&mut self, asked: i64, slot: Slot) -> Option<i64> {
+    pub(crate) fn take_id(&mut self, asked: i64, slot: Slot) -> Option<i64> {
         let id = if asked == 0 {
             while self.ids.contains_key(&self.next_id) {
                 self.next_id += 1;
@@ -94,7 +94,7 @@ impl Stream {
         Some(id)
     }
 
-    pub fn reply(&mut self, response: WatchResponse) {
+    pub(crate) fn reply(&mut self, response: WatchResponse) {
         self.replies += 1;
         self.line.push_back(Turn::Reply(Box::new(response)));
         self.wake();
@@ -103,7 +103,7 @@ impl Stream {
     /// Moves the progress notifications for all watchers after the reply to a cancel. If one came
     /// before the reply, the client would assume that it includes the cancelled watcher. But events
     /// of that watcher may have been dropped, or published since.
-    pub fn delay_progress(&mut self) {
+    pub(crate) fn delay_progress(&mut self) {
         if self.progress_in_line == 0 {
             return;
         }
@@ -115,7 +115,7 @@ impl Stream {
     }
 
     /// Wakes the reader, if it is waiting.
-    pub fn wake(&mut self) {
+    pub(crate) fn wake(&mut self) {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }

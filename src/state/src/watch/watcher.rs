@@ -15,7 +15,7 @@ const EVENT_OVERHEAD_BYTES: usize = 64;
 
 /// The source of a watcher's next events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub(crate) enum State {
     /// From each revision as it is published.
     Synced,
     /// From history. The hub lists it in `behind`, at `next`.
@@ -29,7 +29,7 @@ pub enum State {
 
 /// The changes of one revision that a watcher gets, by their positions.
 #[derive(Clone, Debug)]
-pub enum Hits {
+pub(crate) enum Hits {
     All,
     One(u32),
     /// In ascending order.
@@ -39,12 +39,12 @@ pub enum Hits {
 /// The events of one revision for one watcher. The changes are shared with all other watchers
 /// and with the store's history.
 #[derive(Clone, Debug)]
-pub struct Item {
-    pub revision: i64,
-    pub changes: Arc<Vec<Change>>,
-    pub hits: Hits,
+pub(crate) struct Item {
+    pub(crate) revision: i64,
+    pub(crate) changes: Arc<Vec<Change>>,
+    pub(crate) hits: Hits,
     /// The size of the events in a response.
-    pub size_bytes: usize,
+    pub(crate) size_bytes: usize,
 }
 
 /// One watcher of one stream.
@@ -54,37 +54,37 @@ pub struct Item {
 /// - the watcher gets no more events from history for a revision below `next`;
 /// - `in_line` says whether the stream's `line` has a turn for its events. It has one whenever
 ///   `pending` is not empty.
-pub struct Watcher {
+pub(crate) struct Watcher {
     /// Distinguishes this watcher from earlier ones in the same slot.
-    pub serial: u64,
-    pub stream: u32,
-    pub id: i64,
-    pub range: KeyRange,
-    pub owner: Option<Box<Owner>>,
+    pub(crate) serial: u64,
+    pub(crate) stream: u32,
+    pub(crate) id: i64,
+    pub(crate) range: KeyRange,
+    pub(crate) owner: Option<Box<Owner>>,
     no_put: bool,
     no_delete: bool,
-    pub prev_kv: bool,
-    pub fragment: bool,
-    pub progress_notify: bool,
+    pub(crate) prev_kv: bool,
+    pub(crate) fragment: bool,
+    pub(crate) progress_notify: bool,
     /// The requested start revision, or 0. Progress below it is not reported.
-    pub start: i64,
-    pub next: i64,
-    pub state: State,
-    pub pending: VecDeque<Item>,
-    pub in_line: bool,
+    pub(crate) start: i64,
+    pub(crate) next: i64,
+    pub(crate) state: State,
+    pub(crate) pending: VecDeque<Item>,
+    pub(crate) in_line: bool,
     /// No event was sent since the stream's progress timer last fired.
-    pub quiet: bool,
+    pub(crate) quiet: bool,
     /// A progress notification for this watcher waits in the stream's `line`.
-    pub progress_in_line: bool,
+    pub(crate) progress_in_line: bool,
     /// Used during `publish` and `catch_up`: the matching changes found so far in the current
     /// revision.
-    pub hits: Vec<u32>,
+    pub(crate) hits: Vec<u32>,
     /// Used during `catch_up`: the watcher takes part in the current step.
-    pub in_step: bool,
+    pub(crate) in_step: bool,
 }
 
 impl Watcher {
-    pub fn new(
+    pub(crate) fn new(
         serial: u64,
         stream: u32,
         id: i64,
@@ -115,12 +115,12 @@ impl Watcher {
         }
     }
 
-    pub fn wants(&self, change: &Change) -> bool {
+    pub(crate) fn wants(&self, change: &Change) -> bool {
         !(if change.deleted { self.no_delete } else { self.no_put })
     }
 
     /// The revision up to which all events of this watcher were sent.
-    pub fn position(&self, revision: i64) -> i64 {
+    pub(crate) fn position(&self, revision: i64) -> i64 {
         match self.pending.front() {
             Some(item) => item.revision - 1,
             None if self.state == State::Synced => revision,
@@ -129,7 +129,7 @@ impl Watcher {
     }
 
     /// Builds an item from the matching changes, and clears their list.
-    pub fn take_hits(&mut self, revision: i64, changes: &Arc<Vec<Change>>) -> Item {
+    pub(crate) fn take_hits(&mut self, revision: i64, changes: &Arc<Vec<Change>>) -> Item {
         let hits = match self.hits.len() {
             n if n == changes.len() => Hits::All,
             1 => Hits::One(self.hits[0]),
@@ -148,7 +148,7 @@ impl Watcher {
         size(&change.kv) + prev
     }
 
-    pub fn event(&self, change: &Change) -> Event {
+    pub(crate) fn event(&self, change: &Change) -> Event {
         let kind = if change.deleted { EventType::Delete } else { EventType::Put };
         Event {
             r#type: kind as i32,
@@ -159,7 +159,7 @@ impl Watcher {
 }
 
 impl Item {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match &self.hits {
             Hits::All => self.changes.len(),
             Hits::One(_) => 1,
@@ -167,7 +167,7 @@ impl Item {
         }
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Change> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Change> {
         (0..self.len()).map(|n| match &self.hits {
             Hits::All => &self.changes[n],
             Hits::One(hit) => &self.changes[*hit as usize],

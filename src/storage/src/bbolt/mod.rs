@@ -26,7 +26,7 @@ use std::fmt;
 use std::io;
 
 /// The page size for writing. A reader uses the page size in the meta page.
-pub const PAGE_BYTES: usize = 4096;
+pub(crate) const PAGE_BYTES: usize = 4096;
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
 const PAGE_HEADER_BYTES: usize = 16;

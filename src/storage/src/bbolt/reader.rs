@@ -14,7 +14,7 @@ const PAGE_SIZES: [u64; 7] = [1 << 10, 1 << 11, 1 << 12, 1 << 13, 1 << 14, 1 << 
 const DEPTH_MAX: usize = 64;
 
 /// An open database.
-pub struct Database {
+pub(crate) struct Database {
     file: Arc<dyn File>,
     meta: Meta,
 }
@@ -31,20 +31,20 @@ struct Meta {
 
 /// One bucket of a database.
 #[derive(Clone, Debug)]
-pub struct Bucket {
+pub(crate) struct Bucket {
     root: u64,
     inline: Option<Bytes>,
 }
 
 /// A key with its value.
-pub type Item = (Bytes, Bytes);
+pub(crate) type Item = (Bytes, Bytes);
 
 impl Database {
     /// Opens the database in the first `bytes` of a file.
     ///
     /// # Errors
     /// When neither meta page is valid, or the file is shorter than the current one says.
-    pub fn open(file: Arc<dyn File>, bytes: u64) -> Result<Database, BboltError> {
+    pub(crate) fn open(file: Arc<dyn File>, bytes: u64) -> Result<Database, BboltError> {
         let meta = newest_meta(&*file, bytes)?;
         let promised = meta.pages.saturating_mul(meta.page_bytes);
         if bytes < promised {
@@ -54,12 +54,12 @@ impl Database {
     }
 
     /// The total size of the pages, which etcd reports as the size of a database.
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.meta.pages * self.meta.page_bytes
     }
 
     /// All buckets, in the order of their names.
-    pub fn buckets(&self) -> Result<Vec<(Bytes, Bucket)>, BboltError> {
+    pub(crate) fn buckets(&self) -> Result<Vec<(Bytes, Bucket)>, BboltError> {
         let root = Bucket { root: self.meta.root, inline: None };
         let mut buckets = Vec::new();
         for element in self.elements(&root) {
@@ -79,7 +79,10 @@ impl Database {
     }
 
     /// The items of a bucket in the order of their keys. The iterator ends after the first error.
-    pub fn items(&self, bucket: &Bucket) -> impl Iterator<Item = Result<Item, BboltError>> + '_ {
+    pub(crate) fn items(
+        &self,
+        bucket: &Bucket,
+    ) -> impl Iterator<Item = Result<Item, BboltError>> + '_ {
         self.elements(bucket).map(|element| {
             let element = element?;
             if element.is_bucket {

@@ -82,7 +82,7 @@ fn named(what: &What) -> Option<u64> {
 }
 
 /// The time of the last line of all recordings.
-pub fn end(recordings: &[Recording]) -> WallMicros {
+pub(crate) fn end(recordings: &[Recording]) -> WallMicros {
     recordings.iter().flat_map(|r| &r.incarnations).map(Incarnation::to).max().unwrap_or(0)
 }
 

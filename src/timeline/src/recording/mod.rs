@@ -62,7 +62,7 @@ impl Incarnation {
     }
 
     /// Whether the process said that it stops.
-    pub fn stopped_cleanly(&self) -> bool {
+    pub(crate) fn stopped_cleanly(&self) -> bool {
         self.lines.iter().any(|line| matches!(line.what, What::Stop { .. }))
     }
 }

@@ -39,12 +39,12 @@ impl Rules {
     }
 
     /// Whether it matters to any rule which keys a call touches.
-    pub fn are_about_keys(&self) -> bool {
+    pub(crate) fn are_about_keys(&self) -> bool {
         self.0.iter().any(|rule| matches!(rule, Rule::All | Rule::Reads(_) | Rule::Writes(_)))
     }
 
     /// Whether a rule for reads or writes names these keys.
-    pub fn name_keys(&self, keys: &Keys) -> bool {
+    pub(crate) fn name_keys(&self, keys: &Keys) -> bool {
         self.0.iter().any(|rule| rule.names(keys))
     }
 }

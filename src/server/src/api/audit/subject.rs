@@ -11,7 +11,7 @@ use detcd_proto::{etcdserverpb as api, prefix_end, v3electionpb as election, v3l
 use serde::Serialize;
 
 /// The most keys or ranges that a line names.
-pub const SHOWN_KEYS_MAX: usize = 64;
+pub(crate) const SHOWN_KEYS_MAX: usize = 64;
 /// A key or name is cut after so many bytes.
 const SHOWN_BYTES_MAX: usize = 256;
 

@@ -21,7 +21,7 @@ const HERE_BYTES_MAX: usize = 64 << 10;
 /// Converts long messages one at a time, because a conversion takes some thirty times the length of
 /// the message in memory.
 #[derive(Clone)]
-pub struct Translator(Arc<Semaphore>);
+pub(crate) struct Translator(Arc<Semaphore>);
 
 impl Default for Translator {
     fn default() -> Translator {
@@ -30,20 +30,20 @@ impl Default for Translator {
 }
 
 /// The type of a call's messages, and their translator.
-pub struct Kind {
-    pub message: MessageDescriptor,
-    pub translator: Translator,
+pub(crate) struct Kind {
+    pub(crate) message: MessageDescriptor,
+    pub(crate) translator: Translator,
 }
 
 impl Kind {
     /// Converts JSON to a gRPC message, as in [`frame`]. A long one does not block this thread.
-    pub async fn to_frame(&self, json: Bytes) -> Result<Bytes, Status> {
+    pub(crate) async fn to_frame(&self, json: Bytes) -> Result<Bytes, Status> {
         let (kind, is_long) = (self.message.clone(), json.len() > HERE_BYTES_MAX);
         self.translate(is_long, move || frame(&kind, &json)).await
     }
 
     /// Converts a gRPC message to JSON, as in [`json`]. A long one does not block this thread.
-    pub async fn to_json(&self, message: Bytes) -> Result<Vec<u8>, Status> {
+    pub(crate) async fn to_json(&self, message: Bytes) -> Result<Vec<u8>, Status> {
         let (kind, is_long) = (self.message.clone(), message.len() > HERE_BYTES_MAX);
         self.translate(is_long, move || json(&kind, &message)).await
     }
@@ -149,7 +149,7 @@ impl Objects {
 }
 
 /// The JSON objects that a client sends one after the other.
-pub struct Values<B> {
+pub(crate) struct Values<B> {
     body: B,
     objects: Objects,
     /// The most bytes of one object.
@@ -165,13 +165,13 @@ where
 {
     /// Objects of up to `bytes_max` bytes each. They count towards the budget until this is
     /// dropped.
-    pub fn new(body: B, bytes_max: usize, budget: Arc<Budget>) -> Values<B> {
+    pub(crate) fn new(body: B, bytes_max: usize, budget: Arc<Budget>) -> Values<B> {
         let share = budget.take(0);
         Values { body, objects: Objects::default(), bytes_max, budget, share }
     }
 
     /// The next object; `None` at the end.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(value) = self.objects.next()? {
                 // In a long stream, only the last object counts towards the budget.
@@ -189,7 +189,7 @@ where
     }
 
     /// Everything that is left, as one text.
-    pub async fn rest(&mut self) -> Result<Bytes, Status> {
+    pub(crate) async fn rest(&mut self) -> Result<Bytes, Status> {
         while self.read().await? {}
         Ok(std::mem::take(&mut self.objects.text).freeze())
     }
@@ -215,7 +215,7 @@ where
 }
 
 /// The messages with which a call answers, and its status.
-pub struct Responses {
+pub(crate) struct Responses {
     body: Body,
     bytes: BytesMut,
     /// The status from the headers, if the answer has no messages, or from the trailers.
@@ -223,13 +223,13 @@ pub struct Responses {
 }
 
 impl Responses {
-    pub fn new(response: Response<Body>) -> Responses {
+    pub(crate) fn new(response: Response<Body>) -> Responses {
         let status = Status::from_header_map(response.headers());
         Responses { body: response.into_body(), bytes: BytesMut::new(), status }
     }
 
     /// The next message; `None` after the last one of a successful call.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = self.split_message() {
                 return Ok(Some(message));

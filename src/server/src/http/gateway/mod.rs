@@ -10,7 +10,7 @@
 //! and the call continues after the last one.
 
 mod messages;
-pub mod paths;
+pub(crate) mod paths;
 
 use crate::api::audit::Origin;
 use crate::api::max_message_bytes;
@@ -76,7 +76,7 @@ impl Gateway {
     }
 
     /// The name in gRPC of the call that has this path, such as `etcdserverpb.KV/Put`.
-    pub fn call_at(&self, path: &str) -> Option<String> {
+    pub(crate) fn call_at(&self, path: &str) -> Option<String> {
         let method = self.methods.get(paths::behind_prefix(path)?)?;
         Some(format!("{}/{}", method.parent_service().full_name(), method.name()))
     }

@@ -2,7 +2,7 @@
 //! `v3election.proto`, option `google.api.http`).
 
 /// The path after `/v3/`, the service and its method.
-pub const PATHS: &[(&str, &str, &str)] = &[
+pub(crate) const PATHS: &[(&str, &str, &str)] = &[
     ("kv/range", KV, "Range"),
     ("kv/put", KV, "Put"),
     ("kv/deleterange", KV, "DeleteRange"),
@@ -67,6 +67,6 @@ const ELECTION: &str = "v3electionpb.Election";
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 /// The path without its prefix; `None` if it does not belong to the gateway.
-pub fn behind_prefix(path: &str) -> Option<&str> {
+pub(crate) fn behind_prefix(path: &str) -> Option<&str> {
     PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
 }
