@@ -14,8 +14,8 @@ use crate::state::{Role, State};
 use crate::step::{Step, is_sane, is_wellformed, request_of};
 use crate::violation::Violation;
 
-pub(crate) use crate::leader::{ProposeRefused, TransferRefused};
-pub use crate::state::{Config, Recovered};
+use crate::leader::{ProposeRefused, TransferRefused};
+use crate::state::{Config, Recovered};
 
 /// One member of a Raft group, without input or output: the driver calls its methods and carries
 /// out the `Ready`s that it returns.

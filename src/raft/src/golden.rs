@@ -8,11 +8,11 @@ use std::fmt::{Debug, Write as _};
 use bytes::Bytes;
 use goldenscript::Context;
 
-use crate::core::{Config, RaftCore, Recovered};
 use crate::message::{
     ConfChange, ConfState, Entry, EntryKind, HardState, Index, Message, NodeId, Payload, Term,
 };
 use crate::ready::Write;
+use crate::{Config, RaftCore, Recovered};
 
 #[derive(goldenscript::Command)]
 enum Command {

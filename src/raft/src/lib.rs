@@ -42,11 +42,13 @@ mod core;
 #[cfg(test)]
 mod golden;
 
-pub use self::core::{Config, ProposeRefused, RaftCore, Recovered};
+pub use self::core::RaftCore;
+pub use leader::ProposeRefused;
 pub use message::{
     ConfChange, ConfState, Entry, EntryKind, HardState, Index, Message, NodeId, Payload,
     RejectHint, Term,
 };
 pub use quorum::majority;
 pub use ready::{ReadState, Ready, RoleKind, SnapshotOffer, SoftState, Write};
+pub use state::{Config, Recovered};
 pub use violation::Violation;
