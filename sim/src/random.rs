@@ -1,11 +1,13 @@
 //! Random streams. Each is derived from a seed and a label, so drawing more from one stream, or
-//! adding another one, does not change the rest.
+//! adding another one, does not change the rest. Renaming a label changes what every seed draws.
 
-/// A deterministic generator (splitmix64 steps over a mixed state).
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
+/// A deterministic generator. It maps bits to ranges itself, because `rand` may change its
+/// distributions in any release, and every seed would then mean another run.
 #[derive(Clone, Debug)]
-pub struct SimRng {
-    state: u64,
-}
+pub struct SimRng(SplitMix64);
 
 /// FNV-1a over bytes: small, stable and persisted here, so that labels and traces hash alike on
 /// every machine and with every compiler.
@@ -16,23 +18,31 @@ pub fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
 /// The start value of an FNV-1a hash.
 pub const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 
+pub fn label_hash(seed: u64, label: &str) -> u64 {
+    fnv1a(fnv1a(FNV_OFFSET, &seed.to_le_bytes()), label.as_bytes())
+}
+
 impl SimRng {
     /// The stream of `label` under `seed`.
     pub fn new(seed: u64, label: &str) -> SimRng {
-        let mixed = fnv1a(fnv1a(FNV_OFFSET, &seed.to_le_bytes()), label.as_bytes());
-        let mut rng = SimRng { state: mixed };
+        let mut rng = SimRng::from_state(label_hash(seed, label));
         rng.next();
         rng
+    }
+
+    pub fn from_state(state: u64) -> SimRng {
+        SimRng(SplitMix64::seed_from_u64(state))
     }
 
     /// The next 64 random bits.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
+    }
+
+    /// An index into a list of this length; 0 for an empty one.
+    pub fn index(&mut self, len: usize) -> usize {
+        self.below(len as u64) as usize
     }
 
     /// A number in `0..n`; 0 where `n` is 0.
@@ -63,7 +73,7 @@ impl SimRng {
     /// One of `choices`.
     pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         assert!(!choices.is_empty(), "nothing to pick from");
-        &choices[self.below(choices.len() as u64) as usize]
+        &choices[self.index(choices.len())]
     }
 
     /// The index of one of `weights`, each as likely as its weight says.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use detcd_raft::{ConfState, Entry, HardState, Index, Message, Recovered, Term, Write};
 
-use crate::raft_fuzz::dice::Dice;
+use crate::random::SimRng;
 
 /// A durable state of the state machine.
 #[derive(Clone, Debug, Default)]
@@ -112,7 +112,7 @@ impl Disk {
 
     /// The power fails. Any number of waiting writes are complete, and one more may be there in
     /// part.
-    pub fn power_fail(&mut self, rng: &mut Dice) {
+    pub fn power_fail(&mut self, rng: &mut SimRng) {
         let survivors = rng.index(self.waiting.len() + 1);
         for position in 0..survivors {
             let write = self.waiting[position].clone();

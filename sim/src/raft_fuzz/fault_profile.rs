@@ -1,6 +1,6 @@
 //! The faults of a history, and how frequent they are.
 
-use crate::raft_fuzz::dice::Dice;
+use crate::random::SimRng;
 
 /// Which faults a history has. Each class is on or off for the whole history. So some histories
 /// have many kinds of faults, and others have few kinds but go deeper.
@@ -33,7 +33,7 @@ pub struct FaultProfile {
 }
 
 impl FaultProfile {
-    pub fn draw(rng: &mut Dice) -> FaultProfile {
+    pub fn draw(rng: &mut SimRng) -> FaultProfile {
         FaultProfile {
             founders: *rng.pick(&[1, 2, 3, 3, 3, 4, 5]),
             pre_vote: rng.chance(700),

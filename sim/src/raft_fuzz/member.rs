@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use detcd_raft::{ConfChange, Config, Entry, EntryKind, Index, NodeId, RaftCore};
 
-use crate::raft_fuzz::dice::Dice;
 use crate::raft_fuzz::disk::{Disk, Manifest};
+use crate::random::SimRng;
 
 /// A snapshot that arrived and waits to be installed.
 pub struct PendingInstall {
@@ -62,7 +62,7 @@ impl Member {
         self.core = Some(core);
     }
 
-    pub fn crash(&mut self, rng: &mut Dice) {
+    pub fn crash(&mut self, rng: &mut SimRng) {
         self.core = None;
         self.disk.power_fail(rng);
         self.applying.clear();
@@ -88,7 +88,7 @@ impl Member {
     }
 
     /// Writes a checkpoint, and perhaps releases the log before it.
-    pub fn checkpoint(&mut self, rng: &mut Dice) {
+    pub fn checkpoint(&mut self, rng: &mut SimRng) {
         let Some(core) = &mut self.core else { return };
         self.disk.put_manifest(self.machine.clone());
         let keep = rng.below(4);
@@ -102,7 +102,7 @@ impl Member {
     }
 
     /// Continues an install. When it ends, returns the sender and whether the state was installed.
-    pub fn step_install(&mut self, rng: &mut Dice) -> Option<(NodeId, bool)> {
+    pub fn step_install(&mut self, rng: &mut SimRng) -> Option<(NodeId, bool)> {
         let core = self.core.as_mut()?;
         let pending = self.install.as_mut()?;
         let from = pending.from;

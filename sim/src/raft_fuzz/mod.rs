@@ -7,7 +7,6 @@
 //! detcd-sim raft_fuzz` searches.
 
 mod checker;
-mod dice;
 mod disk;
 mod fault_profile;
 mod leader_exit;
@@ -24,12 +23,15 @@ use bytes::Bytes;
 use detcd_raft::{ConfState, Config, Index, Message, NodeId, Payload, RaftCore};
 
 use crate::raft_fuzz::checker::{BOOTSTRAP_INDEX, Checker};
-use crate::raft_fuzz::dice::Dice;
 use crate::raft_fuzz::disk::Manifest;
 use crate::raft_fuzz::fault_profile::FaultProfile;
 use crate::raft_fuzz::member::{Member, PendingInstall};
 use crate::raft_fuzz::network::Network;
 use crate::raft_fuzz::scenarios::Scenarios;
+use crate::random::{SimRng, label_hash};
+
+/// Mixed into the state of each generator. The seeds of the regression tests depend on it.
+const SALT: u64 = 0x5851_f42d_4c95_7f2d;
 
 /// Counters of one history. They show whether the search reaches the intended situations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,11 +68,11 @@ pub fn run(seed: u64, steps: usize) -> Result<Stats, String> {
 
 /// The whole group with its network.
 struct Group {
-    rng: Dice,
+    rng: SimRng,
     profile: FaultProfile,
     scenarios: Scenarios,
     /// The random generator for the last part of a history.
-    exit_rng: Dice,
+    exit_rng: SimRng,
     network: Network,
     members: BTreeMap<NodeId, Member>,
     checker: Checker,
@@ -87,9 +89,10 @@ struct Group {
 
 impl Group {
     fn new(seed: u64) -> Group {
-        let mut rng = Dice::new(seed);
+        let mut rng = SimRng::from_state(seed ^ SALT);
         let mut profile = FaultProfile::draw(&mut rng);
-        let scenarios = Scenarios::draw(seed, &mut profile);
+        let scenario_rng = SimRng::from_state(label_hash(seed, "traps") ^ SALT);
+        let scenarios = Scenarios::draw(scenario_rng, &mut profile);
         let mut network = Network::default();
         network.drop_per_mille = profile.drop_per_mille;
         network.duplicate_per_mille = profile.duplicate_per_mille;
@@ -102,7 +105,7 @@ impl Group {
             rng,
             profile,
             scenarios,
-            exit_rng: Dice::labelled(seed, "gone leader"),
+            exit_rng: SimRng::from_state(label_hash(seed, "gone leader") ^ SALT),
             network,
             members: BTreeMap::new(),
             checker: Checker::default(),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use detcd_raft::{Message, NodeId};
 
-use crate::raft_fuzz::dice::Dice;
+use crate::random::SimRng;
 
 /// Messages on their way, and the directed links that are cut.
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl Network {
         (self.messages.len() > Self::MESSAGES_MAX).then(|| self.messages.remove(0))
     }
 
-    pub fn draw(&mut self, rng: &mut Dice) -> Drawn {
+    pub fn draw(&mut self, rng: &mut SimRng) -> Drawn {
         if self.messages.is_empty() {
             return Drawn::Nothing;
         }

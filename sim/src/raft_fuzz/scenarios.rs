@@ -3,8 +3,8 @@
 
 use detcd_raft::{Message, NodeId, Term};
 
-use crate::raft_fuzz::dice::Dice;
 use crate::raft_fuzz::fault_profile::FaultProfile;
+use crate::random::SimRng;
 
 /// A kind of scenario.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,15 +44,14 @@ pub struct HeldResponses {
 
 /// The scenarios of one history.
 pub struct Scenarios {
-    pub rng: Dice,
+    pub rng: SimRng,
     pub kinds: Vec<Kind>,
     pub pending: Option<HeldResponses>,
 }
 
 impl Scenarios {
     /// Draws the kinds of scenarios. Each kind is on or off for the whole history.
-    pub fn draw(seed: u64, profile: &mut FaultProfile) -> Scenarios {
-        let mut rng = Dice::labelled(seed, "traps");
+    pub fn draw(mut rng: SimRng, profile: &mut FaultProfile) -> Scenarios {
         let kinds = [
             Kind::LateAnswers,
             Kind::LateAcks,
