@@ -8,6 +8,7 @@
 mod backend;
 /// The checkers, each under the name of its guarantee.
 pub mod checker;
+mod cli;
 /// The clock of one simulated node.
 pub mod clock;
 /// Coverage points: named states that a sweep should reach.
@@ -69,3 +70,5 @@ pub mod world;
 #[cfg(not(madsim))]
 #[path = "no_world.rs"]
 mod world;
+
+pub use cli::main;

@@ -38,10 +38,6 @@ impl Mode {
         }
     }
 
-    pub fn parse(name: &str) -> Option<Mode> {
-        Mode::ALL.into_iter().find(|mode| mode.name() == name)
-    }
-
     /// Draws the mode of a seed, if the caller did not choose one.
     pub fn draw(seed: u64) -> Mode {
         let mut rng = SimRng::new(seed, "mode");

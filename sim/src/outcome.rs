@@ -27,6 +27,12 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// The verdict. The error names the seed and the first guarantee that was violated.
+    pub fn check(&self) -> Result<(), String> {
+        let seed = self.plan.seed;
+        self.violation.as_ref().map_or(Ok(()), |violation| Err(format!("seed {seed}: {violation}")))
+    }
+
     /// The outcome of a run that ended in a panic. Its other results are lost.
     pub fn panicked(plan: &Plan, text: String) -> Outcome {
         Outcome {

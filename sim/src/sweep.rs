@@ -7,6 +7,7 @@ use crate::outcome::{Outcome, Totals};
 use crate::plan::Plan;
 use crate::run;
 use std::fmt::Write;
+use std::str::FromStr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -64,13 +65,31 @@ impl Plans {
     pub fn arguments(self) -> String {
         match self {
             Plans::Any => String::new(),
-            Plans::Only(mode) => format!(" --mode {}", mode.name()),
-            Plans::Standard => " --mode standard".into(),
-            Plans::Idle => " --mode idle".into(),
-            Plans::Halves => " --mode halves".into(),
-            Plans::Quorums => " --mode quorums".into(),
-            Plans::Faultless => " --mode faultless".into(),
+            named => format!(" --mode {}", named.name()),
         }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Plans::Any => "any",
+            Plans::Only(mode) => mode.name(),
+            Plans::Standard => "standard",
+            Plans::Idle => "idle",
+            Plans::Halves => "halves",
+            Plans::Quorums => "quorums",
+            Plans::Faultless => "faultless",
+        }
+    }
+}
+
+impl FromStr for Plans {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Plans, String> {
+        use Plans::{Any, Faultless, Halves, Idle, Only, Quorums, Standard};
+        let others = [Any, Standard, Idle, Halves, Quorums, Faultless];
+        let mut all = Mode::ALL.map(Only).into_iter().chain(others);
+        all.find(|plans| plans.name() == name).ok_or(format!("there is no mode {name:?}"))
     }
 }
 

@@ -238,7 +238,7 @@ impl Runner {
         // they come first. A mutant that they have caught is run for less time among whole servers.
         let in_core = mutant.edits.iter().any(|one| one.file.starts_with("src/raft/"));
         let cores = match in_core {
-            true => self.run(mutant, 0, SEEDS, &["ring"])?,
+            true => self.run(mutant, 0, SEEDS, &["raft-fuzz"])?,
             false => Verdict::Survived { seeds: 0 },
         };
         let (blocks, seeds) = match (mutant.p0, cores.is_by_checker()) {
