@@ -8,18 +8,20 @@ use std::fmt::Write;
 const HEADER: &str = "\
 # Mutants
 
-Known bugs of this field, put back one at a time by `cargo sim mutants`, and how many seeds it
-took to catch each. A block is 500 seeds of the whole server for a P0 row (three disjoint blocks;
-the median is given) and 2,000 for others; a P0 row that no block catches goes on to 2,000 seeds in
-the first. For bugs of the core the ring of bare consensus cores runs up to 2,000 seeds of its own,
-and a row that it catches gets 500 of the whole server. The control runs 25 seeds without faults.
-A checker names a guarantee that was broken; a kill by an assertion beside the mutant, or by a run
-that never ends, does not count as one. A block that its time cut short names the seeds that it ran,
-and rows are checked at different times: `cargo sim mutants ROW` checks one again, on this tree. The
-table is made of `sim/mutants-found.toml`.
+`cargo sim mutants` puts known bugs back into the code, one at a time, and counts the seeds until
+the [simulator](simulation.md) catches each. This page is generated from the
+[mutants](../sim/mutants.toml) and their [results](../sim/mutants-found.toml). Rows were measured at
+different commits; `cargo sim mutants ROW` measures one again.
 
-| row | bug | seen in | breaks | median seeds | caught by | blocks | bare cores | control |
-|---|---|---|---|---|---|---|---|---|
+- **Server:** seeds until a cluster catches it, and the guarantee if it is not the expected one. The
+  limit is 2,000 seeds, or 500 if the Raft fuzzer catches it. A P0 row runs three blocks of 500.
+- **Raft fuzzer:** the same for mutants of the Raft core, in up to 2,000 seeds.
+- **No faults:** the same in 25 seeds without faults; empty if the mutant survives.
+
+A failed assertion (NoPanic) or a run that never ends (Hang) does not count as caught by a checker.
+
+| row | bug | seen in | breaks | server | Raft fuzzer | no faults |
+|---|---|---|---|---|---|---|
 ";
 
 /// The page.
@@ -81,30 +83,16 @@ fn summary(judged: &[(&Mutant, &Finding)]) -> String {
 
 /// One line of the table.
 pub fn row(mutant: &Mutant, finding: &Finding) -> String {
-    let median = match finding.median() {
-        None if finding.blocks.iter().any(Verdict::is_caught) => "not in most blocks".into(),
-        None => "not caught".into(),
-        Some(seeds) => seeds.to_string(),
-    };
-    let blocks: Vec<String> = finding.blocks.iter().map(describe).collect();
-    format!(
-        "| {}{} | {} | {} | {} | {median} | {} | {} | {} | {} |\n",
-        mutant.row,
-        if mutant.p0 { " P0" } else { "" },
-        mutant.what,
-        mutant.source,
-        mutant.guarantee,
-        finding.caught_by(),
-        blocks.join("; "),
-        describe(&finding.cores),
-        describe(&finding.control)
-    )
-}
-
-fn describe(verdict: &Verdict) -> String {
-    match verdict {
+    let Mutant { row, what, source, guarantee: expected, .. } = mutant;
+    let cell = |verdict: &Verdict| match verdict {
+        Verdict::Caught { seeds, guarantee } if guarantee == expected => seeds.to_string(),
         Verdict::Caught { seeds, guarantee } => format!("{seeds} ({guarantee})"),
-        Verdict::Survived { seeds: 0 } => "-".into(),
+        Verdict::Survived { seeds: 0 } => String::new(),
         Verdict::Survived { seeds } => format!("not in {seeds}"),
-    }
+    };
+    let p0 = if mutant.p0 { " P0" } else { "" };
+    let server = finding.blocks.iter().map(cell).collect::<Vec<_>>().join("; ");
+    let raft = cell(&finding.cores);
+    let control = if finding.control.is_caught() { cell(&finding.control) } else { String::new() };
+    format!("| {row}{p0} | {what} | {source} | {expected} | {server} | {raft} | {control} |\n")
 }

@@ -4,6 +4,7 @@ use super::findings::{Finding, Findings};
 use super::page::{page, row};
 use super::seed_search::Verdict;
 use super::{Mutant, edit, parse};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,15 +21,16 @@ const SEEDS: u64 = 2_000;
 const P0_SEEDS: u64 = 500;
 const CONTROL_SEEDS: u64 = 25;
 
-const SWITCH_SOURCE: &str = "\
-//! Which known bug is switched on; in the mutants' copy of the tree only.
+/// The module that says which mutant is on. It exists only in the copy.
+const SWITCH_SOURCE: &str = r#"
+mod mutant {
+    static CHOSEN: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 
-static CHOSEN: std::sync::OnceLock<String> = std::sync::OnceLock::new();
-
-pub fn on(row: &str) -> bool {
-    CHOSEN.get_or_init(|| std::env::var(\"DETCD_MUTANT\").unwrap_or_default()) == row
+    pub(crate) fn on(row: &str) -> bool {
+        CHOSEN.get_or_init(|| std::env::var("DETCD_MUTANT").unwrap_or_default()) == row
+    }
 }
-";
+"#;
 
 /// Which mutants to run.
 pub struct Rows<'a> {
@@ -181,21 +183,24 @@ fn remove_strays(root: &Path, copy: &Path, below: &Path) -> Result<(), String> {
     Ok(())
 }
 
+/// Makes the edits, and adds the switch to each crate that has one.
 fn mutate(copy: &Path, mutants: &[Mutant]) -> Result<(), String> {
+    let change = |path: PathBuf, change: &dyn Fn(&str) -> Result<String, String>| {
+        let failed = |e: std::io::Error| format!("{}: {e}", path.display());
+        let source = fs::read_to_string(&path).map_err(failed)?;
+        fs::write(&path, change(&source)?).map_err(failed)
+    };
+    let mut crates = BTreeSet::new();
     for mutant in mutants {
         for one in &mutant.edits {
             let path = copy.join(&one.file);
-            let failed = |e: std::io::Error| format!("{}: {e}", path.display());
-            let source = fs::read_to_string(&path).map_err(failed)?;
-            fs::write(&path, edit(&source, mutant, one)?).map_err(failed)?;
+            let root = path.ancestors().find(|dir| dir.join("Cargo.toml").exists());
+            crates.insert(root.expect("the copy is a workspace").to_owned());
+            change(path, &|source| edit(source, mutant, one))?;
         }
     }
-    let lib = copy.join("src/lib.rs");
-    let failed = |e: std::io::Error| format!("{}: {e}", lib.display());
-    let mut source = fs::read_to_string(&lib).map_err(failed)?;
-    source.push_str("\n/// Known bugs, switched on one at a time.\npub mod mutant;\n");
-    fs::write(&lib, source).map_err(failed)?;
-    fs::write(copy.join("src/mutant.rs"), SWITCH_SOURCE).map_err(failed)
+    let add_switch = |source: &str| Ok(format!("{source}{SWITCH_SOURCE}"));
+    crates.into_iter().try_for_each(|root| change(root.join("src/lib.rs"), &add_switch))
 }
 
 fn build(paths: &Paths) -> Result<(), String> {
@@ -203,6 +208,8 @@ fn build(paths: &Paths) -> Result<(), String> {
     if !flags.contains("cfg madsim") {
         flags.push_str(" --cfg madsim");
     }
+    // Edits may leave code unused, or make it public without documentation.
+    flags.push_str(" --cap-lints warn");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)
         .args([
