@@ -4,10 +4,10 @@ use crate::time::Nanos;
 use futures::future::BoxFuture;
 
 /// The entry point of a node. It is called whenever the node starts.
-pub type Entrypoint = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type Entrypoint = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The nodes of a run by their numbers: first the members, then the services as they were started.
-pub trait Backend: Send + Sync {
+pub(crate) trait Backend: Send + Sync {
     /// Nanoseconds since the run began.
     fn now(&self) -> Nanos;
 

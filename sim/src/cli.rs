@@ -171,8 +171,8 @@ fn execute(command: Command) -> Result<(), String> {
         Command::Replay { source, page } => replay(&source.incident()?, page.as_deref())?,
         Command::FromRecording { paths } => print!("{}", incident::from_recordings(&paths)?),
         Command::Shrink(source) => {
-            let (shrunk, guarantee) = incident::shrink_failure(&source.incident()?.plan)?;
-            eprintln!("# {guarantee:?}, after {} runs", shrunk.runs);
+            let shrunk = incident::shrink_failure(&source.incident()?.plan)?;
+            eprintln!("# {:?}, after {} runs", shrunk.guarantee, shrunk.runs);
             print!("{}", shrunk.plan.to_toml());
         }
         Command::Hashes { file } => hashes(&file)?,

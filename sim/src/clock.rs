@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The rate of a true clock: local microseconds in one simulated second.
-pub const TRUE_RATE: u64 = 1_000_000;
+pub(crate) const TRUE_RATE: u64 = 1_000_000;
 
 /// The longest time for which other tasks run between two steps of a call: a thread that is not
 /// alone on its core may have to wait that long.
@@ -27,7 +27,7 @@ const ORIGIN: Duration = Duration::from_secs(1_000);
 
 /// A clock with a rate of its own. Clones are the same clock.
 #[derive(Clone)]
-pub struct SimClock {
+pub(crate) struct SimClock {
     line: Arc<Mutex<Line>>,
     on_work: Arc<OnceLock<WorkHook>>,
     interruptions: Arc<Mutex<Interruptions>>,
@@ -103,7 +103,7 @@ fn scale(duration: Duration, numerator: u64, denominator: u64) -> Duration {
 
 impl SimClock {
     /// A true clock whose wall shows `wall` since the Unix epoch.
-    pub fn new(wall: Duration) -> SimClock {
+    pub(crate) fn new(wall: Duration) -> SimClock {
         let line = Line {
             since: Instant::now(),
             busy_until: Instant::now(),
@@ -123,7 +123,7 @@ impl SimClock {
     }
 
     /// Lets other tasks run at this share of the points where a call may be interrupted.
-    pub fn interrupt(&self, rng: SimRng, per_mille: u64) {
+    pub(crate) fn interrupt(&self, rng: SimRng, per_mille: u64) {
         *self.interruptions() = Interruptions { rng, per_mille };
     }
 
@@ -137,12 +137,12 @@ impl SimClock {
 
     /// Sets the hook that is called with the number of records, each time that the node looks at
     /// some. The hook returns when that work is done.
-    pub fn on_work(&self, hook: impl Fn(u64) -> Instant + Send + Sync + 'static) {
+    pub(crate) fn on_work(&self, hook: impl Fn(u64) -> Instant + Send + Sync + 'static) {
         assert!(self.on_work.set(Box::new(hook)).is_ok(), "one hook is enough");
     }
 
     /// Makes this clock run `rate` local microseconds in a second of the simulation.
-    pub fn set_rate(&self, rate: u64) {
+    pub(crate) fn set_rate(&self, rate: u64) {
         assert!(rate > 0, "a clock that stands still never wakes anybody");
         let sleepers: Vec<Arc<Alarm>> = {
             let mut line = self.line();
@@ -154,17 +154,13 @@ impl SimClock {
         sleepers.iter().for_each(|sleeper| sleeper.notify());
     }
 
-    pub fn rate(&self) -> u64 {
-        self.line().rate
-    }
-
     /// Makes the wall clock jump forward; timers are not touched.
-    pub fn jump_forward(&self, by: Duration) {
+    pub(crate) fn jump_forward(&self, by: Duration) {
         self.line().wall += by;
     }
 
     /// Makes the wall clock jump back, at most to the Unix epoch.
-    pub fn jump_back(&self, by: Duration) {
+    pub(crate) fn jump_back(&self, by: Duration) {
         let mut line = self.line();
         line.rebase();
         line.wall = line.wall.saturating_sub(by);

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 /// All coverage points, each with what it means.
-pub const ALL: [(&str, &str); 103] = [
+pub(crate) const ALL: [(&str, &str); 103] = [
     ("leader changed", "a second term had a leader"),
     ("two leaders at once", "a leader of an old term had not heard of the leader of a later one"),
     ("quorum lost", "a majority of the members was down at once"),
@@ -149,7 +149,7 @@ pub const ALL: [(&str, &str); 103] = [
 ];
 
 /// What the everyday sweep must reach.
-pub const EVERYDAY: [&str; 47] = [
+pub(crate) const EVERYDAY: [&str; 47] = [
     "leader changed",
     "two leaders at once",
     "quorum lost",
@@ -201,28 +201,28 @@ pub const EVERYDAY: [&str; 47] = [
 
 /// For each coverage point, the number of runs that reached it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Coverage(BTreeMap<&'static str, u64>);
+pub(crate) struct Coverage(BTreeMap<&'static str, u64>);
 
 impl Coverage {
     /// Records that `point` was reached. Within a run each coverage point counts once.
-    pub fn reach(&mut self, point: &'static str) {
+    pub(crate) fn reach(&mut self, point: &'static str) {
         assert!(ALL.iter().any(|(name, _)| *name == point), "no such coverage point: {point}");
         self.0.insert(point, 1);
     }
 
-    pub fn count(&self, point: &str) -> u64 {
+    pub(crate) fn count(&self, point: &str) -> u64 {
         self.0.get(point).copied().unwrap_or(0)
     }
 
     /// Adds the coverage points of another run.
-    pub fn add(&mut self, other: &Coverage) {
+    pub(crate) fn add(&mut self, other: &Coverage) {
         for (point, count) in &other.0 {
             *self.0.entry(point).or_default() += count;
         }
     }
 
     /// Those of `wanted` that were not reached.
-    pub fn missing<'a>(&self, wanted: &[&'a str]) -> Vec<&'a str> {
+    pub(crate) fn missing<'a>(&self, wanted: &[&'a str]) -> Vec<&'a str> {
         wanted.iter().copied().filter(|point| self.count(point) == 0).collect()
     }
 }

@@ -1,23 +1,22 @@
 //! The faults of a plan, with their fields and targets. The "nemesis" is the part of the simulator
 //! that causes them.
 
-/// Texts for faults.
-pub mod describe;
+pub(crate) mod describe;
 
 use serde::{Deserialize, Serialize};
 
 /// One fault, with the time at which it begins. The fault itself says how long it lasts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Action {
-    pub at_ms: u64,
+pub(crate) struct Action {
+    pub(crate) at_ms: u64,
     #[serde(flatten)]
-    pub fault: Fault,
+    pub(crate) fault: Fault,
 }
 
 /// The member that a fault hits. It is determined when the fault begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Target {
+pub(crate) enum Target {
     Leader,
     /// The leader before the present one.
     OldLeader,
@@ -29,7 +28,7 @@ pub enum Target {
 /// Which messages of the target are cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Direction {
+pub(crate) enum Direction {
     In,
     Out,
     Both,
@@ -38,7 +37,7 @@ pub enum Direction {
 /// One fault. All times are simulated time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "kebab-case")]
-pub enum Fault {
+pub(crate) enum Fault {
     // --- network ---
     Isolate {
         target: Target,
@@ -334,7 +333,7 @@ pub enum Fault {
 /// How the links of a cut were chosen. This is only for people who read the plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Shape {
+pub(crate) enum Shape {
     Halves,
     /// Two halves, with one member that reaches both.
     Bridge,
@@ -346,7 +345,7 @@ pub enum Shape {
 
 impl Fault {
     /// The name of the fault's class. Faults are switched on, counted and printed by class.
-    pub fn class(&self) -> &'static str {
+    pub(crate) fn class(&self) -> &'static str {
         match self {
             Fault::Isolate { .. } => "isolate",
             Fault::CutLinks { .. } => "cut-links",

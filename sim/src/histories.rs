@@ -17,12 +17,12 @@ use std::path::Path;
 /// The number of histories that were written.
 #[derive(Debug, Default)]
 pub struct Written {
-    pub consistent: u64,
-    pub inconclusive: u64,
+    pub(crate) consistent: u64,
+    pub(crate) inconclusive: u64,
     /// Falsified histories that our checker rejects.
-    pub refuted: u64,
+    pub(crate) refuted: u64,
     /// Falsified histories that are possible nevertheless.
-    pub possible: u64,
+    pub(crate) possible: u64,
 }
 
 /// At least this many falsified histories must be rejected for each one that is possible.
@@ -33,7 +33,7 @@ const REFUTED_MIN: u64 = 20;
 /// # Errors
 /// When a run breaks a guarantee, more than a few falsified histories pass, or a file can't be
 /// written.
-pub fn write(plans: Plans, first: u64, seeds: u64, dir: &Path) -> Result<Written, String> {
+pub(crate) fn write(plans: Plans, first: u64, seeds: u64, dir: &Path) -> Result<Written, String> {
     std::fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
     let mut written = Written::default();
     for seed in first..first + seeds {

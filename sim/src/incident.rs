@@ -1,7 +1,7 @@
 //! Incidents: plans in files, with their stories as comments at the top. Failures of a sweep become
 //! such files.
 
-use crate::checker::{Guarantee, Violation};
+use crate::checker::Violation;
 use crate::outcome::Outcome;
 use crate::plan::Plan;
 use crate::replan::replan;
@@ -24,9 +24,10 @@ const SHRINK_MAX: Duration = Duration::from_secs(120);
 /// A plan with its story.
 pub struct Incident {
     /// The name of its page.
-    pub name: String,
+    pub(crate) name: String,
     /// The first line of the story, then the rest.
-    pub story: Option<(String, String)>,
+    pub(crate) story: Option<(String, String)>,
+    /// The plan to replay.
     pub plan: Plan,
 }
 
@@ -46,7 +47,8 @@ impl Incident {
         Ok(Incident { name: stem.into_owned(), story: parse_story(&text), plan })
     }
 
-    /// Returns the story of the run, and writes its page. Also returns the path of the page.
+    /// Writes the timeline of a run to `page`, by default below `target/timelines`, and returns its
+    /// story and that path. Fails if the run kept no trace, or the file can't be written.
     pub fn render(
         &self,
         outcome: &Outcome,
@@ -70,7 +72,7 @@ impl Incident {
 }
 
 /// Replays every incident of a directory, to check that fixed bugs stay fixed.
-pub fn replay_all(dir: &Path) -> Result<(), String> {
+pub(crate) fn replay_all(dir: &Path) -> Result<(), String> {
     let failed = |error| format!("{}: {error}", dir.display());
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(failed)? {
@@ -88,7 +90,7 @@ pub fn replay_all(dir: &Path) -> Result<(), String> {
 }
 
 /// Makes a plan with the faults of recordings, and puts its story at the top.
-pub fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
+pub(crate) fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
     let recordings = recording::read(&RealDisk::default(), paths)?;
     let cast = Cast::of(&recordings);
     let troubles = find_faults(&recordings, &cast);
@@ -111,17 +113,16 @@ pub fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
     ))
 }
 
-/// Shrinks a failing plan. Returns an error if the plan does not fail.
-pub fn shrink_failure(plan: &Plan) -> Result<(Shrunk, Guarantee), String> {
+/// Shrinks a failing plan, for two minutes at most. Returns an error if the plan does not fail.
+pub fn shrink_failure(plan: &Plan) -> Result<Shrunk, String> {
     let broken = |plan: &Plan| run::run(plan, false).violation.map(|v| v.guarantee);
     let guarantee = broken(plan).ok_or_else(|| format!("seed {} does not fail", plan.seed))?;
-    Ok((shrink(plan, guarantee, SHRINK_MAX, &broken), guarantee))
+    Ok(shrink(plan, guarantee, SHRINK_MAX, &broken))
 }
 
 /// Shrinks a failing plan, and writes it with its timeline. Returns a text with both paths.
-pub fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String, String> {
-    let (shrunk, guarantee) = shrink_failure(plan)?;
-    let small = shrunk.plan;
+pub(crate) fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String, String> {
+    let Shrunk { plan: small, guarantee, runs } = shrink_failure(plan)?;
     let outcome = run::run(&small, true);
     let what = outcome.violation.as_ref().unwrap_or(violation).to_string();
     let title = format!("{guarantee:?} broken by seed {}", plan.seed);
@@ -141,7 +142,7 @@ pub fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String, String
         "seed {} shrunk in {} runs: {} of {} faults, {} of {} operations, {} members\n  \
          replay: cargo sim replay {}\n{page}\n",
         plan.seed,
-        shrunk.runs,
+        runs,
         actions.len(),
         plan.actions.len(),
         workload.operations,

@@ -11,36 +11,38 @@ use std::collections::BTreeMap;
 /// A key with its value and its revisions, as a client sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct KeyValue {
-    pub key: String,
-    pub value: String,
-    pub create_revision: i64,
-    pub mod_revision: i64,
-    pub version: i64,
-    pub lease: i64,
+    pub(crate) key: String,
+    pub(crate) value: String,
+    pub(crate) create_revision: i64,
+    pub(crate) mod_revision: i64,
+    pub(crate) version: i64,
+    pub(crate) lease: i64,
 }
 
 /// One change, as a watcher gets it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchEvent {
-    pub key: String,
-    pub revision: i64,
+pub(crate) struct WatchEvent {
+    pub(crate) key: String,
+    pub(crate) revision: i64,
     /// `None` is a deletion.
-    pub kv: Option<KeyValue>,
+    pub(crate) kv: Option<KeyValue>,
     /// The previous version, if there was one and it was sent.
-    pub prev: Option<KeyValue>,
+    pub(crate) prev: Option<KeyValue>,
 }
 
 /// A key or a range of keys, by the API's rules for `range_end`: empty is the one key, a zero byte
 /// is everything from the key on, anything else is the first key that is not in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Span {
+    /// The first key.
     pub key: String,
+    /// The `range_end` of the API.
     pub end: String,
 }
 
 impl Span {
     /// A single key.
-    pub fn one(key: impl Into<String>) -> Span {
+    pub(crate) fn one(key: impl Into<String>) -> Span {
         Span { key: key.into(), end: String::new() }
     }
 
@@ -50,7 +52,7 @@ impl Span {
     }
 
     /// Whether `key` is in it.
-    pub fn contains(&self, key: &str) -> bool {
+    pub(crate) fn contains(&self, key: &str) -> bool {
         match self.end.as_str() {
             "" => key == self.key,
             "\0" => key >= self.key.as_str(),
@@ -59,21 +61,22 @@ impl Span {
     }
 }
 
+/// A read, with the options of `RangeRequest`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Range {
-    pub span: Span,
+    pub(crate) span: Span,
     /// 0 is the newest state.
     pub revision: i64,
     /// 0 is no limit.
-    pub limit: i64,
-    pub serializable: bool,
-    pub count_only: bool,
-    pub keys_only: bool,
-    pub descending: bool,
+    pub(crate) limit: i64,
+    pub(crate) serializable: bool,
+    pub(crate) count_only: bool,
+    pub(crate) keys_only: bool,
+    pub(crate) descending: bool,
     /// In the order of creation, not of keys.
-    pub by_creation: bool,
+    pub(crate) by_creation: bool,
     /// Only keys that were created at this revision or before; 0 is no limit.
-    pub max_create: i64,
+    pub(crate) max_create: i64,
 }
 
 impl Range {
@@ -93,43 +96,42 @@ impl Range {
     }
 
     /// The first key by creation: what locks and elections ask for.
-    pub fn first_created(span: Span) -> Range {
+    pub(crate) fn first_created(span: Span) -> Range {
         Range { limit: 1, by_creation: true, ..Range::of(span) }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Put {
-    pub key: String,
-    pub value: String,
-    pub prev_kv: bool,
+    pub(crate) key: String,
+    pub(crate) value: String,
+    pub(crate) prev_kv: bool,
     /// 0 is none.
-    pub lease: i64,
+    pub(crate) lease: i64,
 }
 
 impl Put {
     /// A put without other options.
-    pub fn of(key: impl Into<String>, value: impl Into<String>) -> Put {
+    pub(crate) fn of(key: impl Into<String>, value: impl Into<String>) -> Put {
         Put { key: key.into(), value: value.into(), prev_kv: false, lease: 0 }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Delete {
-    pub span: Span,
-    pub prev_kv: bool,
+    pub(crate) span: Span,
+    pub(crate) prev_kv: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum Relation {
+pub(crate) enum Relation {
     Equal,
-    Greater,
     Less,
     NotEqual,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Operand {
+pub(crate) enum Operand {
     Version(i64),
     Create(i64),
     Mod(i64),
@@ -137,22 +139,22 @@ pub enum Operand {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Compare {
-    pub key: String,
-    pub relation: Relation,
-    pub operand: Operand,
+pub(crate) struct Compare {
+    pub(crate) key: String,
+    pub(crate) relation: Relation,
+    pub(crate) operand: Operand,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Txn {
-    pub compares: Vec<Compare>,
-    pub success: Vec<Request>,
-    pub failure: Vec<Request>,
+    pub(crate) compares: Vec<Compare>,
+    pub(crate) success: Vec<Request>,
+    pub(crate) failure: Vec<Request>,
 }
 
 impl Txn {
     /// Whether it puts a key and deletes it too. Then it is refused in every state.
-    pub fn writes_twice(&self) -> bool {
+    pub(crate) fn writes_twice(&self) -> bool {
         let puts = || {
             self.success.iter().filter_map(|request| match request {
                 Request::Put(put) => Some(&put.key),
@@ -169,15 +171,25 @@ impl Txn {
 /// The request of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Request {
+    /// `KV.Range`.
     Range(Range),
+    /// `KV.Put`.
     Put(Put),
+    /// `KV.DeleteRange`.
     Delete(Delete),
+    /// `KV.Txn`.
     Txn(Txn),
-    Compact { revision: i64, physical: bool },
+    /// `KV.Compact`.
+    Compact {
+        /// The oldest revision to keep.
+        revision: i64,
+        /// Whether the response waits for the removal.
+        physical: bool,
+    },
 }
 
 /// A lease id that is never granted.
-pub const NO_LEASE: i64 = 1 << 40;
+pub(crate) const NO_LEASE: i64 = 1 << 40;
 
 impl Request {
     /// Whether the request could create a revision. A put with a lease that does not exist is
@@ -234,7 +246,7 @@ impl ReplyBody {
     }
 
     /// Every version of a key that the response shows.
-    pub fn each_kv<'a>(&'a self, see: &mut dyn FnMut(&'a KeyValue)) {
+    pub(crate) fn each_kv<'a>(&'a self, see: &mut dyn FnMut(&'a KeyValue)) {
         match self {
             ReplyBody::Range { kvs, .. } => kvs.iter().for_each(see),
             ReplyBody::Put { prev } => prev.iter().for_each(see),
@@ -248,7 +260,7 @@ impl ReplyBody {
 /// A response with the revision of its header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Reply {
-    pub revision: i64,
+    pub(crate) revision: i64,
     #[serde(rename = "answer")]
     pub body: ReplyBody,
 }
@@ -273,17 +285,17 @@ impl Default for Model {
 }
 
 impl Model {
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.revision
     }
 
     /// The key at revision `at`.
-    pub fn get(&self, key: &str, at: i64) -> Option<&KeyValue> {
+    pub(crate) fn get(&self, key: &str, at: i64) -> Option<&KeyValue> {
         self.versions.get(key).and_then(|versions| version_at(versions, at))
     }
 
     /// Carries out `request` and returns the response.
-    pub fn apply(&mut self, request: &Request) -> Reply {
+    pub(crate) fn apply(&mut self, request: &Request) -> Reply {
         let next = self.revision + 1;
         let body = self.execute(request, next);
         if body.wrote() {
@@ -293,7 +305,7 @@ impl Model {
     }
 
     /// The response to a read at revision `at`.
-    pub fn range_at(&self, range: &Range, at: i64) -> ReplyBody {
+    pub(crate) fn range_at(&self, range: &Range, at: i64) -> ReplyBody {
         let mut kvs: Vec<KeyValue> = Vec::new();
         let mut count = 0;
         for (key, versions) in self.candidates(&range.span) {
@@ -330,14 +342,14 @@ impl Model {
 
     /// The changes of `revision` within `span`, in the order in which watchers get them: that of
     /// the writes.
-    pub fn changes(&self, revision: i64, span: &Span) -> Vec<WatchEvent> {
+    pub(crate) fn changes(&self, revision: i64, span: &Span) -> Vec<WatchEvent> {
         let Some(keys) = self.order.get(&revision) else { return Vec::new() };
         let made = |key: &&String| span.contains(key);
         keys.iter().filter(made).map(|key| self.change(key, revision)).collect()
     }
 
     /// Whether revision `revision` deleted `key`.
-    pub fn deletes(&self, key: &str, revision: i64) -> bool {
+    pub(crate) fn deletes(&self, key: &str, revision: i64) -> bool {
         let changed = self.order.get(&revision).is_some_and(|keys| keys.iter().any(|k| k == key));
         changed && self.get(key, revision).is_none()
     }
@@ -353,7 +365,7 @@ impl Model {
     }
 
     /// Ends a lease: deletes its keys in their order, in one revision if there are any.
-    pub fn end_lease(&mut self, lease: i64) {
+    pub(crate) fn end_lease(&mut self, lease: i64) {
         let next = self.revision + 1;
         let keys = self.attached(lease, i64::MAX);
         for key in &keys {
@@ -365,23 +377,23 @@ impl Model {
     }
 
     /// The keys that are attached to a lease at revision `at`.
-    pub fn attached(&self, lease: i64, at: i64) -> Vec<String> {
+    pub(crate) fn attached(&self, lease: i64, at: i64) -> Vec<String> {
         let goes = |versions: &Vec<_>| version_at(versions, at).is_some_and(|kv| kv.lease == lease);
         self.versions.iter().filter(|(_, v)| goes(v)).map(|(key, _)| key.clone()).collect()
     }
 
     /// Every key that ever existed.
-    pub fn keys(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
         self.versions.keys().map(String::as_str)
     }
 
     /// All versions of a key, each with its revision.
-    pub fn versions(&self, key: &str) -> &[(i64, Option<KeyValue>)] {
+    pub(crate) fn versions(&self, key: &str) -> &[(i64, Option<KeyValue>)] {
         self.versions.get(key).map_or(&[], Vec::as_slice)
     }
 
     /// Forgets everything after revision `revision`.
-    pub fn undo_to(&mut self, revision: i64) {
+    pub(crate) fn undo_to(&mut self, revision: i64) {
         assert!(revision <= self.revision, "{revision} is beyond {}", self.revision);
         for versions in self.versions.values_mut() {
             while versions.last().is_some_and(|(r, _)| *r > revision) {
@@ -460,7 +472,6 @@ impl Model {
         };
         match compare.relation {
             Relation::Equal => order.is_eq(),
-            Relation::Greater => order.is_gt(),
             Relation::Less => order.is_lt(),
             Relation::NotEqual => order.is_ne(),
         }

@@ -10,11 +10,11 @@ use crate::options::{Mode, Options};
 use crate::random::SimRng;
 
 /// The parts of a plan that are known before its faults are drawn.
-pub struct Frame<'a> {
-    pub seed: u64,
-    pub mode: Mode,
-    pub duration_ms: u64,
-    pub options: &'a Options,
+pub(crate) struct Frame<'a> {
+    pub(crate) seed: u64,
+    pub(crate) mode: Mode,
+    pub(crate) duration_ms: u64,
+    pub(crate) options: &'a Options,
 }
 
 /// A class of faults, and the function that draws one of them.
@@ -103,7 +103,7 @@ const ROT: [Class; 8] = [
 ];
 
 /// Draws the actions of a plan, in the order of their times.
-pub fn draw(frame: &Frame) -> Vec<Action> {
+pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
     let single = frame.options.members == 1;
     let classes: Vec<&Class> = match frame.mode {
         Mode::Lite => CRASHES.iter().chain(&ROT).chain(&ROLLBACK).collect(),

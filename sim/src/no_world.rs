@@ -3,15 +3,15 @@
 use crate::outcome::Outcome;
 use crate::plan::Plan;
 
-pub fn run(plan: &Plan, _keep_trace: bool) -> Outcome {
+pub(crate) fn run(plan: &Plan, _keep_trace: bool) -> Outcome {
     panic!("seed {} needs the simulated build: run it with `cargo sim`", plan.seed);
 }
 
-pub mod scenario {
+pub(crate) mod scenario {
     use crate::backend::Backend;
     use std::sync::Arc;
 
-    pub fn run<T, F: Future<Output = T>>(
+    pub(crate) fn run<T, F: Future<Output = T>>(
         _seed: u64,
         _members: usize,
         _scenario: impl FnOnce(Arc<dyn Backend>) -> F,

@@ -25,10 +25,10 @@ pub enum Mode {
 }
 
 impl Mode {
-    pub const ALL: [Mode; 5] =
+    pub(crate) const ALL: [Mode; 5] =
         [Mode::Safety, Mode::Liveness, Mode::PartialCut, Mode::SlowDisk, Mode::Lite];
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Mode::Safety => "safety",
             Mode::Liveness => "liveness",
@@ -39,7 +39,7 @@ impl Mode {
     }
 
     /// Draws the mode of a seed, if the caller did not choose one.
-    pub fn draw(seed: u64) -> Mode {
+    pub(crate) fn draw(seed: u64) -> Mode {
         let mut rng = SimRng::new(seed, "mode");
         // Most seeds are lite ones, because they are fast.
         Mode::ALL[rng.weighted(&[340, 120, 60, 80, 400])]
@@ -49,73 +49,73 @@ impl Mode {
 /// The cluster and its surroundings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Options {
-    pub members: usize,
-    pub heartbeat_ms: u64,
-    pub election_ms: u64,
-    pub wal_segment_bytes: u64,
+pub(crate) struct Options {
+    pub(crate) members: usize,
+    pub(crate) heartbeat_ms: u64,
+    pub(crate) election_ms: u64,
+    pub(crate) wal_segment_bytes: u64,
     /// Whether the log has a directory of its own, outside of the data directory.
     #[serde(default)]
-    pub wal_elsewhere: bool,
+    pub(crate) wal_elsewhere: bool,
     /// Whether members start as kubeadm starts them: with `InitialCorruptCheck`.
     #[serde(default)]
-    pub kubeadm: bool,
+    pub(crate) kubeadm: bool,
     /// The number of entries that are applied between two checkpoints.
-    pub checkpoint_entries: u64,
+    pub(crate) checkpoint_entries: u64,
     #[serde(default)]
-    pub checkpoints: Checkpoints,
+    pub(crate) checkpoints: Checkpoints,
     /// The shortest and the longest one-way delay of a message.
-    pub latency_us: (u64, u64),
+    pub(crate) latency_us: (u64, u64),
     /// The shortest and the longest duration of an fsync.
-    pub fsync_us: (u64, u64),
+    pub(crate) fsync_us: (u64, u64),
     /// How many of a thousand reads are not in the page cache.
     #[serde(default)]
-    pub cold_reads_per_mille: u64,
+    pub(crate) cold_reads_per_mille: u64,
     /// The number of revisions that may wait in a watch stream.
     #[serde(default = "default_watch_queue")]
-    pub watch_queue: usize,
+    pub(crate) watch_queue: usize,
     /// The number of changes that lagging watchers get in one step.
     #[serde(default = "default_catch_up_changes")]
-    pub catch_up_changes: usize,
+    pub(crate) catch_up_changes: usize,
     /// The number of keys that are read or changed while the state is locked once.
     #[serde(default = "default_apply_step_keys")]
-    pub apply_step_keys: usize,
+    pub(crate) apply_step_keys: usize,
     /// The time that a member needs to look at one record of its state, in nanoseconds. The release
     /// build needs about 100 ns. But a run has few records, so one may stand for a hundred.
     #[serde(default)]
-    pub record_ns: u64,
+    pub(crate) record_ns: u64,
     /// At how many of a thousand points between two steps of a call other tasks run first. On a
     /// machine with several cores, calls run beside all other tasks.
     #[serde(default)]
-    pub interruptions_per_mille: u64,
+    pub(crate) interruptions_per_mille: u64,
     /// How many members begin with an older version, which does not know users.
     #[serde(default)]
-    pub old_members: usize,
+    pub(crate) old_members: usize,
     /// The number of requests of one member that may wait for their outcome at once.
     #[serde(default = "default_pending_max")]
-    pub pending_max: usize,
+    pub(crate) pending_max: usize,
     #[serde(default)]
-    pub backups: Backups,
+    pub(crate) backups: Backups,
     /// The rate of each member's clock, in thousandths of the true rate.
-    pub clock_rates: Vec<u64>,
+    pub(crate) clock_rates: Vec<u64>,
     /// The quota of each member in bytes. If the list is empty, no member has a quota.
     #[serde(default)]
-    pub quotas: Vec<i64>,
+    pub(crate) quotas: Vec<i64>,
     /// How long automatic compaction keeps history; 0 means forever.
     #[serde(default)]
-    pub auto_compaction_ms: u64,
+    pub(crate) auto_compaction_ms: u64,
     /// How often a leader saves the remaining time of long leases.
     #[serde(default = "default_lease_checkpoints")]
-    pub lease_checkpoint_ms: u64,
+    pub(crate) lease_checkpoint_ms: u64,
 }
 
 /// How a member reads its state for a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Backups {
+pub(crate) struct Backups {
     /// The number of records that are read at once. Other tasks run in between.
-    pub chunk_records: usize,
-    pub piece_bytes: usize,
+    pub(crate) chunk_records: usize,
+    pub(crate) piece_bytes: usize,
 }
 
 impl Default for Backups {
@@ -144,22 +144,22 @@ impl Backups {
 /// sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Checkpoints {
+pub(crate) struct Checkpoints {
     /// A checkpoint is due after this many bytes of entries, even if there are few entries.
-    pub log_bytes: u64,
+    pub(crate) log_bytes: u64,
     /// The entries before a checkpoint that stay in memory for followers that lag, and the limit of
     /// their size.
-    pub keep_entries: u64,
-    pub keep_bytes: u64,
+    pub(crate) keep_entries: u64,
+    pub(crate) keep_bytes: u64,
     /// The size of the values that may stay in memory although they are on disk.
-    pub resident_bytes: u64,
+    pub(crate) resident_bytes: u64,
     /// The size of one piece when a checkpoint is sent to another member.
-    pub piece_bytes: usize,
+    pub(crate) piece_bytes: usize,
     /// The speed of the scrub, and the shortest time from the start of one scrub to the next.
     #[serde(default = "default_scrub_bytes")]
-    pub scrub_bytes_per_second: u64,
+    pub(crate) scrub_bytes_per_second: u64,
     #[serde(default = "default_scrub_interval")]
-    pub scrub_interval_ms: u64,
+    pub(crate) scrub_interval_ms: u64,
 }
 
 impl Default for Checkpoints {
@@ -223,65 +223,72 @@ fn default_pending_max() -> usize {
 }
 
 /// With this many keys or more, some transactions write or read a large part of them.
-pub const MANY_KEYS: u64 = 300;
+pub(crate) const MANY_KEYS: u64 = 300;
 
 /// How many clients there are, and what they do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Workload {
-    pub clients: u64,
+    pub(crate) clients: u64,
     /// The number for all clients and the whole run, if every request is answered at once.
-    pub operations: u64,
+    pub(crate) operations: u64,
+    /// The number of distinct keys.
     pub keys: u64,
-    pub timeout_ms: u64,
+    pub(crate) timeout_ms: u64,
     #[serde(default)]
-    pub watchers: u64,
+    pub(crate) watchers: u64,
     /// Clients that hold leases.
     #[serde(default)]
-    pub lease_clients: u64,
+    pub(crate) lease_clients: u64,
     /// Clients that use locks and elections.
     #[serde(default)]
-    pub lock_clients: u64,
+    pub(crate) lock_clients: u64,
     /// Clients that use locks and elections, but stop waiting and ask again.
     #[serde(default)]
-    pub retrying_lock_clients: u64,
+    pub(crate) retrying_lock_clients: u64,
     /// Clients that ask for the lock all at once and leave together.
     #[serde(default)]
-    pub lock_waiters: u64,
+    pub(crate) lock_waiters: u64,
     /// Clients that take backups, one after the other.
     #[serde(default)]
-    pub backups: u64,
+    pub(crate) backups: u64,
     /// Clients that send fuzzed requests. If there are any, only ordinary clients run beside them.
     #[serde(default)]
-    pub fuzz_clients: u64,
+    pub(crate) fuzz_clients: u64,
     /// Users whose permission comes and goes. If there are any, the ordinary clients are refused
     /// most of the time, and no others run beside them.
     #[serde(default)]
-    pub auth_clients: u64,
-    /// The relative frequency of each kind of request.
+    pub(crate) auth_clients: u64,
+    /// The mix of requests.
     pub weights: Weights,
 }
 
+/// The relative frequency of each kind of request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Weights {
+    /// Puts.
     pub put: u64,
+    /// Reads of one key.
     pub get: u64,
+    /// Reads of a range.
     pub range: u64,
+    /// Deletions.
     pub delete: u64,
     /// Compare-and-swap transactions over one or more keys.
     pub transaction: u64,
+    /// Compactions.
     pub compact: u64,
 }
 
 impl Options {
     /// The rate of a member's clock in thousandths. A member that is added later has a true clock.
-    pub fn clock_rate(&self, member: usize) -> u64 {
+    pub(crate) fn clock_rate(&self, member: usize) -> u64 {
         self.clock_rates.get(member).copied().unwrap_or(1000)
     }
 
     /// The settings for the checkpoints of each member.
-    pub fn checkpoint_settings(&self) -> CheckpointOptions {
+    pub(crate) fn checkpoint_settings(&self) -> CheckpointOptions {
         let drawn = self.checkpoints;
         CheckpointOptions {
             entries: self.checkpoint_entries,
@@ -298,7 +305,7 @@ impl Options {
     }
 
     /// The settings of the shipped server, on ordinary disks and an ordinary network.
-    pub fn shipped(members: usize) -> Options {
+    pub(crate) fn shipped(members: usize) -> Options {
         Options {
             members,
             heartbeat_ms: 100,
@@ -326,7 +333,7 @@ impl Options {
         }
     }
 
-    pub fn draw(seed: u64, mode: Mode) -> Options {
+    pub(crate) fn draw(seed: u64, mode: Mode) -> Options {
         let mut s = SimRng::new(seed, "options");
         let members = match mode {
             Mode::Lite => 3,
@@ -470,6 +477,7 @@ fn draw_lock_waiters(seed: u64) -> u64 {
 }
 
 impl Workload {
+    /// The workload of a seed.
     pub fn draw(seed: u64, mode: Mode) -> Workload {
         let mut s = SimRng::new(seed, "workload");
         let (clients, operations) = match mode {
@@ -519,12 +527,12 @@ impl Workload {
 
     /// Whether a model can say what the clients must have seen. It does not know the effect of
     /// fuzzed requests, nor of permissions.
-    pub fn has_model(&self) -> bool {
+    pub(crate) fn has_model(&self) -> bool {
         self.fuzz_clients + self.auth_clients == 0
     }
 
     /// Whether any client holds leases.
-    pub fn has_leases(&self) -> bool {
+    pub(crate) fn has_leases(&self) -> bool {
         self.lease_clients + self.lock_clients + self.retrying_lock_clients + self.lock_waiters > 0
     }
 }

@@ -10,20 +10,20 @@ use std::collections::BTreeMap;
 /// The result of one plan.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    pub plan: Plan,
-    pub violation: Option<Violation>,
+    pub(crate) plan: Plan,
+    pub(crate) violation: Option<Violation>,
     /// A search of a checker ran out of steps.
-    pub inconclusive: bool,
-    pub trace_hash: u64,
-    pub trace_lines: u64,
+    pub(crate) inconclusive: bool,
+    pub(crate) trace_hash: u64,
+    pub(crate) trace_lines: u64,
     /// All lines if they were requested, otherwise the last ones.
-    pub trace: Vec<String>,
-    pub coverage: Coverage,
-    pub totals: Totals,
+    pub(crate) trace: Vec<String>,
+    pub(crate) coverage: Coverage,
+    pub(crate) totals: Totals,
     /// The data of a timeline, if the whole trace was requested.
-    pub record: Option<Record>,
+    pub(crate) record: Option<Record>,
     /// The history of the clients, if the whole trace was requested.
-    pub history: Option<History>,
+    pub(crate) history: Option<History>,
 }
 
 impl Outcome {
@@ -34,7 +34,7 @@ impl Outcome {
     }
 
     /// The outcome of a run that ended in a panic. Its other results are lost.
-    pub fn panicked(plan: &Plan, text: String) -> Outcome {
+    pub(crate) fn panicked(plan: &Plan, text: String) -> Outcome {
         Outcome {
             plan: plan.clone(),
             violation: Some(Violation::new(Guarantee::NoPanic, None, text)),
@@ -52,39 +52,39 @@ impl Outcome {
 
 /// Sums over one run or many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
-    pub runs: u64,
-    pub simulated_ms: u64,
-    pub operations: u64,
-    pub acknowledged: u64,
-    pub unknown: u64,
-    pub elections: u64,
-    pub faults: u64,
+pub(crate) struct Totals {
+    pub(crate) runs: u64,
+    pub(crate) simulated_ms: u64,
+    pub(crate) operations: u64,
+    pub(crate) acknowledged: u64,
+    pub(crate) unknown: u64,
+    pub(crate) elections: u64,
+    pub(crate) faults: u64,
     /// Faults by class.
-    pub drawn: BTreeMap<&'static str, u64>,
+    pub(crate) drawn: BTreeMap<&'static str, u64>,
     /// Runs that acknowledged nothing after their first fault.
-    pub silent_runs: u64,
+    pub(crate) silent_runs: u64,
     /// Runs with 3 to 5 members, 5 faults or more and 100 acknowledged operations or more.
-    pub full_runs: u64,
-    pub inconclusive_runs: u64,
+    pub(crate) full_runs: u64,
+    pub(crate) inconclusive_runs: u64,
     /// The most tasks that a member had.
-    pub tasks_max: u64,
+    pub(crate) tasks_max: u64,
     /// The highest number of records that a task looked at without letting others run.
-    pub step_records_max: u64,
+    pub(crate) step_records_max: u64,
 }
 
 impl Totals {
     /// Notes how many tasks a member has.
-    pub fn note_tasks(&mut self, tasks: u64) {
+    pub(crate) fn note_tasks(&mut self, tasks: u64) {
         self.tasks_max = self.tasks_max.max(tasks);
     }
 
     /// Notes how many records a task looked at without letting others run.
-    pub fn note_step(&mut self, records: u64) {
+    pub(crate) fn note_step(&mut self, records: u64) {
         self.step_records_max = self.step_records_max.max(records);
     }
 
-    pub fn add(&mut self, other: &Totals) {
+    pub(crate) fn add(&mut self, other: &Totals) {
         self.runs += other.runs;
         self.simulated_ms += other.simulated_ms;
         self.operations += other.operations;

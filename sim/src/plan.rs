@@ -10,44 +10,46 @@ use crate::options::{Mode, Options, Workload};
 use crate::random::SimRng;
 use serde::{Deserialize, Serialize};
 
+/// Everything that a run depends on: seed, mode, cluster options, workload and faults. Edit it as
+/// TOML; `docs/simulation.md` describes the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    pub seed: u64,
-    pub mode: Mode,
+    pub(crate) seed: u64,
+    pub(crate) mode: Mode,
     /// How long clients work and faults begin, before the cluster is healed.
-    pub duration_ms: u64,
-    pub options: Options,
-    pub workload: Workload,
+    pub(crate) duration_ms: u64,
+    pub(crate) options: Options,
+    pub(crate) workload: Workload,
     #[serde(default)]
-    pub actions: Vec<Action>,
+    pub(crate) actions: Vec<Action>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub disaster: Option<Disaster>,
+    pub(crate) disaster: Option<Disaster>,
 }
 
 /// The last part of some runs, after the checks of the healed cluster: a majority loses its disks,
 /// and an operator makes a new cluster from one remaining member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Disaster {
-    pub survivor: usize,
+pub(crate) struct Disaster {
+    pub(crate) survivor: usize,
     /// The number of writes that the survivor misses because it is cut off.
-    pub unheard_writes: u64,
+    pub(crate) unheard_writes: u64,
     /// A learner was added just before and never started.
-    pub learner: bool,
+    pub(crate) learner: bool,
     /// A voter was added while one of five members was down, and never started.
-    pub grows: bool,
+    pub(crate) grows: bool,
     /// An operator asks to remove a healthy member while as many others are down as the cluster can
     /// spare.
     #[serde(default)]
-    pub shrinks: bool,
+    pub(crate) shrinks: bool,
     /// How many other members come back with their old disks; never a majority.
-    pub back: usize,
+    pub(crate) back: usize,
     /// The power fails before the survivor starts without the flag.
-    pub power_cut: bool,
+    pub(crate) power_cut: bool,
     /// At the end, a backup is restored on so many of three new members; none for 0.
     #[serde(default)]
-    pub restored: usize,
+    pub(crate) restored: usize,
 }
 
 impl Disaster {
@@ -108,7 +110,7 @@ impl Plan {
 
     /// The standard plan, which is used to measure speed: five members, thirty simulated seconds,
     /// 1,500 operations, ten to thirty faults.
-    pub fn standard(seed: u64) -> Plan {
+    pub(crate) fn standard(seed: u64) -> Plan {
         let mut plan = Plan::draw(seed, Some(Mode::Safety));
         plan.duration_ms = 30_000;
         plan.options.members = 5;
@@ -121,7 +123,7 @@ impl Plan {
 
     /// The plan of a nearly idle cluster: three members, five simulated minutes, one operation a
     /// second, and no faults.
-    pub fn idle(seed: u64) -> Plan {
+    pub(crate) fn idle(seed: u64) -> Plan {
         let mut plan = Plan::draw(seed, Some(Mode::Safety));
         plan.duration_ms = 300_000;
         plan.options.members = 3;
@@ -137,7 +139,7 @@ impl Plan {
     }
 
     /// The highest possible number of members: the initial members, and those that an action adds.
-    pub fn slots(&self) -> usize {
+    pub(crate) fn slots(&self) -> usize {
         let seat = |action: &Action| match action.fault {
             Fault::AddMember { seat, .. } | Fault::ReplaceMember { seat, .. } => seat + 1,
             _ => 0,
@@ -146,12 +148,12 @@ impl Plan {
     }
 
     /// Like `slots`, plus the members that a disaster adds and that never start.
-    pub fn places(&self) -> usize {
+    pub(crate) fn places(&self) -> usize {
         self.slots() + if self.disaster.is_some() { 2 } else { 0 }
     }
 
     /// Whether members are added, updated, removed or replaced.
-    pub fn changes_members(&self) -> bool {
+    pub(crate) fn changes_members(&self) -> bool {
         let changes = |action: &Action| {
             matches!(
                 action.fault,
@@ -165,12 +167,12 @@ impl Plan {
     }
 
     /// Whether a fault corrupts a state in memory.
-    pub fn corrupts(&self) -> bool {
+    pub(crate) fn corrupts(&self) -> bool {
         self.actions.iter().any(|action| matches!(action.fault, Fault::Corrupt { .. }))
     }
 
     /// Whether some of that corruption can only be found by checking the values.
-    pub fn hides_corruption(&self) -> bool {
+    pub(crate) fn hides_corruption(&self) -> bool {
         self.actions
             .iter()
             .any(|action| matches!(action.fault, Fault::Corrupt { shows: false, .. }))

@@ -11,14 +11,14 @@ pub struct SimRng(SplitMix64);
 
 /// FNV-1a over bytes: small, stable and persisted here, so that labels and traces hash alike on
 /// every machine and with every compiler.
-pub fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
+pub(crate) fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
 /// The start value of an FNV-1a hash.
-pub const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
+pub(crate) const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 
-pub fn label_hash(seed: u64, label: &str) -> u64 {
+pub(crate) fn label_hash(seed: u64, label: &str) -> u64 {
     fnv1a(fnv1a(FNV_OFFSET, &seed.to_le_bytes()), label.as_bytes())
 }
 
@@ -30,23 +30,23 @@ impl SimRng {
         rng
     }
 
-    pub fn from_state(state: u64) -> SimRng {
+    pub(crate) fn from_state(state: u64) -> SimRng {
         SimRng(SplitMix64::seed_from_u64(state))
     }
 
     /// The next 64 random bits.
     #[allow(clippy::should_implement_trait)]
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0.next_u64()
     }
 
     /// An index into a list of this length; 0 for an empty one.
-    pub fn index(&mut self, len: usize) -> usize {
+    pub(crate) fn index(&mut self, len: usize) -> usize {
         self.below(len as u64) as usize
     }
 
     /// A number in `0..n`; 0 where `n` is 0.
-    pub fn below(&mut self, n: u64) -> u64 {
+    pub(crate) fn below(&mut self, n: u64) -> u64 {
         // The bias of a 64-bit product is far below anything a simulation could notice.
         ((u128::from(self.next()) * u128::from(n)) >> 64) as u64
     }
@@ -58,7 +58,7 @@ impl SimRng {
     }
 
     /// A number in `low..=high` with every order of magnitude alike in weight.
-    pub fn log_between(&mut self, low: u64, high: u64) -> u64 {
+    pub(crate) fn log_between(&mut self, low: u64, high: u64) -> u64 {
         assert!(0 < low && low <= high, "a range without orders of magnitude: {low}..={high}");
         let (bottom, top) = ((low as f64).ln(), (high as f64).ln());
         let unit = (self.next() >> 11) as f64 / (1u64 << 53) as f64;
@@ -66,18 +66,18 @@ impl SimRng {
     }
 
     /// True with a probability of `per_mille` in a thousand.
-    pub fn chance(&mut self, per_mille: u64) -> bool {
+    pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
     /// One of `choices`.
-    pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
+    pub(crate) fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         assert!(!choices.is_empty(), "nothing to pick from");
         &choices[self.index(choices.len())]
     }
 
     /// The index of one of `weights`, each as likely as its weight says.
-    pub fn weighted(&mut self, weights: &[u64]) -> usize {
+    pub(crate) fn weighted(&mut self, weights: &[u64]) -> usize {
         let total: u64 = weights.iter().sum();
         assert!(total > 0, "all weights are zero");
         let mut left = self.below(total);
@@ -91,7 +91,7 @@ impl SimRng {
     }
 
     /// Puts `items` into a random order.
-    pub fn shuffle<T>(&mut self, items: &mut [T]) {
+    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for i in (1..items.len()).rev() {
             items.swap(i, self.below(i as u64 + 1) as usize);
         }

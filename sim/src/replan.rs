@@ -20,17 +20,17 @@ const AROUND: WallMicros = 60_000_000;
 const SEEDS: u64 = 24;
 
 /// A plan, and how well it repeats the recorded outage.
-pub struct Replan {
-    pub plan: Plan,
+pub(crate) struct Replan {
+    pub(crate) plan: Plan,
     /// The longest time without a leader: recorded, and in the plan's run.
-    pub recorded: Micros,
-    pub replayed: Micros,
+    pub(crate) recorded: Micros,
+    pub(crate) replayed: Micros,
     /// The time in the recording at which the plan begins.
-    pub from: WallMicros,
+    pub(crate) from: WallMicros,
 }
 
 /// Makes the plan. `start` is the recorded timeline's moment 0; `run` carries a plan out.
-pub fn replan(
+pub(crate) fn replan(
     recordings: &[Recording],
     cast: &Cast,
     troubles: &[ObservedFault],

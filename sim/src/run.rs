@@ -18,12 +18,8 @@ thread_local! {
 
 static HOOK: Once = Once::new();
 
-/// Whether this build can run plans.
-pub fn is_simulated_build() -> bool {
-    cfg!(madsim)
-}
-
-/// Runs `plan` in isolation.
+/// Runs `plan` on a new thread; a panic becomes a violation. `keep_trace` keeps the whole trace and
+/// the data for a timeline, which makes the run slower.
 pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     let job = plan.clone();
     isolated(plan.seed, move || world::run(&job, keep_trace))
@@ -34,7 +30,7 @@ pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
 ///
 /// The keys of the standard library's hash maps and the thread-local random generators are drawn
 /// once for each thread. On a new thread they depend only on the seed.
-pub fn isolated<T: Send + 'static>(
+pub(crate) fn isolated<T: Send + 'static>(
     seed: u64,
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {

@@ -1,42 +1,4 @@
-//! Runs your own service beside a simulated detcd cluster, while nodes crash and are cut off.
-//!
-//! A seed decides when that happens. So a failure can be repeated exactly, as often as you like. A
-//! run fails if anything in it panics, so a check is an `assert!` in your service or beside it.
-//!
-//! ```no_run
-//! use detcd_proto::etcdserverpb::PutRequest;
-//! use detcd_proto::etcdserverpb::kv_client::KvClient;
-//! use sim::scenario::{SimCluster, Simulation};
-//! use std::time::Duration;
-//! use tonic::transport::Channel;
-//!
-//! async fn service(members: Channel) {
-//!     let request = PutRequest { key: "greeting".into(), ..PutRequest::default() };
-//!     while KvClient::new(members.clone()).put(request.clone()).await.is_err() {
-//!         tokio::time::sleep(Duration::from_millis(100)).await;
-//!     }
-//! }
-//!
-//! async fn scenario(cluster: SimCluster) {
-//!     let members = cluster.channel();
-//!     cluster.start("service", move || service(members.clone()));
-//!     cluster.disturb(Duration::from_secs(60)).await;
-//! }
-//!
-//! for seed in 0..100 {
-//!     Simulation::new(seed).run(scenario).unwrap_or_else(|failure| panic!("{failure}"));
-//! }
-//! ```
-//!
-//! `examples/lock-holder/` is a whole package to copy. Four things are different in a simulation:
-//!
-//! - The package is built with `--cfg madsim`. Its `tokio` is the crate `madsim-tokio`, its `tonic`
-//!   is `madsim-tonic`.
-//! - A service reaches the members with the clients in [`detcd_proto`]. Other client libraries open
-//!   real connections, and here there are none.
-//! - A service may not start threads or use `tokio::fs`. So that a seed gives the same run each
-//!   time, every `tokio::select!` begins with `biased;`, and `tokio::sync::watch` has one receiver.
-//! - Wrap calls in `tokio::time::timeout`. A response that is lost may never come.
+//! Runs your own service beside a simulated detcd cluster.
 
 use crate::backend::Backend;
 use crate::random::SimRng;
@@ -52,7 +14,45 @@ use tonic::transport::{Channel, Endpoint};
 /// How many lines of its log a failure prints.
 const LINES_SHOWN: usize = 30;
 
-/// The settings of one run.
+/// Runs your own service beside a simulated detcd cluster, while nodes crash and are cut off.
+///
+/// A seed decides when that happens. So a failure can be repeated exactly, as often as you like. A
+/// run fails if anything in it panics, so a check is an `assert!` in your service or beside it.
+///
+/// ```no_run
+/// use detcd_proto::etcdserverpb::PutRequest;
+/// use detcd_proto::etcdserverpb::kv_client::KvClient;
+/// use sim::{SimCluster, Simulation};
+/// use std::time::Duration;
+/// use tonic::transport::Channel;
+///
+/// async fn service(members: Channel) {
+///     let request = PutRequest { key: "greeting".into(), ..PutRequest::default() };
+///     while KvClient::new(members.clone()).put(request.clone()).await.is_err() {
+///         tokio::time::sleep(Duration::from_millis(100)).await;
+///     }
+/// }
+///
+/// async fn scenario(cluster: SimCluster) {
+///     let members = cluster.channel();
+///     cluster.start("service", move || service(members.clone()));
+///     cluster.disturb(Duration::from_secs(60)).await;
+/// }
+///
+/// for seed in 0..100 {
+///     Simulation::new(seed).run(scenario).unwrap_or_else(|failure| panic!("{failure}"));
+/// }
+/// ```
+///
+/// `examples/lock-holder/` is a whole package to copy. Four things are different in a simulation:
+///
+/// - The package is built with `--cfg madsim`. Its `tokio` is the crate `madsim-tokio`, its `tonic`
+///   is `madsim-tonic`.
+/// - A service reaches the members with the clients in [`detcd_proto`]. Other client libraries open
+///   real connections, and here there are none.
+/// - A service may not start threads or use `tokio::fs`. So that a seed gives the same run each
+///   time, every `tokio::select!` begins with `biased;`, and `tokio::sync::watch` has one receiver.
+/// - Wrap calls in `tokio::time::timeout`. A response that is lost may never come.
 #[derive(Clone, Debug)]
 pub struct Simulation {
     seed: u64,
@@ -201,6 +201,7 @@ impl Node {
         Node { number, name, backend: backend.clone(), log: log.clone() }
     }
 
+    /// `m0`, `m1` and so on for members, otherwise the name given to [`SimCluster::start`].
     pub fn name(&self) -> &str {
         &self.name
     }

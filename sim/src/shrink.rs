@@ -11,13 +11,15 @@ use std::time::{Duration, Instant};
 /// The result of shrinking.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
+    /// The smallest plan that was found to violate the same guarantee.
     pub plan: Plan,
-    pub runs: u64,
+    pub(crate) guarantee: Guarantee,
+    pub(crate) runs: u64,
 }
 
 /// Shrinks `plan`, which breaks `guarantee`. `breaks` runs a plan and returns the guarantee that it
 /// broke.
-pub fn shrink(
+pub(crate) fn shrink(
     plan: &Plan,
     guarantee: Guarantee,
     limit: Duration,
@@ -35,7 +37,7 @@ pub fn shrink(
         search.fewer_others();
         search.simpler_world();
         if search.best == before || search.out_of_time() {
-            return Shrunk { plan: search.best, runs: search.runs };
+            return Shrunk { plan: search.best, guarantee, runs: search.runs };
         }
     }
 }

@@ -14,19 +14,19 @@ use std::time::{Duration, Instant};
 
 /// Which seeds to run, and how.
 #[derive(Clone, Debug)]
-pub struct Sweep {
-    pub first: u64,
-    pub seeds: u64,
+pub(crate) struct Sweep {
+    pub(crate) first: u64,
+    pub(crate) seeds: u64,
     /// 0 is one for each core.
-    pub jobs: usize,
-    pub plans: Plans,
+    pub(crate) jobs: usize,
+    pub(crate) plans: Plans,
     /// No seed begins after this time.
-    pub time: Duration,
+    pub(crate) time: Duration,
 }
 
 /// The kind of plan that is made from a seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plans {
+pub(crate) enum Plans {
     /// The mode is drawn from the seed too.
     Any,
     Only(Mode),
@@ -43,7 +43,7 @@ pub enum Plans {
 }
 
 impl Plans {
-    pub fn draw(self, seed: u64) -> Plan {
+    pub(crate) fn draw(self, seed: u64) -> Plan {
         match self {
             Plans::Any => Plan::draw(seed, None),
             Plans::Only(mode) => Plan::draw(seed, Some(mode)),
@@ -62,7 +62,7 @@ impl Plans {
     }
 
     /// The arguments that repeat a seed.
-    pub fn arguments(self) -> String {
+    pub(crate) fn arguments(self) -> String {
         match self {
             Plans::Any => String::new(),
             named => format!(" --mode {}", named.name()),
@@ -95,19 +95,19 @@ impl FromStr for Plans {
 
 /// The results of a sweep.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
-    pub totals: Totals,
-    pub coverage: Coverage,
-    pub failures: Vec<(u64, Violation)>,
-    pub inconclusive: Vec<u64>,
-    pub wall: Duration,
+pub(crate) struct Report {
+    pub(crate) totals: Totals,
+    pub(crate) coverage: Coverage,
+    pub(crate) failures: Vec<(u64, Violation)>,
+    pub(crate) inconclusive: Vec<u64>,
+    pub(crate) wall: Duration,
     /// The time of the slowest seed, and the seed.
-    pub slowest: (Duration, u64),
-    pub jobs: usize,
+    pub(crate) slowest: (Duration, u64),
+    pub(crate) jobs: usize,
 }
 
 impl Sweep {
-    pub fn run(&self) -> Report {
+    pub(crate) fn run(&self) -> Report {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let jobs = if self.jobs == 0 { cores } else { self.jobs };
         let next = AtomicU64::new(self.first);
@@ -159,7 +159,7 @@ impl Report {
     ///
     /// # Errors
     /// If that is not so; the text says what is wrong.
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         let f = &self.totals;
         if !self.failures.is_empty() {
             return Err(format!("{} of {} seeds failed", self.failures.len(), f.runs));
@@ -178,7 +178,7 @@ impl Report {
     ///
     /// # Errors
     /// If that is not so; the text says what is missing.
-    pub fn check_coverage(&self) -> Result<(), String> {
+    pub(crate) fn check_coverage(&self) -> Result<(), String> {
         let f = &self.totals;
         if f.full_runs * 2 < f.runs {
             return Err(format!("only {} of {} seeds are full ones", f.full_runs, f.runs));
@@ -191,7 +191,7 @@ impl Report {
     }
 
     /// Adds the results of another sweep.
-    pub fn add(&mut self, other: Report) {
+    pub(crate) fn add(&mut self, other: Report) {
         self.totals.add(&other.totals);
         self.coverage.add(&other.coverage);
         self.failures.extend(other.failures);
@@ -201,7 +201,7 @@ impl Report {
     }
 
     /// The figures, for a person.
-    pub fn table(&self) -> String {
+    pub(crate) fn table(&self) -> String {
         let f = &self.totals;
         let mut out = String::new();
         let wall = self.wall.as_secs_f64().max(1e-9);
@@ -246,7 +246,7 @@ impl Report {
     }
 
     /// How often each fault was drawn, and each coverage point reached.
-    pub fn counts(&self) -> String {
+    pub(crate) fn counts(&self) -> String {
         let mut out = String::new();
         for (class, count) in &self.totals.drawn {
             writeln!(out, "  fault {class:28} {count:8}").expect("a String takes everything");
@@ -267,7 +267,7 @@ fn failure(seed: u64, violation: &Violation, plans: Plans) -> String {
 }
 
 /// Prints an outcome as a story.
-pub fn describe(outcome: &Outcome, plans: Plans) -> String {
+pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
     let mut out = String::new();
     let plan = &outcome.plan;
     writeln!(out, "# the plan\n{}", plan.to_toml()).expect("a String takes everything");

@@ -1,4 +1,4 @@
 //! Moments of a run.
 
 /// A moment of the simulation, in nanoseconds since its start.
-pub type Nanos = u64;
+pub(crate) type Nanos = u64;

@@ -14,20 +14,20 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
 /// Completes at a given time.
-pub struct Timer {
+pub(crate) struct Timer {
     alarm: Arc<Alarm>,
     sleep: Pin<Box<Sleep>>,
 }
 
 /// The place that a timer's alarm notifies.
-pub struct Alarm {
+pub(crate) struct Alarm {
     /// The alarm has come since the sleep was last polled, so the sleep has to be polled again.
     fired: AtomicBool,
     waiting: Mutex<Option<Waker>>,
 }
 
 impl Alarm {
-    pub fn notify(&self) {
+    pub(crate) fn notify(&self) {
         self.fired.store(true, Ordering::SeqCst);
         let waiting = self.waiting.lock().expect("no holder of this lock panics").take();
         if let Some(waker) = waiting {
@@ -51,24 +51,24 @@ impl Wake for Alarm {
 }
 
 impl Timer {
-    pub fn new(at: Instant) -> Timer {
+    pub(crate) fn new(at: Instant) -> Timer {
         let alarm = Alarm { fired: AtomicBool::new(true), waiting: Mutex::new(None) };
         Timer { alarm: Arc::new(alarm), sleep: Box::pin(tokio::time::sleep_until(at)) }
     }
 
     /// Sets a new time in place of the previous one.
-    pub fn reset(&mut self, at: Instant) {
+    pub(crate) fn reset(&mut self, at: Instant) {
         self.sleep.as_mut().reset(at);
         self.alarm.fired.store(true, Ordering::SeqCst);
     }
 
     /// Whether a poll has to do more than to register the waiting task.
-    pub fn has_fired(&self) -> bool {
+    pub(crate) fn has_fired(&self) -> bool {
         self.alarm.fired.load(Ordering::SeqCst)
     }
 
     /// The alarm that wakes the task which waits for this timer.
-    pub fn alarm(&self) -> &Arc<Alarm> {
+    pub(crate) fn alarm(&self) -> &Arc<Alarm> {
         &self.alarm
     }
 }
@@ -93,19 +93,22 @@ impl Drop for Timer {
 }
 
 /// Waits for as long as `pause`.
-pub fn sleep(pause: Duration) -> Timer {
+pub(crate) fn sleep(pause: Duration) -> Timer {
     Timer::new(Instant::now() + pause)
 }
 
 /// The time limit was exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Elapsed;
+pub(crate) struct Elapsed;
 
 /// Returns the result of `work`, unless it takes longer than `limit`.
 ///
 /// # Errors
 /// If it takes longer.
-pub async fn timeout<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, Elapsed> {
+pub(crate) async fn timeout<T>(
+    limit: Duration,
+    work: impl Future<Output = T>,
+) -> Result<T, Elapsed> {
     let timer = sleep(limit);
     tokio::select! {
         biased;

@@ -9,7 +9,7 @@ const TAIL_LINES: usize = 40;
 
 /// The lines of a run. Every line is hashed. All lines are kept only on request.
 #[derive(Clone, Debug)]
-pub struct Trace {
+pub(crate) struct Trace {
     hash: u64,
     lines: u64,
     keep_all: bool,
@@ -18,7 +18,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    pub fn new(keep_all: bool) -> Trace {
+    pub(crate) fn new(keep_all: bool) -> Trace {
         Trace {
             hash: FNV_OFFSET,
             lines: 0,
@@ -29,7 +29,7 @@ impl Trace {
     }
 
     /// Adds one line.
-    pub fn line(&mut self, at: Nanos, text: std::fmt::Arguments<'_>) {
+    pub(crate) fn line(&mut self, at: Nanos, text: std::fmt::Arguments<'_>) {
         self.scratch.clear();
         write!(self.scratch, "{} ", Clock(at)).expect("a String takes everything");
         self.scratch.write_fmt(text).expect("a String takes everything");
@@ -46,21 +46,17 @@ impl Trace {
     }
 
     /// The hash of all lines.
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
     /// How many lines there were.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.lines
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.lines == 0
-    }
-
     /// The lines that were kept, the oldest first, each with its line end.
-    pub fn kept(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn kept(&self) -> impl Iterator<Item = &str> {
         self.kept.iter().map(String::as_str)
     }
 }
@@ -86,7 +82,7 @@ impl std::fmt::Display for Clock {
 }
 
 /// A moment in seconds, to the microsecond.
-pub fn clock(at: Nanos) -> String {
+pub(crate) fn clock(at: Nanos) -> String {
     format!("{}s", Clock(at).to_string().trim_start())
 }
 

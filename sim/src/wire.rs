@@ -16,7 +16,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 /// A write in the form in which it is in the log.
-pub fn op(request: &Request) -> Option<Op> {
+pub(crate) fn op(request: &Request) -> Option<Op> {
     match request {
         Request::Put(p) => Some(Op::Put(put(p))),
         Request::Delete(d) => Some(Op::DeleteRange(delete(d))),
@@ -25,7 +25,7 @@ pub fn op(request: &Request) -> Option<Op> {
     }
 }
 
-pub fn range(range: &Range) -> api::RangeRequest {
+pub(crate) fn range(range: &Range) -> api::RangeRequest {
     let order = match (range.descending, range.by_creation) {
         (true, _) => range_request::SortOrder::Descend,
         (false, true) => range_request::SortOrder::Ascend,
@@ -50,7 +50,7 @@ pub fn range(range: &Range) -> api::RangeRequest {
     }
 }
 
-pub fn put(put: &Put) -> api::PutRequest {
+pub(crate) fn put(put: &Put) -> api::PutRequest {
     api::PutRequest {
         key: bytes(&put.key),
         value: bytes(&put.value),
@@ -60,7 +60,7 @@ pub fn put(put: &Put) -> api::PutRequest {
     }
 }
 
-pub fn delete(delete: &Delete) -> api::DeleteRangeRequest {
+pub(crate) fn delete(delete: &Delete) -> api::DeleteRangeRequest {
     api::DeleteRangeRequest {
         key: bytes(&delete.span.key),
         range_end: bytes(&delete.span.end),
@@ -68,7 +68,7 @@ pub fn delete(delete: &Delete) -> api::DeleteRangeRequest {
     }
 }
 
-pub fn txn(txn: &Txn) -> api::TxnRequest {
+pub(crate) fn txn(txn: &Txn) -> api::TxnRequest {
     api::TxnRequest {
         compare: txn.compares.iter().map(comparison).collect(),
         success: txn.success.iter().map(operation).collect(),
@@ -90,7 +90,6 @@ fn operation(request: &Request) -> api::RequestOp {
 fn comparison(c: &Compare) -> api::Compare {
     let result = match c.relation {
         Relation::Equal => compare::CompareResult::Equal,
-        Relation::Greater => compare::CompareResult::Greater,
         Relation::Less => compare::CompareResult::Less,
         Relation::NotEqual => compare::CompareResult::NotEqual,
     };
@@ -111,27 +110,27 @@ fn comparison(c: &Compare) -> api::Compare {
     }
 }
 
-pub fn range_reply(r: api::RangeResponse) -> Reply {
+pub(crate) fn range_reply(r: api::RangeResponse) -> Reply {
     let kvs = r.kvs.into_iter().map(key_value).collect();
     reply(&r.header, ReplyBody::Range { kvs, count: r.count, more: r.more })
 }
 
-pub fn put_reply(r: api::PutResponse) -> Reply {
+pub(crate) fn put_reply(r: api::PutResponse) -> Reply {
     reply(&r.header, ReplyBody::Put { prev: r.prev_kv.map(key_value) })
 }
 
-pub fn delete_reply(r: api::DeleteRangeResponse) -> Reply {
+pub(crate) fn delete_reply(r: api::DeleteRangeResponse) -> Reply {
     let prevs = r.prev_kvs.into_iter().map(key_value).collect();
     reply(&r.header, ReplyBody::Delete { deleted: r.deleted, prevs })
 }
 
-pub fn txn_reply(r: api::TxnResponse) -> Reply {
+pub(crate) fn txn_reply(r: api::TxnResponse) -> Reply {
     let header = r.header;
     let responses = r.responses.into_iter().map(body).collect();
     reply(&header, ReplyBody::Txn { succeeded: r.succeeded, responses })
 }
 
-pub fn compact_reply(r: api::CompactionResponse) -> Reply {
+pub(crate) fn compact_reply(r: api::CompactionResponse) -> Reply {
     reply(&r.header, ReplyBody::Compact)
 }
 
@@ -148,7 +147,7 @@ fn reply(header: &Option<api::ResponseHeader>, body: ReplyBody) -> Reply {
     Reply { revision: header.as_ref().map_or(0, |h| h.revision), body }
 }
 
-pub fn key_value(kv: mvccpb::KeyValue) -> KeyValue {
+pub(crate) fn key_value(kv: mvccpb::KeyValue) -> KeyValue {
     KeyValue {
         key: text(&kv.key),
         value: text(&kv.value),
@@ -159,11 +158,12 @@ pub fn key_value(kv: mvccpb::KeyValue) -> KeyValue {
     }
 }
 
+/// A key or a value as the API takes it.
 pub fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-pub fn text(bytes: &Bytes) -> String {
+pub(crate) fn text(bytes: &Bytes) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 

@@ -28,6 +28,7 @@ pub struct Generator {
 }
 
 impl Generator {
+    /// The generator of one client.
     pub fn new(seed: u64, client: u64, workload: &Workload) -> Generator {
         Generator {
             rng: SimRng::new(seed, &format!("client/{client}")),

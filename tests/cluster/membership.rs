@@ -6,12 +6,9 @@ use crate::client::{bounded, channel, kv, leader, put, wait_writable};
 use detcd_proto::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
 use process::Cluster;
-use sim::checker::linearizability::{Verdict, check};
-use sim::history::{History, Operation, Outcome};
-use sim::model::{Range, Request, Span};
-use sim::options::{Mode, Workload};
-use sim::wire;
-use sim::workload::Generator;
+use sim::Mode;
+use sim::testing::linearizability::{Verdict, check};
+use sim::testing::{Generator, History, Operation, Outcome, Range, Request, Span, Workload, wire};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
@@ -193,7 +190,8 @@ async fn what_clients_see_is_linearizable_while_members_come_and_go() {
     // these revisions show what they did.
     let gaps = load.history.lock().expect("no client panics").unexplained_revisions();
     for revision in gaps {
-        let range = Range { revision, ..Range::of(Span::all()) };
+        let mut range = Range::of(Span::all());
+        range.revision = revision;
         load.ask(CLIENTS, 0, Request::Range(range)).await;
     }
     let history = load.history.lock().expect("no client panics").clone();

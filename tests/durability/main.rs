@@ -6,8 +6,7 @@ mod real;
 mod wal;
 
 use detcd_env::Disk;
-use sim::disk::SimDisk;
-use sim::disk::faults::DiskFaults;
+use sim::{DiskFaults, SimDisk};
 use std::sync::Arc;
 
 /// A disk whose operations take no time, so that the test needs no runtime.

@@ -7,8 +7,7 @@ use detcd_env::Disk;
 use detcd_raft::{Entry, EntryKind, HardState};
 use detcd_storage::{Base, StorageError, Wal, WalBatch, WalMetadata, WalOptions, WalState};
 use futures::executor::block_on;
-use sim::disk::SimDisk;
-use sim::disk::faults::Operation;
+use sim::{DiskOperation, SimDisk};
 use std::path::{Path, PathBuf};
 
 const METADATA: WalMetadata = WalMetadata { cluster_id: 0xc1, member_id: 0xa1 };
@@ -515,7 +514,7 @@ fn a_torn_batch_that_the_page_cache_hides_is_cut_too() {
         let disk = sim_disk(fate);
         let wal = block_on(Wal::create(shared(&disk), &wal_dir(), METADATA, OPTIONS));
         let mut wal = wal.expect("the disk is healthy");
-        disk.arm_crash_on(Operation::SyncBegin, ".wal", 0);
+        disk.arm_crash_on(DiskOperation::SyncBegin, ".wal", 0);
         block_on(wal.append(&long)).expect_err("the power fails");
         disk.power_cut();
         disk.set_faults(|faults| faults.sync_error_per_mille = 1000);

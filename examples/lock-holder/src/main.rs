@@ -16,7 +16,7 @@ use detcd_proto::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest,
 };
-use sim::scenario::{SimCluster, Simulation};
+use sim::{SimCluster, Simulation};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::SeqCst};

@@ -5,7 +5,7 @@ use crate::time::Nanos;
 
 /// Checks a CORRUPT alarm. Corruption of a minority is repaired without one. `corrupt` is the
 /// number of members whose state was ever corrupted.
-pub fn check_corrupt(at: Nanos, corrupt: usize, voters: usize) -> Result<(), Violation> {
+pub(crate) fn check_corrupt(at: Nanos, corrupt: usize, voters: usize) -> Result<(), Violation> {
     if 2 * corrupt >= voters {
         return Ok(());
     }
@@ -14,7 +14,7 @@ pub fn check_corrupt(at: Nanos, corrupt: usize, voters: usize) -> Result<(), Vio
 }
 
 /// Checks a NOSPACE alarm that `member` has raised for itself.
-pub fn check_nospace(at: Nanos, member: usize, has_quota: bool) -> Result<(), Violation> {
+pub(crate) fn check_nospace(at: Nanos, member: usize, has_quota: bool) -> Result<(), Violation> {
     if has_quota {
         return Ok(());
     }

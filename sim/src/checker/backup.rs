@@ -5,7 +5,7 @@ use crate::history::backups::{Backup, Versions};
 use crate::model::{KeyValue, Model};
 
 /// Compares a backup with the true state at its revision.
-pub fn check(model: &Model, backup: &Backup) -> Result<(), Violation> {
+pub(crate) fn check(model: &Model, backup: &Backup) -> Result<(), Violation> {
     let broken = |text: String| {
         let text =
             format!("a backup of member {} at revision {}: {text}", backup.member, backup.revision);

@@ -11,28 +11,28 @@ use detcd_server::Load;
 
 /// The queues and tasks of one member at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sample {
-    pub at: Nanos,
-    pub member: usize,
-    pub load: Load,
+pub(crate) struct Sample {
+    pub(crate) at: Nanos,
+    pub(crate) member: usize,
+    pub(crate) load: Load,
     /// The number of tasks of its process.
-    pub tasks: usize,
+    pub(crate) tasks: usize,
 }
 
 /// The limits for every member of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// During the run. The largest number of a type means that there is no limit.
-    pub busy: Load,
-    pub busy_tasks: usize,
+    pub(crate) busy: Load,
+    pub(crate) busy_tasks: usize,
     /// After the last request.
-    pub idle: Load,
-    pub idle_tasks: usize,
+    pub(crate) idle: Load,
+    pub(crate) idle_tasks: usize,
 }
 
 impl Limits {
     /// Checks a sample that was taken during the run.
-    pub fn check_busy(&self, sample: &Sample) -> Result<(), Violation> {
+    pub(crate) fn check_busy(&self, sample: &Sample) -> Result<(), Violation> {
         exceeded(&self.busy, self.busy_tasks, sample).map_or(Ok(()), |what| {
             let text = format!("member {} holds {what}", sample.member);
             Err(Violation::new(Guarantee::BoundedQueues, Some(sample.at), text))
@@ -40,13 +40,13 @@ impl Limits {
     }
 
     /// Names a figure that is above the idle level, if there is one.
-    pub fn above_idle(&self, sample: &Sample) -> Option<String> {
+    pub(crate) fn above_idle(&self, sample: &Sample) -> Option<String> {
         exceeded(&self.idle, self.idle_tasks, sample)
     }
 
     /// Checks the last sample of each member, which was taken after enough time to drain: it must
     /// be at the idle level.
-    pub fn check_idle(&self, last: &[Sample]) -> Result<(), Violation> {
+    pub(crate) fn check_idle(&self, last: &[Sample]) -> Result<(), Violation> {
         for sample in last {
             if let Some(what) = self.above_idle(sample) {
                 let text =

@@ -9,28 +9,28 @@ use crate::time::Nanos;
 
 /// How long corruption may remain unnoticed if nothing else is wrong. The memory is checked every
 /// second. States are compared every second too, at an index that was chosen a second before.
-pub const FOUND_WITHIN: Nanos = 6_000_000_000;
+pub(crate) const FOUND_WITHIN: Nanos = 6_000_000_000;
 
 /// The corruption that a fault caused in one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Corruption {
+pub(crate) struct Corruption {
     /// The time since which its state is corrupt.
-    pub since: Option<Nanos>,
+    pub(crate) since: Option<Nanos>,
     /// The time at which its state was intact again.
-    pub until: Nanos,
+    pub(crate) until: Nanos,
     /// The time since which it regards its state as corrupt, or as not compared yet.
-    pub distrusted: Option<Nanos>,
+    pub(crate) distrusted: Option<Nanos>,
 }
 
 impl Corruption {
     /// Whether a response may come from a corrupt state.
-    pub fn taints(&self, called: Nanos) -> bool {
+    pub(crate) fn taints(&self, called: Nanos) -> bool {
         self.since.is_some() || called < self.until
     }
 }
 
 /// Checks that a member which distrusts its own state does not use it to answer clients.
-pub fn check(corruption: &Corruption, operation: &Operation) -> Result<(), Violation> {
+pub(crate) fn check(corruption: &Corruption, operation: &Operation) -> Result<(), Violation> {
     let has_response = matches!(operation.outcome, Outcome::Done(_) | Outcome::Refused(_));
     match corruption.distrusted {
         Some(since) if has_response && operation.called > since => {
@@ -45,7 +45,7 @@ pub fn check(corruption: &Corruption, operation: &Operation) -> Result<(), Viola
 }
 
 /// The violation if a member's corruption lasted too long.
-pub fn not_found(at: Nanos, member: usize, corruption: &Corruption) -> Violation {
+pub(crate) fn not_found(at: Nanos, member: usize, corruption: &Corruption) -> Violation {
     let since = corruption.since.map_or(0, |since| at.saturating_sub(since) / 1_000_000);
     let held = match corruption.distrusted {
         Some(_) => "is quarantined and not healed",
@@ -57,14 +57,14 @@ pub fn not_found(at: Nanos, member: usize, corruption: &Corruption) -> Violation
 
 /// The violation if a member wrote a corrupt value into a data file, where it now has a valid
 /// checksum.
-pub fn persisted(at: Nanos, member: usize, revision: i64) -> Violation {
+pub(crate) fn persisted(at: Nanos, member: usize, revision: i64) -> Violation {
     let text = format!("member {member} wrote a corrupt value of revision {revision} to its disk");
     Violation::new(Guarantee::CorruptionContained, Some(at), text)
 }
 
 /// Checks that a member which tells another that its checkpoint is corrupt also has its own repair
 /// informed.
-pub fn told(at: Nanos, member: usize, is_known: bool) -> Result<(), Violation> {
+pub(crate) fn told(at: Nanos, member: usize, is_known: bool) -> Result<(), Violation> {
     if is_known {
         return Ok(());
     }

@@ -5,26 +5,26 @@ use crate::time::Nanos;
 
 /// A leader that was elected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Elected {
-    pub at: Nanos,
-    pub member: usize,
-    pub term: u64,
+pub(crate) struct Elected {
+    pub(crate) at: Nanos,
+    pub(crate) member: usize,
+    pub(crate) term: u64,
 }
 
 /// A time in which one disk is slow or stalled and nothing else is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiskFaultWindow {
-    pub member: usize,
-    pub from: Nanos,
+pub(crate) struct DiskFaultWindow {
+    pub(crate) member: usize,
+    pub(crate) from: Nanos,
     /// The time at which the next disk fault begins or the run ends.
-    pub until: Nanos,
+    pub(crate) until: Nanos,
     /// How often the leader may change: once if the log stalls, never if only reads do.
-    pub moves_max: usize,
+    pub(crate) moves_max: usize,
 }
 
 /// Checks that no leader in `core` is replaced once it has led for `settled`, whatever the other
 /// members do. The members of `core` reach each other all the time. `elected` is in order of time.
-pub fn stays(elected: &[Elected], core: &[usize], from: Nanos, settled: Nanos) -> Verdict {
+pub(crate) fn stays(elected: &[Elected], core: &[usize], from: Nanos, settled: Nanos) -> Verdict {
     for pair in elected.windows(2) {
         let (before, after) = (pair[0], pair[1]);
         let led = after.at.saturating_sub(before.at.max(from));
@@ -42,7 +42,11 @@ pub fn stays(elected: &[Elected], core: &[usize], from: Nanos, settled: Nanos) -
 
 /// Checks that a disk fault does not change the leader more often than it may. It counts only if
 /// the leader had led for `settled` before.
-pub fn moves_rarely(elected: &[Elected], window: &DiskFaultWindow, settled: Nanos) -> Verdict {
+pub(crate) fn moves_rarely(
+    elected: &[Elected],
+    window: &DiskFaultWindow,
+    settled: Nanos,
+) -> Verdict {
     let had_settled =
         elected.iter().rfind(|e| e.at <= window.from).is_some_and(|e| e.at + settled < window.from);
     let meanwhile: Vec<&Elected> =
@@ -62,18 +66,18 @@ pub fn moves_rarely(elected: &[Elected], window: &DiskFaultWindow, settled: Nano
 
 /// A member found that its leader's process has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderExit {
-    pub member: usize,
-    pub leader: usize,
-    pub at: Nanos,
+pub(crate) struct LeaderExit {
+    pub(crate) member: usize,
+    pub(crate) leader: usize,
+    pub(crate) at: Nanos,
     /// The time by which it must have stopped following that leader.
-    pub limit: Nanos,
+    pub(crate) limit: Nanos,
     /// When it stopped, if it has.
-    pub left: Option<Nanos>,
+    pub(crate) left: Option<Nanos>,
 }
 
 /// Checks that a member which found its leader gone asked for votes at once, in its turn.
-pub fn reacts(found: &LeaderExit) -> Verdict {
+pub(crate) fn reacts(found: &LeaderExit) -> Verdict {
     if found.left.is_some_and(|left| left <= found.limit) {
         return Ok(());
     }
@@ -89,17 +93,17 @@ pub fn reacts(found: &LeaderExit) -> Verdict {
 /// A leader handed over to any member that could take over, soon after a follower's process had
 /// ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RollingStop {
-    pub leader: usize,
-    pub gone: usize,
-    pub at: Nanos,
+pub(crate) struct RollingStop {
+    pub(crate) leader: usize,
+    pub(crate) gone: usize,
+    pub(crate) at: Nanos,
     /// How long it took until another member led, and how long it may take.
-    pub took: Nanos,
-    pub limit: Nanos,
+    pub(crate) took: Nanos,
+    pub(crate) limit: Nanos,
 }
 
 /// Checks that the leader did not wait for the member that had ended.
-pub fn succeeds(rolling_stop: &RollingStop) -> Verdict {
+pub(crate) fn succeeds(rolling_stop: &RollingStop) -> Verdict {
     let RollingStop { leader, gone, at, took, limit } = rolling_stop;
     if took <= limit {
         return Ok(());
@@ -113,19 +117,19 @@ pub fn succeeds(rolling_stop: &RollingStop) -> Verdict {
 
 /// The leader's machine was lost, and nothing told the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderIsolation {
-    pub leader: usize,
-    pub at: Nanos,
+pub(crate) struct LeaderIsolation {
+    pub(crate) leader: usize,
+    pub(crate) at: Nanos,
     /// How long it took until another member led, and how long it may take.
-    pub took: Nanos,
-    pub limit: Nanos,
+    pub(crate) took: Nanos,
+    pub(crate) limit: Nanos,
     /// The member through which a write was sent at that time, if the write was not answered.
-    pub timed_out: Option<usize>,
+    pub(crate) timed_out: Option<usize>,
 }
 
 /// Checks that the others replaced a lost leader soon, and that the next one got the write that was
 /// on its way.
-pub fn replaces(silence: &LeaderIsolation) -> Verdict {
+pub(crate) fn replaces(silence: &LeaderIsolation) -> Verdict {
     let LeaderIsolation { leader, at, took, limit, timed_out } = silence;
     if let Some(member) = timed_out {
         let text = format!(

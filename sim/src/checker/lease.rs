@@ -18,24 +18,24 @@ const CLOCK_RATE_MAX: u64 = 2;
 
 /// The demands on leases at the end of the run.
 #[derive(Clone, Debug)]
-pub struct LeaseDeadline {
-    pub at: Nanos,
+pub(crate) struct LeaseDeadline {
+    pub(crate) at: Nanos,
     /// From this time on there was a leader and nothing failed.
-    pub healed_at: Nanos,
+    pub(crate) healed_at: Nanos,
     /// The time beyond a TTL after which a lease must be gone.
-    pub margin: Nanos,
+    pub(crate) margin: Nanos,
 }
 
 /// A lease that lived after the faults, and the time in which it had to end.
 #[derive(Clone, Debug)]
-pub struct LeaseFailover {
-    pub id: i64,
-    pub from: Nanos,
-    pub to: Nanos,
+pub(crate) struct LeaseFailover {
+    pub(crate) id: i64,
+    pub(crate) from: Nanos,
+    pub(crate) to: Nanos,
 }
 
 /// Checks everything about leases except that they end in time.
-pub fn check(history: &History) -> Result<(), Violation> {
+pub(crate) fn check(history: &History) -> Result<(), Violation> {
     let leases = &history.leases;
     leases.ends.iter().try_for_each(|end| check_end(leases, end))?;
     leases.calls.iter().try_for_each(|call| check_call(leases, call))?;
@@ -204,7 +204,7 @@ fn executed_leases(request: &Request, body: &ReplyBody, ids: &mut Vec<i64>) {
 
 /// Checks that the reported keys of a lease are those of some revision between the call and the
 /// response.
-pub fn check_keys(history: &History, model: &Model) -> Result<(), Violation> {
+pub(crate) fn check_keys(history: &History, model: &Model) -> Result<(), Violation> {
     for call in &history.leases.calls {
         let LeaseResponse::Keys(keys, revision) = &call.told else { continue };
         let before = |o: &&Operation| o.returned < call.called;
@@ -226,7 +226,7 @@ pub fn check_keys(history: &History, model: &Model) -> Result<(), Violation> {
 
 /// Checks that every lease has ended within its TTL and a margin after its last renewal, including
 /// renewals of unknown outcome.
-pub fn check_deadline(leases: &Leases, deadline: &LeaseDeadline) -> Result<(), Violation> {
+pub(crate) fn check_deadline(leases: &Leases, deadline: &LeaseDeadline) -> Result<(), Violation> {
     for grant in leases.alive() {
         let last = leases.renewals(grant).map(|call| call.returned).max().unwrap_or(grant.at);
         let due = last.max(deadline.healed_at) + grant.ttl as u64 * SECOND + deadline.margin;
@@ -240,7 +240,7 @@ pub fn check_deadline(leases: &Leases, deadline: &LeaseDeadline) -> Result<(), V
 
 /// Checks that leases which lived after the faults ended neither early nor late. All clocks were
 /// true at that time.
-pub fn check_failover(leases: &Leases, carried: &[LeaseFailover]) -> Result<(), Violation> {
+pub(crate) fn check_failover(leases: &Leases, carried: &[LeaseFailover]) -> Result<(), Violation> {
     carried.iter().try_for_each(|LeaseFailover { id, from, to }| {
         let ends = leases.ends.iter().filter(|end| end.id == *id);
         let ended = ends.map(|end| end.at).max().unwrap_or(Nanos::MAX);

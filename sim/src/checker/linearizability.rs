@@ -23,8 +23,10 @@ const STEPS_MAX: u64 = 400_000;
 /// orders of the last writes first would never reach it.
 const EXCEPTIONS_MAX: [usize; 4] = [1, 2, 3, usize::MAX];
 
+/// The result for a history in which no violation was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
+    /// The history is linearizable.
     Consistent,
     /// The search ran out of steps.
     Inconclusive,

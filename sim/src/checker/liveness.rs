@@ -6,55 +6,55 @@ use crate::time::Nanos;
 
 /// The progress of the healed members (the core) between the end of the faults and that of the run.
 #[derive(Clone, Debug, Default)]
-pub struct Healing {
-    pub healed_at: Nanos,
+pub(crate) struct Healing {
+    pub(crate) healed_at: Nanos,
     /// The time limit for each step.
-    pub limit: Nanos,
+    pub(crate) limit: Nanos,
     /// A member that had not caught up although nothing was written.
-    pub behind: Option<usize>,
+    pub(crate) behind: Option<usize>,
     /// When all members of the core named the same leader.
-    pub leader_at: Option<Nanos>,
-    pub core: Vec<CoreMember>,
+    pub(crate) leader_at: Option<Nanos>,
+    pub(crate) core: Vec<CoreMember>,
     /// A member that leads although it can't receive any messages.
-    pub deaf_leader: Option<usize>,
+    pub(crate) deaf_leader: Option<usize>,
     /// How long a write took in the cluster at rest.
-    pub timed: Option<TimedWrite>,
+    pub(crate) timed: Option<TimedWrite>,
     /// Why leadership did not go where it was sent after healing.
-    pub handover: Option<String>,
+    pub(crate) handover: Option<String>,
     /// The members that found the leader gone when its process ended after healing.
-    pub departure: Vec<LeaderExit>,
+    pub(crate) departure: Vec<LeaderExit>,
     /// How leadership went on when members were stopped one after the other.
-    pub rolling_stop: Option<RollingStop>,
+    pub(crate) rolling_stop: Option<RollingStop>,
     /// How the others replaced a leader that was cut off.
-    pub silence: Option<LeaderIsolation>,
+    pub(crate) silence: Option<LeaderIsolation>,
 }
 
 /// The shortest time of some writes through a follower, in the cluster at rest.
 #[derive(Clone, Copy, Debug)]
-pub struct TimedWrite {
-    pub member: usize,
-    pub took: Nanos,
+pub(crate) struct TimedWrite {
+    pub(crate) member: usize,
+    pub(crate) took: Nanos,
     /// The longest time that its messages and syncs may take.
-    pub limit: Nanos,
+    pub(crate) limit: Nanos,
 }
 
 /// What one member of the healed core did.
 #[derive(Clone, Debug, Default)]
-pub struct CoreMember {
-    pub member: usize,
-    pub wrote_at: Option<Nanos>,
-    pub read_at: Option<Nanos>,
+pub(crate) struct CoreMember {
+    pub(crate) member: usize,
+    pub(crate) wrote_at: Option<Nanos>,
+    pub(crate) read_at: Option<Nanos>,
     /// Applied index, revision and state hash, once nothing is in flight.
-    pub state: Option<(u64, i64, u64)>,
+    pub(crate) state: Option<(u64, i64, u64)>,
     /// The response to HashKV at that time: the hash, and the first and the last revision that it
     /// covers.
-    pub hash_kv: Option<(u32, i64, i64)>,
+    pub(crate) hash_kv: Option<(u32, i64, i64)>,
     /// The last failure of its write or read, for the reader of a verdict.
-    pub last_failure: String,
+    pub(crate) last_failure: String,
 }
 
 /// Checks the time after the faults.
-pub fn check(healing: &Healing) -> Result<(), Violation> {
+pub(crate) fn check(healing: &Healing) -> Result<(), Violation> {
     let late = |what: String| {
         let limit = healing.limit / 1_000_000;
         let text = format!("{what} within {limit} ms from this time on");

@@ -12,21 +12,21 @@ use crate::model::{Model, Range, ReplyBody, Request};
 use crate::time::Nanos;
 
 /// The key of the counter that the lock protects.
-pub const COUNTER: &str = "lock-counter";
+pub(crate) const COUNTER: &str = "lock-counter";
 
 /// Makes a value of the counter.
-pub fn count(number: u64, token: i64, tag: &str) -> String {
+pub(crate) fn count(number: u64, token: i64, tag: &str) -> String {
     format!("{number} {token} {tag}")
 }
 
 /// Reads a value of the counter: the number, and the creation revision of the writer's lock key.
-pub fn counted(value: &str) -> Option<(u64, i64)> {
+pub(crate) fn counted(value: &str) -> Option<(u64, i64)> {
     let mut words = value.split(' ');
     Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
 }
 
 /// Compares the lock holders, the counter and the announcements with the true states.
-pub fn check(model: &Model, queues: &Queues) -> Result<(), Violation> {
+pub(crate) fn check(model: &Model, queues: &Queues) -> Result<(), Violation> {
     queues.acquisitions.iter().try_for_each(|acquisition| check_acquisition(model, acquisition))?;
     check_counter(model)?;
     queues.observed.iter().try_for_each(|observed| check_observed(model, observed))
@@ -34,7 +34,7 @@ pub fn check(model: &Model, queues: &Queues) -> Result<(), Violation> {
 
 /// Checks that a holder keeps its lock until it leaves or its lease ends, whatever became of its
 /// earlier calls. Other clients may take the lock after that.
-pub fn check_losses(model: &Model, history: &History) -> Result<(), Violation> {
+pub(crate) fn check_losses(model: &Model, history: &History) -> Result<(), Violation> {
     let ends = history.leases.deletions();
     history.queues.losses.iter().try_for_each(|loss| {
         let gone = |(at, kv): &&(i64, Option<_>)| *at > loss.taken && kv.is_none();

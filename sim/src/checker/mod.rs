@@ -5,45 +5,28 @@
 
 use crate::time::Nanos;
 
-/// Alarms: none is raised without a cause.
-pub mod alarms;
-/// Backups: exact, even if writes go on meanwhile.
-pub mod backup;
-/// Bounds: queues stay within their limits and drain.
-pub mod bounds;
-/// Corruption: corruption is found in time, is never served once it is found, and is repaired in
-/// the end.
-pub mod containment;
-/// Leadership: it changes only for a reason, and moves away from a member that can't lead.
-pub mod leadership;
-/// Leases: they end neither too early nor too late.
-pub mod lease;
-/// Linearizability: operations take effect once, between call and return, in revision order.
-pub mod linearizability;
-/// Liveness: once the faults are over, the healed members elect, write, read and agree.
-pub mod liveness;
-/// Locks and elections: one holder at a time.
-pub mod lock;
-/// Streams between members: messages arrive in order, and none is missing in the middle.
-pub mod peer_streams;
-/// Raft: election safety, state-machine safety, monotonic state, durable commits.
-pub mod raft;
-/// Refusals: a write that was refused as never proposed is not applied.
-pub mod refused;
-/// Long work: it is done in steps, and other tasks run in between.
-pub mod responsive;
-/// An independent linearizability checker for short histories, which ignores revisions.
-pub mod search;
-/// Upgrades: an operation is used once every member knows it.
-pub mod upgrade;
-/// Values: each one is in memory, or in a data file that can be read.
-pub mod values;
-/// Watch: what a stream delivers is ordered, unique, atomic, resumable, reliable, bookmarkable.
-pub mod watch;
+pub(crate) mod alarms;
+pub(crate) mod backup;
+pub(crate) mod bounds;
+pub(crate) mod containment;
+pub(crate) mod leadership;
+pub(crate) mod lease;
+pub(crate) mod linearizability;
+pub(crate) mod liveness;
+pub(crate) mod lock;
+pub(crate) mod peer_streams;
+pub(crate) mod raft;
+pub(crate) mod refused;
+pub(crate) mod responsive;
+#[cfg(test)]
+mod search;
+pub(crate) mod upgrade;
+pub(crate) mod values;
+pub(crate) mod watch;
 
 /// The guarantees that are checked. Their names appear in verdicts and in the table of mutants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Guarantee {
+pub(crate) enum Guarantee {
     Linearizability,
     ElectionSafety,
     MonotonicState,
@@ -52,7 +35,6 @@ pub enum Guarantee {
     CommittedIsDurable,
     /// Members change one at a time, and a removed member never comes back.
     MembershipSafety,
-    Watch,
     // The guarantees of a watch; the module `watch` explains each one.
     Ordered,
     Unique,
@@ -107,7 +89,7 @@ pub enum Guarantee {
 
 impl Guarantee {
     /// Whether it is about what the members' logs hold.
-    pub fn is_about_logs(self) -> bool {
+    pub(crate) fn is_about_logs(self) -> bool {
         matches!(
             self,
             Guarantee::CommittedIsDurable | Guarantee::LogMatching | Guarantee::StateMachineSafety
@@ -118,14 +100,18 @@ impl Guarantee {
 /// A broken guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    pub guarantee: Guarantee,
+    pub(crate) guarantee: Guarantee,
     /// The time at which it was found, if there is one.
-    pub at: Option<Nanos>,
-    pub text: String,
+    pub(crate) at: Option<Nanos>,
+    pub(crate) text: String,
 }
 
 impl Violation {
-    pub fn new(guarantee: Guarantee, at: Option<Nanos>, text: impl Into<String>) -> Violation {
+    pub(crate) fn new(
+        guarantee: Guarantee,
+        at: Option<Nanos>,
+        text: impl Into<String>,
+    ) -> Violation {
         Violation { guarantee, at, text: text.into() }
     }
 }

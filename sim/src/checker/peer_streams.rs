@@ -8,7 +8,7 @@ use crate::time::Nanos;
 
 /// A message of a leader in its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaderMessage {
+pub(crate) enum LeaderMessage {
     /// Entries after `prev`, up to `last`.
     Append {
         prev: u64,
@@ -27,7 +27,7 @@ pub enum LeaderMessage {
 
 /// The progress of one stream in its newest term.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct PeerStream {
+pub(crate) struct PeerStream {
     term: u64,
     /// The index of the last entry that was sent; nothing before the first append.
     sent: Option<u64>,
@@ -39,7 +39,7 @@ pub struct PeerStream {
 impl PeerStream {
     /// Checks one message. `held` is the last entry that the member may ever have had: the leader
     /// may know that from before this stream.
-    pub fn check(
+    pub(crate) fn check(
         &mut self,
         at: Nanos,
         (term, message): (u64, LeaderMessage),

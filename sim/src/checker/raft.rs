@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// Something that a member reported, or that the simulator did to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fact {
+pub(crate) enum Fact {
     /// The process started; its former memory is gone.
     Started,
     Leads {
@@ -97,19 +97,19 @@ pub enum Fact {
 }
 
 /// A set of members: bit n stands for member n.
-pub type MemberSet = u64;
+pub(crate) type MemberSet = u64;
 
 /// The members after some entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Configuration {
-    pub voters: MemberSet,
-    pub learners: MemberSet,
-    pub removed: MemberSet,
+pub(crate) struct Configuration {
+    pub(crate) voters: MemberSet,
+    pub(crate) learners: MemberSet,
+    pub(crate) removed: MemberSet,
 }
 
 /// The state of one log index on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DurableEntry {
+pub(crate) enum DurableEntry {
     Holds {
         term: u64,
     },
@@ -151,7 +151,7 @@ struct MemberFacts {
 
 /// The state of all members, as they reported it.
 #[derive(Clone, Debug, Default)]
-pub struct Raft {
+pub(crate) struct Raft {
     lives: BTreeMap<usize, MemberFacts>,
     leaders: BTreeMap<u64, usize>,
     /// The durable votes, by term and voter.
@@ -183,7 +183,12 @@ struct AppliedAt {
 
 impl Raft {
     /// Checks one fact. The first contradiction is a violation.
-    pub fn observe(&mut self, at: Nanos, member: usize, fact: Fact) -> Result<(), Violation> {
+    pub(crate) fn observe(
+        &mut self,
+        at: Nanos,
+        member: usize,
+        fact: Fact,
+    ) -> Result<(), Violation> {
         let fail = |guarantee, text: String| Err(Violation::new(guarantee, Some(at), text));
         if self.alone.is_some_and(|alone| alone != member) {
             return Ok(());
@@ -268,23 +273,23 @@ impl Raft {
     }
 
     /// The highest index that any member reported as committed.
-    pub fn highest_committed(&self) -> u64 {
+    pub(crate) fn highest_committed(&self) -> u64 {
         self.highest_committed
     }
 
     /// The last index that the present process of `member` has applied, with revision and state
     /// hash.
-    pub fn last_applied(&self, member: usize) -> Option<(u64, i64, u64)> {
+    pub(crate) fn last_applied(&self, member: usize) -> Option<(u64, i64, u64)> {
         self.lives.get(&member)?.state
     }
 
     /// Whether the simulator corrupted the state of `member`, and it is not known to be repaired.
-    pub fn is_corrupted(&self, member: usize) -> bool {
+    pub(crate) fn is_corrupted(&self, member: usize) -> bool {
         self.lives.get(&member).is_some_and(|facts| facts.corrupted)
     }
 
     /// Whether `member` has the state that the others had at its index.
-    pub fn agrees(&self, member: usize) -> bool {
+    pub(crate) fn agrees(&self, member: usize) -> bool {
         let state = self.last_applied(member);
         let known = |(index, revision, state_hash)| {
             let applied = self.applied.get(&index);
@@ -294,19 +299,23 @@ impl Raft {
     }
 
     /// Index and term of the entry whose applying made `revision`.
-    pub fn entry_of(&self, revision: i64) -> Option<(u64, u64)> {
+    pub(crate) fn entry_of(&self, revision: i64) -> Option<(u64, u64)> {
         let at = |(_, applied): &(&u64, &AppliedAt)| applied.revision >= revision;
         self.applied.iter().find(at).map(|(index, applied)| (*index, applied.term))
     }
 
     /// How many terms had a leader.
-    pub fn elections(&self) -> usize {
+    pub(crate) fn elections(&self) -> usize {
         self.leaders.len()
     }
 
     /// Checks that the disks of a quorum hold the last entry that any member reported as committed,
     /// and so all entries before it. `images` are those of all voters.
-    pub fn check_durable(&self, at: Nanos, images: &[DurableEntry]) -> Result<(), Violation> {
+    pub(crate) fn check_durable(
+        &self,
+        at: Nanos,
+        images: &[DurableEntry],
+    ) -> Result<(), Violation> {
         let index = self.highest_committed;
         let Some(((term, _), _)) = self.committed.get(&index) else { return Ok(()) };
         let holds = |durable: &&DurableEntry| match durable {
@@ -325,7 +334,7 @@ impl Raft {
     }
 
     /// The members after the newest change that any member has applied.
-    pub fn configuration(&self) -> Option<Configuration> {
+    pub(crate) fn configuration(&self) -> Option<Configuration> {
         self.configurations.values().next_back().copied()
     }
 

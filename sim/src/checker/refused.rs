@@ -9,7 +9,7 @@ use detcd_state::apply::request::Op;
 /// Checks the puts among `operations` against `applied`: the revisions that no acknowledged write
 /// explains, each with the operation in the log that made it. Clients may send equal requests, so
 /// one that was also sent with another outcome proves nothing.
-pub fn check(operations: &[Operation], applied: &[(i64, Op)]) -> Result<(), Violation> {
+pub(crate) fn check(operations: &[Operation], applied: &[(i64, Op)]) -> Result<(), Violation> {
     for operation in operations.iter().filter(|_| !applied.is_empty()) {
         let (Request::Put(_), Outcome::Failed(error)) = (&operation.request, &operation.outcome)
         else {

@@ -6,11 +6,11 @@ use crate::time::Nanos;
 
 /// The work that a task of a member did without letting other tasks run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Step {
-    pub at: Nanos,
-    pub member: usize,
+pub(crate) struct Step {
+    pub(crate) at: Nanos,
+    pub(crate) member: usize,
     /// Records and keys that it looked at or changed.
-    pub records: u64,
+    pub(crate) records: u64,
 }
 
 /// Some steps are not bounded by keys, but by entries, by changes, or by bytes. In hundreds of runs
@@ -20,7 +20,7 @@ const OTHERS: u64 = 10_000;
 const EACH: u64 = 8;
 
 /// Compares a step with the limit of keys for one step (`Limits::apply_step_keys`).
-pub fn check(step: &Step, step_keys: u64) -> Result<(), Violation> {
+pub(crate) fn check(step: &Step, step_keys: u64) -> Result<(), Violation> {
     let limit = OTHERS + EACH * step_keys;
     if step.records <= limit {
         return Ok(());

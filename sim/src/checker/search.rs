@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 /// What the search found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub(crate) enum Finding {
     Linearizable,
     NotLinearizable,
     /// It ran out of steps.
@@ -27,7 +27,7 @@ struct Search<'a> {
 /// Whether there is an order of `operations` that the model could have produced.
 ///
 /// Serializable reads and refusals say nothing about the order and are left out.
-pub fn search(operations: &[Operation], steps_max: u64) -> Finding {
+pub(crate) fn search(operations: &[Operation], steps_max: u64) -> Finding {
     let operations: Vec<&Operation> = operations.iter().filter(|o| takes_part(o)).collect();
     let done = vec![false; operations.len()];
     let left = operations.iter().filter(|o| matches!(o.outcome, Outcome::Done(_))).count();

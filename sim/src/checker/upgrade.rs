@@ -8,7 +8,7 @@ use crate::time::Nanos;
 /// Checks that `feature_version` may be used by the entry `index`, or by a checkpoint after it.
 /// `known` is the feature version of the build that each present member runs, or ran last; members
 /// that never started are left out.
-pub fn check(
+pub(crate) fn check(
     at: Nanos,
     (index, feature_version): (u64, u32),
     known: impl Iterator<Item = (usize, u32)>,

@@ -6,14 +6,14 @@ use crate::time::Nanos;
 
 /// A value that is only in a data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OnDisk {
-    pub revision: i64,
-    pub file: u64,
+pub(crate) struct OnDisk {
+    pub(crate) revision: i64,
+    pub(crate) file: u64,
 }
 
 /// Checks that all values of `member` which are only in data files are in one of its open data
 /// files.
-pub fn check(
+pub(crate) fn check(
     at: Nanos,
     member: usize,
     left: impl IntoIterator<Item = OnDisk>,

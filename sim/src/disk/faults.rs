@@ -7,24 +7,24 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct DiskFaults {
     /// How long a sync takes; an empty range is the fixed time of its start.
-    pub sync_latency: Range<Duration>,
+    pub(crate) sync_latency: Range<Duration>,
     /// How often, in a thousand syncs, one stalls, and for how long.
-    pub stall_per_mille: u64,
-    pub stall: Range<Duration>,
+    pub(crate) stall_per_mille: u64,
+    pub(crate) stall: Range<Duration>,
     /// How many of a thousand reads are not in the page cache. Such a read takes as long as a sync.
-    pub cold_reads_per_mille: u64,
+    pub(crate) cold_reads_per_mille: u64,
     /// How many of a thousand writes fail without effect.
-    pub write_error_per_mille: u64,
+    pub(crate) write_error_per_mille: u64,
     /// How many of a thousand syncs fail. Only a part of the data is then durable, but all of it
     /// counts as clean: another sync succeeds without writing the rest.
     pub sync_error_per_mille: u64,
-    pub read_error_per_mille: u64,
+    pub(crate) read_error_per_mille: u64,
     /// In how many of a thousand syncs one write goes to the wrong place of its file.
-    pub misdirect_per_mille: u64,
+    pub(crate) misdirect_per_mille: u64,
     /// The capacity, counting files at their full length.
     pub capacity_bytes: u64,
     /// The size of a sector, which is written completely or not at all.
-    pub sector_bytes: u64,
+    pub(crate) sector_bytes: u64,
 }
 
 impl DiskFaults {
@@ -58,40 +58,49 @@ impl Default for DiskFaults {
 pub struct DiskCounters {
     /// Requested changes, as `arm_crash` counts them.
     pub operations: u64,
-    pub writes: u64,
-    pub written_bytes: u64,
-    pub syncs: u64,
-    pub dir_syncs: u64,
-    pub stalls: u64,
+    pub(crate) writes: u64,
+    pub(crate) written_bytes: u64,
+    pub(crate) syncs: u64,
+    pub(crate) dir_syncs: u64,
+    pub(crate) stalls: u64,
     /// Reads that the page cache could not answer.
-    pub cold_reads: u64,
-    pub power_cuts: u64,
-    pub kills: u64,
+    pub(crate) cold_reads: u64,
+    pub(crate) power_cuts: u64,
+    pub(crate) kills: u64,
     /// Writes that a power cut left in part, and changes of directories that it lost.
     pub torn_writes: u64,
-    pub lost_name_changes: u64,
-    pub failed_writes: u64,
-    pub failed_syncs: u64,
-    pub failed_reads: u64,
-    pub full: u64,
-    pub flipped_bits: u64,
-    pub misdirected: u64,
+    pub(crate) lost_name_changes: u64,
+    pub(crate) failed_writes: u64,
+    pub(crate) failed_syncs: u64,
+    pub(crate) failed_reads: u64,
+    pub(crate) full: u64,
+    pub(crate) flipped_bits: u64,
+    pub(crate) misdirected: u64,
 }
 
 /// A kind of change, to let a crash happen at a certain one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
+    /// Creates a file.
     Create,
+    /// Renames a file.
     Rename,
+    /// Removes a file.
     Remove,
+    /// Creates a directory.
     MakeDir,
+    /// Writes to the page cache.
     Write,
+    /// Reserves space for a file.
     Allocate,
+    /// Truncates or extends a file.
     SetLength,
     /// Before anything of the sync has happened.
     SyncBegin,
     /// After the data is durable and before the caller is told.
     SyncEnd,
+    /// Like `SyncBegin`, for a directory.
     SyncDirBegin,
+    /// Like `SyncEnd`, for a directory.
     SyncDirEnd,
 }

@@ -8,33 +8,33 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A change of a file that is not durable yet.
-pub enum Change {
+pub(crate) enum Change {
     Data { offset: u64, bytes: Vec<u8> },
     Length(u64),
 }
 
 /// A file, whatever it is called.
 #[derive(Default)]
-pub struct Inode {
+pub(crate) struct Inode {
     /// The content that a reader sees.
-    pub cached: Pages,
+    pub(crate) cached: Pages,
     /// The content that certainly exists after a power cut.
-    pub durable: Pages,
+    pub(crate) durable: Pages,
     /// The changes that lead from `durable` to `cached`, in order, each with its number.
-    pub pending: Vec<(u64, Change)>,
-    pub next_change: u64,
+    pub(crate) pending: Vec<(u64, Change)>,
+    pub(crate) next_change: u64,
 }
 
 /// A file that several names, in the cache and in the durable image, and open handles share.
 #[derive(Clone, Default)]
-pub struct FileRef(Arc<Mutex<Inode>>);
+pub(crate) struct FileRef(Arc<Mutex<Inode>>);
 
 impl FileRef {
-    pub fn get(&self) -> MutexGuard<'_, Inode> {
+    pub(crate) fn get(&self) -> MutexGuard<'_, Inode> {
         self.0.lock().expect("no holder of this lock panics")
     }
 
-    pub fn is(&self, other: &FileRef) -> bool {
+    pub(crate) fn is(&self, other: &FileRef) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
@@ -49,7 +49,7 @@ enum PowerCutEffect {
 }
 
 impl Inode {
-    pub fn change(&mut self, change: Change) {
+    pub(crate) fn change(&mut self, change: Change) {
         match &change {
             Change::Data { offset, bytes } => self.cached.write(*offset, bytes),
             Change::Length(len) => self.cached.set_len(*len),
@@ -59,13 +59,13 @@ impl Inode {
     }
 
     /// Writes bytes to the cache and the durable image at once.
-    pub fn overwrite(&mut self, offset: u64, bytes: &[u8]) {
+    pub(crate) fn overwrite(&mut self, offset: u64, bytes: &[u8]) {
         self.cached.write(offset, bytes);
         self.durable.write(offset, bytes);
     }
 
     /// Writes all changes up to number `seq` to the durable image.
-    pub fn persist(&mut self, seq: u64) {
+    pub(crate) fn persist(&mut self, seq: u64) {
         for change in self.take_pending(seq) {
             match change {
                 Change::Data { offset, bytes } => self.durable.write(offset, &bytes),
@@ -75,7 +75,7 @@ impl Inode {
     }
 
     /// Like `persist`, but one write of the batch lands `sectors` sectors from its place.
-    pub fn persist_misdirected(&mut self, seq: u64, sector: u64, rng: &mut SimRng) {
+    pub(crate) fn persist_misdirected(&mut self, seq: u64, sector: u64, rng: &mut SimRng) {
         let mut changes = self.take_pending(seq);
         let writes = changes.iter().filter(|c| matches!(c, Change::Data { .. })).count() as u64;
         let mut chosen = rng.below(writes);
@@ -108,7 +108,7 @@ impl Inode {
     ///
     /// Each sector holds its contents from before or after one of the writes to it. The length is
     /// one that the file had at some moment.
-    pub fn persist_some(&mut self, seq: u64, sector: u64, rng: &mut SimRng) -> u64 {
+    pub(crate) fn persist_some(&mut self, seq: u64, sector: u64, rng: &mut SimRng) -> u64 {
         let changes = self.take_pending(seq);
         let count = changes.len() as u64;
         let effect = match rng.below(4) {
@@ -160,7 +160,7 @@ impl Inode {
     }
 
     /// The machine loses power: data that is not durable is lost.
-    pub fn power_cut(&mut self, sector: u64, rng: &mut SimRng) -> u64 {
+    pub(crate) fn power_cut(&mut self, sector: u64, rng: &mut SimRng) -> u64 {
         let torn = self.persist_some(u64::MAX, sector, rng);
         self.cached = self.durable.clone();
         torn
@@ -186,9 +186,9 @@ fn sectors(offset: u64, bytes: &[u8], sector: u64) -> impl Iterator<Item = (u64,
 
 /// Which names exist.
 #[derive(Clone)]
-pub struct Names {
-    pub files: BTreeMap<PathBuf, FileRef>,
-    pub dirs: BTreeSet<PathBuf>,
+pub(crate) struct Names {
+    pub(crate) files: BTreeMap<PathBuf, FileRef>,
+    pub(crate) dirs: BTreeSet<PathBuf>,
 }
 
 impl Default for Names {
@@ -199,7 +199,7 @@ impl Default for Names {
 }
 
 /// A change of a directory that is not durable yet.
-pub enum NameChange {
+pub(crate) enum NameChange {
     Create(PathBuf, FileRef),
     Rename(PathBuf, PathBuf, FileRef),
     Remove(PathBuf, FileRef),
@@ -221,7 +221,7 @@ impl NameChange {
 
 impl Names {
     /// Makes a change, if its file or directory exists.
-    pub fn change(&mut self, change: &NameChange) {
+    pub(crate) fn change(&mut self, change: &NameChange) {
         let holds = |files: &BTreeMap<PathBuf, FileRef>, path: &Path, file: &FileRef| {
             files.get(path).is_some_and(|named| named.is(file))
         };
@@ -247,7 +247,7 @@ impl Names {
     }
 
     /// Removes names in directories that do not exist.
-    pub fn drop_orphans(&mut self) {
+    pub(crate) fn drop_orphans(&mut self) {
         let dirs = self.dirs.clone();
         let reachable = |path: &Path| {
             let mut above = path.ancestors().skip(1);
@@ -260,27 +260,27 @@ impl Names {
 
 /// The directories of a disk.
 #[derive(Default)]
-pub struct Tree {
-    pub cached: Names,
-    pub durable: Names,
+pub(crate) struct Tree {
+    pub(crate) cached: Names,
+    pub(crate) durable: Names,
     pending: Vec<(u64, NameChange)>,
     next_change: u64,
 }
 
 impl Tree {
-    pub fn change(&mut self, change: NameChange) {
+    pub(crate) fn change(&mut self, change: NameChange) {
         self.cached.change(&change);
         self.next_change += 1;
         self.pending.push((self.next_change, change));
     }
 
     /// The number of the last change. A sync that begins now covers the changes up to it.
-    pub fn seq(&self) -> u64 {
+    pub(crate) fn seq(&self) -> u64 {
         self.next_change
     }
 
     /// Writes the changes of one directory up to number `seq` to the durable image.
-    pub fn persist(&mut self, dir: &Path, seq: u64) {
+    pub(crate) fn persist(&mut self, dir: &Path, seq: u64) {
         let pending = std::mem::take(&mut self.pending);
         for (number, change) in pending {
             if number <= seq && change.is_in(dir) {
@@ -293,7 +293,7 @@ impl Tree {
 
     /// The machine loses power. Either the first ones of the pending changes survive, as on a file
     /// system with a journal, or any of them, as POSIX allows. Returns how many were lost.
-    pub fn power_cut(&mut self, rng: &mut SimRng) -> u64 {
+    pub(crate) fn power_cut(&mut self, rng: &mut SimRng) -> u64 {
         let pending = std::mem::take(&mut self.pending);
         let in_order = rng.below(2) == 0;
         let reach = rng.below(pending.len() as u64 + 1);

@@ -10,7 +10,7 @@
 //!
 //! All random choices come from the disk's own streams.
 
-pub mod faults;
+pub(crate) mod faults;
 mod filesystem;
 mod handle;
 mod pages;
@@ -185,24 +185,25 @@ impl SimDisk {
         change(&mut self.state().faults);
     }
 
+    /// The counters since the disk was made.
     pub fn counters(&self) -> DiskCounters {
         self.state().counters
     }
 
     /// The size of all files, at their full length.
-    pub fn used_bytes(&self) -> u64 {
+    pub(crate) fn used_bytes(&self) -> u64 {
         self.state().used_bytes()
     }
 
     /// No sync returns before `pause` has passed.
-    pub fn stall(&self, pause: Duration) {
+    pub(crate) fn stall(&self, pause: Duration) {
         let mut state = self.state();
         state.counters.stalls += 1;
         state.stalled_until = state.stalled_until.max(Some(Instant::now() + pause));
     }
 
     /// No read that needs the device returns before `pause` has passed; syncs do.
-    pub fn stall_reads(&self, pause: Duration) {
+    pub(crate) fn stall_reads(&self, pause: Duration) {
         let mut state = self.state();
         state.counters.stalls += 1;
         state.reads_stalled_until = state.reads_stalled_until.max(Some(Instant::now() + pause));
@@ -210,7 +211,7 @@ impl SimDisk {
 
     /// Sets the hook that is called with the time until which a read blocks the process. The hook
     /// must not use this disk.
-    pub fn on_hold(&self, hook: impl Fn(Instant) + Send + Sync + 'static) {
+    pub(crate) fn on_hold(&self, hook: impl Fn(Instant) + Send + Sync + 'static) {
         self.state().on_hold = Some(Arc::new(hook));
     }
 
@@ -221,7 +222,7 @@ impl SimDisk {
     }
 
     /// Cancels a crash that was set and has not happened.
-    pub fn disarm_crash(&self) {
+    pub(crate) fn disarm_crash(&self) {
         self.state().armed = None;
     }
 
@@ -232,7 +233,7 @@ impl SimDisk {
     }
 
     /// Sets the hook that is called when such a crash happens. It must not use this disk.
-    pub fn on_crash(&self, hook: impl Fn() + Send + 'static) {
+    pub(crate) fn on_crash(&self, hook: impl Fn() + Send + 'static) {
         self.state().on_crash = Some(Box::new(hook));
     }
 
@@ -270,21 +271,14 @@ impl SimDisk {
     }
 
     /// How many changes of files no sync has made durable yet.
-    pub fn unsynced_changes(&self) -> u64 {
+    pub(crate) fn unsynced_changes(&self) -> u64 {
         let state = self.state();
         let files = state.tree.cached.files.values();
         files.map(|file| file.get().pending.len() as u64).sum()
     }
 
-    /// Puts an empty disk in the place of this one.
-    pub fn wipe(&self) {
-        let mut state = self.state();
-        state.tree = Tree::default();
-        state.begin_process();
-    }
-
     /// Replaces the contents of this disk with the durable image of `copy`.
-    pub fn go_back_to(&self, copy: &SimDisk) {
+    pub(crate) fn go_back_to(&self, copy: &SimDisk) {
         let tree = std::mem::take(&mut copy.durable_image().state().tree);
         let mut state = self.state();
         state.tree = tree;
@@ -304,7 +298,7 @@ impl SimDisk {
 
     /// Moves data to another place, as if its write had gone there. The right place then holds
     /// zeros. Returns false if one of the files does not exist.
-    pub fn misdirect(&self, from: (&Path, u64), to: (&Path, u64), bytes: u64) -> bool {
+    pub(crate) fn misdirect(&self, from: (&Path, u64), to: (&Path, u64), bytes: u64) -> bool {
         let mut state = self.state();
         let files = &state.tree.cached.files;
         let both = (files.get(from.0).cloned(), files.get(to.0).cloned());
@@ -319,29 +313,6 @@ impl SimDisk {
         true
     }
 
-    /// Flips a random bit in a random file whose path contains `part`, within the first `limit`
-    /// bytes. Returns the place.
-    pub fn rot_somewhere(&self, part: &str, limit: u64) -> Option<(PathBuf, u64)> {
-        let (path, offset, bit) = {
-            let mut state = self.state();
-            let State { tree, rng, .. } = &mut *state;
-            let files: Vec<(&PathBuf, u64)> = tree
-                .cached
-                .files
-                .iter()
-                .filter(|(path, _)| path.to_string_lossy().contains(part))
-                .map(|(path, file)| (path, file.get().cached.len().min(limit)))
-                .filter(|(_, len)| *len > 0)
-                .collect();
-            if files.is_empty() {
-                return None;
-            }
-            let (path, len) = files[rng.below(files.len() as u64) as usize];
-            (path.clone(), rng.below(len), rng.below(8) as u8)
-        };
-        self.rot(&path, offset, bit).then_some((path, offset))
-    }
-
     /// The part of a file that is certainly durable.
     pub fn durable_bytes(&self, path: &Path) -> Option<Vec<u8>> {
         let file = self.state().tree.durable.files.get(path).cloned()?;
@@ -350,7 +321,7 @@ impl SimDisk {
     }
 
     /// The files of a directory that exist even after a power cut.
-    pub fn durable_names(&self, dir: &Path) -> Vec<PathBuf> {
+    pub(crate) fn durable_names(&self, dir: &Path) -> Vec<PathBuf> {
         let state = self.state();
         let paths = state.tree.durable.files.keys();
         paths.filter(|path| path.parent() == Some(dir)).cloned().collect()

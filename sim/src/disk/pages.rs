@@ -7,18 +7,18 @@ const PAGE: usize = 4096;
 
 /// The contents of a file. What was never written reads as zeros.
 #[derive(Clone, Default)]
-pub struct Pages {
+pub(crate) struct Pages {
     len: u64,
     pages: BTreeMap<u64, Arc<[u8; PAGE]>>,
 }
 
 impl Pages {
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
     /// Cuts the file, or extends it with zeros.
-    pub fn set_len(&mut self, len: u64) {
+    pub(crate) fn set_len(&mut self, len: u64) {
         if len < self.len {
             let (page, within) = (len / PAGE as u64, (len % PAGE as u64) as usize);
             let mut cut = self.pages.split_off(&page);
@@ -34,7 +34,7 @@ impl Pages {
 
     /// Copies data from `offset` on into `buf`. Returns false if the file ends before `buf` is
     /// full.
-    pub fn read(&self, offset: u64, buf: &mut [u8]) -> bool {
+    pub(crate) fn read(&self, offset: u64, buf: &mut [u8]) -> bool {
         if offset.checked_add(buf.len() as u64).is_none_or(|end| end > self.len) {
             return false;
         }
@@ -54,7 +54,7 @@ impl Pages {
     }
 
     /// Puts `data` at `offset`, extending the file if needed.
-    pub fn write(&mut self, offset: u64, data: &[u8]) {
+    pub(crate) fn write(&mut self, offset: u64, data: &[u8]) {
         let mut at = offset;
         let mut left = data;
         while !left.is_empty() {
@@ -71,7 +71,7 @@ impl Pages {
     }
 
     /// Flips one bit; false if the file is shorter.
-    pub fn flip(&mut self, offset: u64, bit: u8) -> bool {
+    pub(crate) fn flip(&mut self, offset: u64, bit: u8) -> bool {
         let mut byte = [0];
         if !self.read(offset, &mut byte) {
             return false;
@@ -80,7 +80,7 @@ impl Pages {
         true
     }
 
-    pub fn to_vec(&self) -> Vec<u8> {
+    pub(crate) fn to_vec(&self) -> Vec<u8> {
         let mut bytes = vec![0; usize::try_from(self.len).expect("a simulated file fits memory")];
         assert!(self.read(0, &mut bytes), "the whole file is as long as it says");
         bytes

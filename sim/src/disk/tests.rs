@@ -186,9 +186,8 @@ fn a_full_disk_refuses_growth_and_takes_the_rest() {
 fn bit_rot_and_misdirected_writes_are_durable() {
     let disk = disk(3);
     let file = durable_file(&disk, "a", 8192);
-    let (corrupt, offset) = disk.rot_somewhere("/d/", 100).expect("there is a file");
-    assert_eq!(corrupt, path("a"));
-    assert_ne!(contents(&disk, "a")[offset as usize], 1);
+    assert!(disk.rot(&path("a"), 50, 1));
+    assert_eq!(contents(&disk, "a")[50], 3);
     assert!(!disk.rot(&path("a"), 8192, 0), "behind the end there is nothing");
     disk.set_faults(|faults| faults.misdirect_per_mille = 1000);
     done(file.write_and_sync(512, Bytes::from(vec![9; 512]))).expect("nobody notices");

@@ -6,7 +6,7 @@ use detcd_timeline::length;
 use serde_json::Value;
 
 /// The targets of a fault, as `resolve` determines them. An empty list means all members.
-pub fn aimed_at(fault: &Fault, resolve: impl Fn(Target) -> usize) -> Vec<usize> {
+pub(crate) fn aimed_at(fault: &Fault, resolve: impl Fn(Target) -> usize) -> Vec<usize> {
     let fields = fields(fault);
     let mut members = Vec::new();
     for name in ["target", "from", "to"] {
@@ -24,7 +24,7 @@ pub fn aimed_at(fault: &Fault, resolve: impl Fn(Target) -> usize) -> Vec<usize> 
 }
 
 /// A short text for a fault, with times in readable units.
-pub fn describe(fault: &Fault, members: &[usize]) -> String {
+pub(crate) fn describe(fault: &Fault, members: &[usize]) -> String {
     let fields = fields(fault);
     let mut describe = fault.class().replace('-', " ");
     let is_cut = !links(&fields).is_empty();

@@ -4,8 +4,7 @@
 //! A request depends only on the seed and its number; the ids and the revision of the cluster are
 //! filled in. So its number is enough to send it again.
 
-/// Removes harmful parts from fuzzed requests.
-pub mod sanitize;
+pub(crate) mod sanitize;
 
 use bytes::Bytes;
 use detcd_proto as pb;
@@ -35,7 +34,7 @@ const SERVICES: &[(&str, u32)] = &[
 /// The names of locks and elections, which are also prefixes of keys.
 const NAMES: [&str; 4] = ["a", "odd", "\0", "lock"];
 /// Leases that a client may choose, and that many requests share.
-pub const LEASES: [i64; 6] = [1, 2, 3, 0x7a, 1000, i64::MAX];
+pub(crate) const LEASES: [i64; 6] = [1, 2, 3, 0x7a, 1000, i64::MAX];
 const TEXTS: [&str; 10] = [
     "",
     "a",
@@ -54,8 +53,11 @@ const DEPTH_MAX: usize = 12;
 
 /// The ids and keys of the cluster, so that requests are not refused at once.
 pub struct Known {
+    /// The ids of the members.
     pub members: Vec<u64>,
+    /// The id of the leader.
     pub leader: u64,
+    /// A recent revision.
     pub revision: AtomicI64,
     /// Whether shared leases must live longer than the run, so that no response depends on time.
     pub lasting: bool,
@@ -64,6 +66,7 @@ pub struct Known {
 /// One request, with the times at which it is given up and sent again.
 #[derive(Clone)]
 pub struct FuzzedRequest {
+    /// The RPC.
     pub method: MethodDescriptor,
     /// More than one, or none, where the client sends a stream.
     pub messages: Vec<DynamicMessage>,
@@ -90,6 +93,7 @@ pub struct Fuzzer {
 }
 
 impl Fuzzer {
+    /// A fuzzer whose requests depend only on `seed` and their number.
     pub fn new(seed: u64) -> Fuzzer {
         let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("made by the build script");
         let methods = |name: &str| {

@@ -1,13 +1,9 @@
 //! The history of a run: every operation of a client, with the times of its call and its return.
 
-/// The contents of backups.
-pub mod backups;
-/// Calls about leases, and the ends of leases.
-pub mod leases;
-/// The holders of locks and elections.
-pub mod queues;
-/// The events that watchers received.
-pub mod streams;
+pub(crate) mod backups;
+pub(crate) mod leases;
+pub(crate) mod queues;
+pub(crate) mod streams;
 
 use crate::model::{Reply, Request};
 use crate::time::Nanos;
@@ -20,6 +16,7 @@ use streams::Stream;
 /// The outcome of an operation, as far as its client can know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
+    /// The request was acknowledged.
     Done(Reply),
     /// The server refused the request because of its contents and the state. It had no effect.
     Refused(Refusal),
@@ -40,14 +37,18 @@ pub enum Refusal {
 /// One call of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
+    /// The number of the client.
     pub client: u64,
     /// The member that was asked.
     pub member: usize,
+    /// What was sent.
     pub request: Request,
+    /// The time of the call, in nanoseconds since the run began.
     pub called: Nanos,
     /// The time at which the client learned the outcome. If that is unknown, the time at which the
     /// client gave up.
     pub returned: Nanos,
+    /// What the client learned.
     pub outcome: Outcome,
 }
 
@@ -55,14 +56,17 @@ pub struct Operation {
 /// events; and what became of leases, locks and elections.
 #[derive(Clone, Debug, Default)]
 pub struct History {
+    /// In the order in which they returned.
     pub operations: Vec<Operation>,
+    /// The watch streams.
     pub streams: Vec<Stream>,
-    pub leases: Leases,
-    pub queues: Queues,
-    pub backups: Vec<Backup>,
+    pub(crate) leases: Leases,
+    pub(crate) queues: Queues,
+    pub(crate) backups: Vec<Backup>,
 }
 
 impl History {
+    /// Adds an operation. Panics if it returned before it was called.
     pub fn push(&mut self, operation: Operation) {
         assert!(
             operation.called <= operation.returned,
@@ -99,7 +103,7 @@ impl History {
     }
 
     /// The revisions of the compactions that were asked for, with the moments of the calls.
-    pub fn compactions(&self) -> Vec<(Nanos, i64)> {
+    pub(crate) fn compactions(&self) -> Vec<(Nanos, i64)> {
         let asked = |o: &Operation| match (&o.request, &o.outcome) {
             (_, Outcome::Failed(_)) => None,
             (Request::Compact { revision, .. }, _) => Some((o.called, *revision)),

@@ -6,24 +6,27 @@ use crate::time::Nanos;
 /// One message of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    pub at: Nanos,
-    pub events: Vec<WatchEvent>,
+    pub(crate) at: Nanos,
+    pub(crate) events: Vec<WatchEvent>,
     /// A progress report: everything up to this revision was delivered.
-    pub progress: Option<i64>,
+    pub(crate) progress: Option<i64>,
 }
 
 /// The kinds of changes that a watcher filters out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Filter {
+    /// All events arrive.
     #[default]
     None,
+    /// Only deletions arrive.
     NoPut,
+    /// Only puts arrive.
     NoDelete,
 }
 
 impl Filter {
     /// Whether a watcher with this filter gets `event`.
-    pub fn passes(self, event: &WatchEvent) -> bool {
+    pub(crate) fn passes(self, event: &WatchEvent) -> bool {
         match self {
             Filter::None => true,
             Filter::NoPut => event.kv.is_none(),
@@ -35,16 +38,23 @@ impl Filter {
 /// The messages of one stream.
 #[derive(Clone, Debug)]
 pub struct Stream {
+    /// The number of the watcher.
     pub client: u64,
+    /// The member that served the stream.
     pub member: usize,
+    /// The watched keys.
     pub span: Span,
+    /// The filter of the request.
     pub filter: Filter,
     /// The watcher asked for previous values.
     pub prev_kv: bool,
     /// The first revision that the watcher must get.
     pub start: i64,
+    /// When the stream was opened, in nanoseconds since the run began.
     pub opened: Nanos,
+    /// When it was closed.
     pub closed: Nanos,
+    /// The messages, in order.
     pub deliveries: Vec<Delivery>,
     /// The revision up to which all events had to be there when the stream was closed, if the
     /// simulator waited for them.

@@ -8,7 +8,7 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_millis(10);
 
 /// The CPU time that this process has used so far, over all its threads.
-pub fn used() -> Duration {
+pub(crate) fn used() -> Duration {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     ticks(&stat).map_or(Duration::ZERO, |ticks| TICK * ticks)
 }

@@ -15,34 +15,34 @@ const HEADER: &str = "\
 /// The findings for one mutant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Finding {
-    pub row: String,
+pub(crate) struct Finding {
+    pub(crate) row: String,
     /// The results for the whole server, one for each block of seeds.
     #[serde(with = "lines")]
-    pub blocks: Vec<Verdict>,
+    pub(crate) blocks: Vec<Verdict>,
     /// The result for consensus cores alone.
     #[serde(with = "line")]
-    pub cores: Verdict,
+    pub(crate) cores: Verdict,
     #[serde(with = "line")]
-    pub control: Verdict,
+    pub(crate) control: Verdict,
 }
 
 /// All findings, in the order of the list of mutants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Findings {
+pub(crate) struct Findings {
     #[serde(default)]
-    pub finding: Vec<Finding>,
+    pub(crate) finding: Vec<Finding>,
 }
 
 /// The file with the findings of a tree.
-pub fn path(root: &Path) -> PathBuf {
+pub(crate) fn path(root: &Path) -> PathBuf {
     root.join("sim/mutants-found.toml")
 }
 
 impl Findings {
     /// Reads the file of a tree. A missing file counts as an empty one.
-    pub fn read(root: &Path) -> Result<Findings, String> {
+    pub(crate) fn read(root: &Path) -> Result<Findings, String> {
         let path = path(root);
         if !path.exists() {
             return Ok(Findings::default());
@@ -53,7 +53,7 @@ impl Findings {
     }
 
     /// Replaces the previous finding, and drops the findings of mutants that no longer exist.
-    pub fn put(&mut self, mutants: &[Mutant], finding: Finding) {
+    pub(crate) fn put(&mut self, mutants: &[Mutant], finding: Finding) {
         self.finding.retain(|old| old.row != finding.row);
         self.finding.push(finding);
         let place = |row: &str| mutants.iter().position(|mutant| mutant.row == row);
@@ -61,11 +61,11 @@ impl Findings {
         self.finding.sort_by_key(|one| place(&one.row));
     }
 
-    pub fn of(&self, row: &str) -> Option<&Finding> {
+    pub(crate) fn of(&self, row: &str) -> Option<&Finding> {
         self.finding.iter().find(|finding| finding.row == row)
     }
 
-    pub fn write(&self, root: &Path) -> Result<(), String> {
+    pub(crate) fn write(&self, root: &Path) -> Result<(), String> {
         let text = toml::to_string(self).expect("findings consist of what TOML has");
         let path = path(root);
         fs::write(&path, HEADER.to_string() + &text).map_err(|e| format!("{}: {e}", path.display()))
@@ -73,48 +73,22 @@ impl Findings {
 }
 
 impl Finding {
-    /// The median number of seeds over the blocks of the whole server. There is none if the mutant
-    /// is not caught in most blocks.
-    pub fn median(&self) -> Option<u64> {
-        let mut seeds: Vec<u64> =
-            self.blocks.iter().map(|block| block.seeds().unwrap_or(u64::MAX)).collect();
-        seeds.sort_unstable();
-        seeds.get(seeds.len() / 2).copied().filter(|seeds| *seeds < u64::MAX)
-    }
-
-    pub fn is_caught(&self) -> bool {
-        self.blocks.iter().any(Verdict::is_caught) || self.cores.is_caught()
-    }
-
-    pub fn is_caught_by_server(&self) -> bool {
+    pub(crate) fn is_caught_by_server(&self) -> bool {
         self.blocks.iter().any(Verdict::is_by_checker)
     }
 
-    pub fn is_caught_by_checker(&self) -> bool {
+    pub(crate) fn is_caught_by_checker(&self) -> bool {
         self.is_caught_by_server() || self.cores.is_by_checker()
     }
 
     /// Whether a checker catches it within `limit` seeds: in most blocks of the whole server, or
     /// among consensus cores alone.
-    pub fn is_caught_within(&self, limit: u64) -> bool {
+    pub(crate) fn is_caught_within(&self, limit: u64) -> bool {
         let in_time = |verdict: &&Verdict| {
             verdict.is_by_checker() && verdict.seeds().is_some_and(|seeds| seeds <= limit)
         };
         let blocks = self.blocks.iter().filter(in_time).count();
         blocks * 2 > self.blocks.len() || in_time(&&self.cores)
-    }
-
-    /// A text that says what catches it.
-    pub fn caught_by(&self) -> &'static str {
-        let hangs = self.blocks.iter().any(Verdict::is_hang);
-        match (self.is_caught_by_server(), self.cores.is_by_checker()) {
-            _ if !self.is_caught() => "nobody",
-            (true, true) => "checkers of both levels",
-            (true, false) => "a checker",
-            (false, true) => "a checker of the cores",
-            (false, false) if hangs => "a run without an end",
-            (false, false) => "an assertion",
-        }
     }
 }
 
@@ -123,11 +97,11 @@ mod line {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub fn serialize<S: Serializer>(verdict: &Verdict, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(verdict: &Verdict, to: S) -> Result<S::Ok, S::Error> {
         to.collect_str(verdict)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Verdict, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Verdict, D::Error> {
         String::deserialize(from)?.parse().map_err(D::Error::custom)
     }
 }
@@ -137,11 +111,13 @@ mod lines {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub fn serialize<S: Serializer>(verdicts: &[Verdict], to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(verdicts: &[Verdict], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(verdicts.iter().map(ToString::to_string))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Verdict>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Vec<Verdict>, D::Error> {
         let lines = Vec::<String>::deserialize(from)?;
         lines.iter().map(|line| line.parse().map_err(D::Error::custom)).collect()
     }
@@ -161,25 +137,23 @@ mod tests {
     }
 
     #[test]
-    fn a_median_counts_a_block_that_survives_as_the_longest() {
+    fn most_blocks_must_catch_a_mutant_in_time() {
         let survived = Verdict::Survived { seeds: 500 };
         let (early, late) = (caught(4, "Watch"), caught(300, "Liveness"));
         let two = finding(&[early.clone(), survived.clone(), late.clone()], survived.clone());
-        assert_eq!((two.median(), two.caught_by()), (Some(300), "a checker"));
         let one = finding(&[survived.clone(), survived.clone(), late], survived.clone());
-        assert_eq!((one.median(), one.caught_by()), (None, "a checker"));
         assert!(two.is_caught_within(300) && !two.is_caught_within(299));
         assert!(!one.is_caught_within(500));
         let cores = finding(&[survived.clone(), survived], early);
-        assert_eq!(cores.caught_by(), "a checker of the cores");
+        assert!(cores.is_caught_within(4));
     }
 
     #[test]
     fn an_assertion_is_told_from_a_checker() {
         let survived = Verdict::Survived { seeds: 500 };
-        let asserted = finding(&[caught(4, "NoPanic")], survived.clone());
-        assert_eq!((asserted.is_caught(), asserted.is_caught_by_checker()), (true, false));
-        assert_eq!(finding(&[caught(4, "Hang")], survived).caught_by(), "a run without an end");
+        let by_checker =
+            |name| finding(&[caught(4, name)], survived.clone()).is_caught_by_checker();
+        assert_eq!(["Liveness", "NoPanic", "Hang"].map(by_checker), [true, false, false]);
     }
 
     #[test]

@@ -5,16 +5,11 @@
 //! switch exists only in the copy. A failed assertion near the mutant does not count as caught by a
 //! checker.
 
-/// Measures the CPU time of this process.
-pub mod cpu_time;
-/// The findings, saved in a file.
-pub mod findings;
-/// Writes the table of mutants.
-pub mod page;
-/// Copies the tree, builds the copy, and runs the mutants.
-pub mod runner;
-/// Runs seeds until one fails.
-pub mod seed_search;
+pub(crate) mod cpu_time;
+pub(crate) mod findings;
+pub(crate) mod page;
+pub(crate) mod runner;
+pub(crate) mod seed_search;
 
 use serde::Deserialize;
 
@@ -24,27 +19,27 @@ const SWITCH: &str = "{on}";
 /// One known bug, as `sim/mutants.toml` describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Mutant {
+pub(crate) struct Mutant {
     /// The row of the list of known bugs.
-    pub row: String,
-    pub what: String,
+    pub(crate) row: String,
+    pub(crate) what: String,
     /// Where the bug was seen.
-    pub source: String,
+    pub(crate) source: String,
     /// The guarantee that it breaks.
-    pub guarantee: String,
+    pub(crate) guarantee: String,
     /// Must be caught within 500 seeds.
     #[serde(default)]
-    pub p0: bool,
-    pub edits: Vec<Edit>,
+    pub(crate) p0: bool,
+    pub(crate) edits: Vec<Edit>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Edit {
-    pub file: String,
-    pub find: String,
+pub(crate) struct Edit {
+    pub(crate) file: String,
+    pub(crate) find: String,
     /// The new text. `{on}` in it is true if the mutant is active.
-    pub replace: String,
+    pub(crate) replace: String,
 }
 
 #[derive(Deserialize)]
@@ -53,13 +48,13 @@ struct Mutants {
 }
 
 /// Reads the list.
-pub fn parse(text: &str) -> Result<Vec<Mutant>, String> {
+pub(crate) fn parse(text: &str) -> Result<Vec<Mutant>, String> {
     let mutants: Mutants = toml::from_str(text).map_err(|e| e.to_string())?;
     Ok(mutants.mutant)
 }
 
 /// Makes one edit of a mutant in a source file.
-pub fn edit(source: &str, mutant: &Mutant, edit: &Edit) -> Result<String, String> {
+pub(crate) fn edit(source: &str, mutant: &Mutant, edit: &Edit) -> Result<String, String> {
     let found = source.matches(&edit.find).count();
     if found != 1 {
         let (row, file) = (&mutant.row, &edit.file);

@@ -25,7 +25,7 @@ A failed assertion (NoPanic) or a run that never ends (Hang) does not count as c
 ";
 
 /// The page.
-pub fn page(mutants: &[Mutant], findings: &Findings) -> String {
+pub(crate) fn page(mutants: &[Mutant], findings: &Findings) -> String {
     let judged: Vec<(&Mutant, &Finding)> =
         mutants.iter().filter_map(|m| Some((m, findings.of(&m.row)?))).collect();
     let mut out = HEADER.to_string();
@@ -82,7 +82,7 @@ fn summary(judged: &[(&Mutant, &Finding)]) -> String {
 }
 
 /// One line of the table.
-pub fn row(mutant: &Mutant, finding: &Finding) -> String {
+pub(crate) fn row(mutant: &Mutant, finding: &Finding) -> String {
     let Mutant { row, what, source, guarantee: expected, .. } = mutant;
     let cell = |verdict: &Verdict| match verdict {
         Verdict::Caught { seeds, guarantee } if guarantee == expected => seeds.to_string(),

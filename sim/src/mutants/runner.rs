@@ -33,11 +33,11 @@ mod mutant {
 "#;
 
 /// Which mutants to run.
-pub struct Rows<'a> {
+pub(crate) struct Rows<'a> {
     /// Only mutants without a result.
-    pub missing: bool,
+    pub(crate) missing: bool,
     /// Only these, in this order; all of them if it is empty, P0 rows first.
-    pub named: &'a [String],
+    pub(crate) named: &'a [String],
 }
 
 /// The paths of the copied tree and of its build.
@@ -61,7 +61,7 @@ impl Paths {
 }
 
 /// Copies the tree, makes the edits and builds the copy.
-pub fn prepare(root: &Path) -> Result<(), String> {
+pub(crate) fn prepare(root: &Path) -> Result<(), String> {
     let paths = Paths::of(root)?;
     copy_tree(&paths.root, &paths.copy)?;
     mutate(&paths.copy, &read(&paths.root)?)?;
@@ -72,7 +72,12 @@ pub fn prepare(root: &Path) -> Result<(), String> {
 /// saved as it comes, and `docs/mutants.md` is written again. So a run that was stopped can
 /// continue from there. A block that takes longer than `minutes` is cut short, and reports how many
 /// seeds it ran.
-pub fn run_all(root: &Path, rows: &Rows<'_>, jobs: usize, minutes: u64) -> Result<(), String> {
+pub(crate) fn run_all(
+    root: &Path,
+    rows: &Rows<'_>,
+    jobs: usize,
+    minutes: u64,
+) -> Result<(), String> {
     let paths = Paths::of(root)?;
     let root = &paths.root;
     let all = read(root)?;
@@ -125,7 +130,7 @@ fn choose<'a>(
 }
 
 /// Writes the page again from the saved findings.
-pub fn write_page(root: &Path) -> Result<(), String> {
+pub(crate) fn write_page(root: &Path) -> Result<(), String> {
     let report = root.join("docs/mutants.md");
     let text = page(&read(root)?, &Findings::read(root)?);
     fs::write(&report, text).map_err(|e| format!("{}: {e}", report.display()))

@@ -21,7 +21,7 @@ const POLLS_MAX: u32 = 1_800;
 
 /// The result of some seeds for a mutant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The n-th seed broke a guarantee.
     Caught {
         seeds: u64,
@@ -34,7 +34,7 @@ pub enum Verdict {
 
 /// Runs the seeds until a checker finds a violation or the CPU time is used up. `one` returns the
 /// guarantee and the text. A failed assertion is reported only if no checker finds anything.
-pub fn until_violation<F>(seeds: Range<u64>, time: Duration, one: F) -> Verdict
+pub(crate) fn until_violation<F>(seeds: Range<u64>, time: Duration, one: F) -> Verdict
 where
     F: Fn(u64) -> Option<(String, String)> + Copy + Send + 'static,
 {
@@ -84,20 +84,20 @@ fn wait<T>(response: &Receiver<T>) -> Result<T, RecvTimeoutError> {
 }
 
 impl Verdict {
-    pub fn is_caught(&self) -> bool {
+    pub(crate) fn is_caught(&self) -> bool {
         matches!(self, Verdict::Caught { .. })
     }
 
     /// Whether a checker caught it. A failed assertion near the mutant, or a run that never ends,
     /// does not count.
-    pub fn is_by_checker(&self) -> bool {
+    pub(crate) fn is_by_checker(&self) -> bool {
         let silent = |guarantee: &str| [ASSERTION, HANG].contains(&guarantee);
         matches!(self, Verdict::Caught { guarantee, .. } if !silent(guarantee))
     }
 
     /// The result of a block together with the seeds after it. The first checker counts, and
     /// without one the first other failure.
-    pub fn followed_by(self, rest: Verdict) -> Verdict {
+    pub(crate) fn followed_by(self, rest: Verdict) -> Verdict {
         let before = match &self {
             Verdict::Survived { seeds } => *seeds,
             // The number of seeds is known only if the mutant survived.
@@ -111,12 +111,12 @@ impl Verdict {
         }
     }
 
-    pub fn is_hang(&self) -> bool {
+    pub(crate) fn is_hang(&self) -> bool {
         matches!(self, Verdict::Caught { guarantee, .. } if guarantee == HANG)
     }
 
     /// How many seeds it took.
-    pub fn seeds(&self) -> Option<u64> {
+    pub(crate) fn seeds(&self) -> Option<u64> {
         match self {
             Verdict::Caught { seeds, .. } => Some(*seeds),
             Verdict::Survived { .. } => None,

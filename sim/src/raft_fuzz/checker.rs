@@ -21,7 +21,7 @@ struct Seen {
 
 /// The facts about the whole group, from the first member that knew each one.
 #[derive(Default)]
-pub struct Checker {
+pub(crate) struct Checker {
     leaders: BTreeMap<Term, NodeId>,
     /// For (index, term): the entry, and the term of the entry before it.
     entries: BTreeMap<(Index, Term), (Entry, Term)>,
@@ -35,25 +35,25 @@ pub struct Checker {
 }
 
 /// The initial members start with a snapshot here.
-pub const BOOTSTRAP_INDEX: Index = 1;
+pub(crate) const BOOTSTRAP_INDEX: Index = 1;
 
 impl Checker {
     /// The highest index that any member knows to be committed.
-    pub fn committed_to(&self) -> Index {
+    pub(crate) fn committed_to(&self) -> Index {
         BOOTSTRAP_INDEX + self.committed.len() as u64
     }
 
-    pub fn knows_leader(&self, term: Term) -> bool {
+    pub(crate) fn knows_leader(&self, term: Term) -> bool {
         self.leaders.contains_key(&term)
     }
 
-    pub fn committed_at(&self, index: Index) -> Option<&Entry> {
+    pub(crate) fn committed_at(&self, index: Index) -> Option<&Entry> {
         let offset = index.checked_sub(BOOTSTRAP_INDEX + 1)?;
         self.committed.get(offset as usize).map(|(entry, _)| entry)
     }
 
     /// A member starts. Checks that it has not forgotten anything that it had promised.
-    pub fn started(&mut self, core: &RaftCore) -> Result<(), String> {
+    pub(crate) fn started(&mut self, core: &RaftCore) -> Result<(), String> {
         let id = core.id();
         let hard = core.hard_state();
         for ((term, voter), candidate) in self.votes.range((hard.term, id)..) {
@@ -74,7 +74,7 @@ impl Checker {
     }
 
     /// Checks a member after each of its steps.
-    pub fn stepped<'a>(
+    pub(crate) fn stepped<'a>(
         &mut self,
         core: &RaftCore,
         image: impl Fn(NodeId) -> &'a Image,
@@ -230,7 +230,7 @@ impl Checker {
 
     /// Entries enter a log. Checks that the same index and term always mean the same entry, after
     /// the same previous one.
-    pub fn written(&mut self, core: &RaftCore, entries: &[Entry]) -> Result<(), String> {
+    pub(crate) fn written(&mut self, core: &RaftCore, entries: &[Entry]) -> Result<(), String> {
         for entry in entries {
             let Some(before) = core.term_at(entry.index - 1) else { continue };
             let key = (entry.index, entry.term);
@@ -251,7 +251,7 @@ impl Checker {
     }
 
     /// An entry is handed out for applying.
-    pub fn applies(
+    pub(crate) fn applies(
         &mut self,
         id: NodeId,
         after: Index,
@@ -273,7 +273,7 @@ impl Checker {
 
     /// A state of `term` has replaced a member's own. Checks that the log does not end in a later
     /// term than the member's: if that member were elected, one term would have two logs.
-    pub fn installed(&self, core: &RaftCore, term: Term) -> Result<(), String> {
+    pub(crate) fn installed(&self, core: &RaftCore, term: Term) -> Result<(), String> {
         if term > core.term() {
             let (id, own) = (core.id(), core.term());
             return Err(format!("LogMatching: {id} is in {own}, and has a state of {term}"));
@@ -282,7 +282,7 @@ impl Checker {
     }
 
     /// A message leaves a member. Checks its promises, which can't be taken back.
-    pub fn leaves(&mut self, message: &Message) -> Result<(), String> {
+    pub(crate) fn leaves(&mut self, message: &Message) -> Result<(), String> {
         let Message { from, to, term, ref payload } = *message;
         let candidate = match payload {
             Payload::VoteResponse { granted: true } => to,
@@ -297,7 +297,7 @@ impl Checker {
     }
 
     /// A read that began when `committed` was the last committed index is served at `index`.
-    pub fn read(&self, id: NodeId, committed: Index, index: Index) -> Result<(), String> {
+    pub(crate) fn read(&self, id: NodeId, committed: Index, index: Index) -> Result<(), String> {
         if index < committed {
             return Err(format!("LinearizableRead: {id} reads at {index}, {committed} was done"));
         }

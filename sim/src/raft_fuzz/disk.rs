@@ -8,20 +8,20 @@ use crate::random::SimRng;
 
 /// A durable state of the state machine.
 #[derive(Clone, Debug, Default)]
-pub struct Manifest {
-    pub index: Index,
-    pub term: Term,
-    pub conf: ConfState,
+pub(crate) struct Manifest {
+    pub(crate) index: Index,
+    pub(crate) term: Term,
+    pub(crate) conf: ConfState,
 }
 
 /// The durable image. `entries` follow `base`, contiguous.
 #[derive(Clone, Debug, Default)]
-pub struct Image {
-    pub hard: HardState,
-    pub base: Index,
-    pub base_term: Term,
-    pub entries: Vec<Entry>,
-    pub manifest: Manifest,
+pub(crate) struct Image {
+    pub(crate) hard: HardState,
+    pub(crate) base: Index,
+    pub(crate) base_term: Term,
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) manifest: Manifest,
 }
 
 impl Image {
@@ -40,7 +40,7 @@ impl Image {
         self.entries.push(entry);
     }
 
-    pub fn term(&self, index: Index) -> Option<Term> {
+    pub(crate) fn term(&self, index: Index) -> Option<Term> {
         if index == self.base {
             return Some(self.base_term);
         }
@@ -49,13 +49,13 @@ impl Image {
     }
 
     /// Whether the entry would survive a crash, in the log or inside the manifest.
-    pub fn holds(&self, index: Index, term: Term) -> bool {
+    pub(crate) fn holds(&self, index: Index, term: Term) -> bool {
         index <= self.manifest.index || self.term(index) == Some(term)
     }
 
     /// The data that a member finds at its start. If the log does not match the manifest, the core
     /// decides what to keep, and needs the manifest's own position for that.
-    pub fn recover(&self) -> Recovered {
+    pub(crate) fn recover(&self) -> Recovered {
         let Manifest { index, term, ref conf } = self.manifest;
         let agrees = self.base <= index && self.term(index) == Some(term);
         let (snapshot_index, snapshot_term) =
@@ -73,29 +73,29 @@ impl Image {
 
 /// The disk: an image, and the writes handed over but not synced.
 #[derive(Default)]
-pub struct Disk {
-    pub image: Image,
+pub(crate) struct Disk {
+    pub(crate) image: Image,
     waiting: VecDeque<Write>,
     /// Durable, but the core doesn't know yet.
     synced: VecDeque<(u64, Vec<Message>)>,
 }
 
 impl Disk {
-    pub fn put(&mut self, write: Write) {
+    pub(crate) fn put(&mut self, write: Write) {
         self.waiting.push_back(write);
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.synced.is_empty()
     }
 
     /// Whether a write is durable and the core does not know it yet.
-    pub fn has_news(&self) -> bool {
+    pub(crate) fn has_news(&self) -> bool {
         !self.synced.is_empty()
     }
 
     /// Syncs up to `count` writes, in order.
-    pub fn sync(&mut self, count: usize) {
+    pub(crate) fn sync(&mut self, count: usize) {
         for _ in 0..count {
             let Some(mut write) = self.waiting.pop_front() else { return };
             let messages = std::mem::take(&mut write.messages);
@@ -106,13 +106,13 @@ impl Disk {
 
     /// The next durable write that the core does not know yet, with the messages that may leave
     /// now.
-    pub fn next_synced(&mut self) -> Option<(u64, Vec<Message>)> {
+    pub(crate) fn next_synced(&mut self) -> Option<(u64, Vec<Message>)> {
         self.synced.pop_front()
     }
 
     /// The power fails. Any number of waiting writes are complete, and one more may be there in
     /// part.
-    pub fn power_fail(&mut self, rng: &mut SimRng) {
+    pub(crate) fn power_fail(&mut self, rng: &mut SimRng) {
         let survivors = rng.index(self.waiting.len() + 1);
         for position in 0..survivors {
             let write = self.waiting[position].clone();
@@ -153,7 +153,7 @@ impl Disk {
     }
 
     /// A checkpoint or an installed snapshot becomes durable at once and whole.
-    pub fn put_manifest(&mut self, manifest: Manifest) {
+    pub(crate) fn put_manifest(&mut self, manifest: Manifest) {
         assert!(manifest.index >= self.image.manifest.index, "the manifest goes back");
         self.image.manifest = manifest;
     }
@@ -161,7 +161,7 @@ impl Disk {
     /// Releases the durable log up to `index`, which the manifest covers. The log does this after
     /// the writes that it got before. As long as one of them begins at or before `index`, nothing
     /// is released.
-    pub fn release(&mut self, index: Index) {
+    pub(crate) fn release(&mut self, index: Index) {
         let begins = |write: &Write| match write.restart {
             Some((base, _)) => Some(base),
             None => write.entries.first().map(|entry| entry.index),

@@ -4,36 +4,36 @@ use crate::random::SimRng;
 
 /// Which faults a history has. Each class is on or off for the whole history. So some histories
 /// have many kinds of faults, and others have few kinds but go deeper.
-pub struct FaultProfile {
-    pub founders: u64,
-    pub pre_vote: bool,
-    pub check_quorum: bool,
-    pub drop_per_mille: u64,
-    pub duplicate_per_mille: u64,
-    pub reorder: bool,
-    pub gather_per_mille: u64,
-    pub crashes: bool,
-    pub conf_changes: bool,
-    pub checkpoints: bool,
-    pub transfers: bool,
-    pub cuts: bool,
-    pub reads: bool,
+pub(crate) struct FaultProfile {
+    pub(crate) founders: u64,
+    pub(crate) pre_vote: bool,
+    pub(crate) check_quorum: bool,
+    pub(crate) drop_per_mille: u64,
+    pub(crate) duplicate_per_mille: u64,
+    pub(crate) reorder: bool,
+    pub(crate) gather_per_mille: u64,
+    pub(crate) crashes: bool,
+    pub(crate) conf_changes: bool,
+    pub(crate) checkpoints: bool,
+    pub(crate) transfers: bool,
+    pub(crate) cuts: bool,
+    pub(crate) reads: bool,
     /// How many of a thousand steps of a member are steps of its disk and its state machine.
-    pub sync_per_mille: u64,
-    pub apply_per_mille: u64,
-    pub tick_per_mille: u64,
+    pub(crate) sync_per_mille: u64,
+    pub(crate) apply_per_mille: u64,
+    pub(crate) tick_per_mille: u64,
     /// How many of a thousand messages on a cut link are lost.
-    pub cut_loses_per_mille: u64,
+    pub(crate) cut_loses_per_mille: u64,
     /// The length of the history, as a multiple of the usual number of steps.
-    pub length: usize,
+    pub(crate) length: usize,
     /// Only a majority comes back after the faults.
-    pub loses_a_minority: bool,
+    pub(crate) loses_a_minority: bool,
     /// Leadership is handed over once more after the faults.
-    pub hands_over: bool,
+    pub(crate) hands_over: bool,
 }
 
 impl FaultProfile {
-    pub fn draw(rng: &mut SimRng) -> FaultProfile {
+    pub(crate) fn draw(rng: &mut SimRng) -> FaultProfile {
         FaultProfile {
             founders: *rng.pick(&[1, 2, 3, 3, 3, 4, 5]),
             pre_vote: rng.chance(700),

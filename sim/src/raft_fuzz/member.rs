@@ -10,27 +10,27 @@ use crate::raft_fuzz::disk::{Disk, Manifest};
 use crate::random::SimRng;
 
 /// A snapshot that arrived and waits to be installed.
-pub struct PendingInstall {
-    pub from: NodeId,
-    pub state: Manifest,
-    pub prepared: bool,
+pub(crate) struct PendingInstall {
+    pub(crate) from: NodeId,
+    pub(crate) state: Manifest,
+    pub(crate) prepared: bool,
 }
 
 /// Everything a member is. `core` is None while it is down.
-pub struct Member {
+pub(crate) struct Member {
     config: Config,
-    pub core: Option<RaftCore>,
-    pub disk: Disk,
+    pub(crate) core: Option<RaftCore>,
+    pub(crate) disk: Disk,
     /// The state machine: only its position and configuration matter here.
-    pub machine: Manifest,
-    pub applying: VecDeque<Entry>,
-    pub handed_out: Index,
-    pub last_written: Index,
-    pub install: Option<PendingInstall>,
+    pub(crate) machine: Manifest,
+    pub(crate) applying: VecDeque<Entry>,
+    pub(crate) handed_out: Index,
+    pub(crate) last_written: Index,
+    pub(crate) install: Option<PendingInstall>,
 }
 
 impl Member {
-    pub fn new(config: Config) -> Member {
+    pub(crate) fn new(config: Config) -> Member {
         Member {
             config,
             core: None,
@@ -44,7 +44,7 @@ impl Member {
     }
 
     /// An initial member begins with the initial members' configuration.
-    pub fn found(&mut self, manifest: Manifest) {
+    pub(crate) fn found(&mut self, manifest: Manifest) {
         let image = &mut self.disk.image;
         image.base = manifest.index;
         image.base_term = manifest.term;
@@ -53,7 +53,7 @@ impl Member {
         image.manifest = manifest;
     }
 
-    pub fn start(&mut self, seed: u64) {
+    pub(crate) fn start(&mut self, seed: u64) {
         let config = Config { seed, ..self.config.clone() };
         let core = RaftCore::new(config, self.disk.image.recover());
         self.machine = self.disk.image.manifest.clone();
@@ -62,7 +62,7 @@ impl Member {
         self.core = Some(core);
     }
 
-    pub fn crash(&mut self, rng: &mut SimRng) {
+    pub(crate) fn crash(&mut self, rng: &mut SimRng) {
         self.core = None;
         self.disk.power_fail(rng);
         self.applying.clear();
@@ -70,7 +70,7 @@ impl Member {
     }
 
     /// Applies up to `count` entries. Returns how many changes of membership were among them.
-    pub fn apply(&mut self, count: usize) -> u64 {
+    pub(crate) fn apply(&mut self, count: usize) -> u64 {
         let Some(core) = &mut self.core else { return 0 };
         let mut changes = 0;
         for _ in 0..count {
@@ -88,7 +88,7 @@ impl Member {
     }
 
     /// Writes a checkpoint, and perhaps releases the log before it.
-    pub fn checkpoint(&mut self, rng: &mut SimRng) {
+    pub(crate) fn checkpoint(&mut self, rng: &mut SimRng) {
         let Some(core) = &mut self.core else { return };
         self.disk.put_manifest(self.machine.clone());
         let keep = rng.below(4);
@@ -102,7 +102,7 @@ impl Member {
     }
 
     /// Continues an install. When it ends, returns the sender and whether the state was installed.
-    pub fn step_install(&mut self, rng: &mut SimRng) -> Option<(NodeId, bool)> {
+    pub(crate) fn step_install(&mut self, rng: &mut SimRng) -> Option<(NodeId, bool)> {
         let core = self.core.as_mut()?;
         let pending = self.install.as_mut()?;
         let from = pending.from;
@@ -131,7 +131,7 @@ impl Member {
 }
 
 /// The content of a ConfChange entry of the group.
-pub fn encode(change: &ConfChange) -> Bytes {
+pub(crate) fn encode(change: &ConfChange) -> Bytes {
     let (kind, node) = match *change {
         ConfChange::AddVoter(node) => (0, node),
         ConfChange::AddLearner(node) => (1, node),

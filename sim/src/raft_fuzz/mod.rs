@@ -36,22 +36,22 @@ const SALT: u64 = 0x5851_f42d_4c95_7f2d;
 /// Counters of one history. They show whether the search reaches the intended situations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    pub steps: u64,
-    pub messages: u64,
-    pub leaders: u64,
-    pub committed: u64,
-    pub crashes: u64,
-    pub truncations: u64,
-    pub conf_changes: u64,
-    pub installs: u64,
-    pub transfers: u64,
-    pub reads_served: u64,
-    pub reads_refused: u64,
+    pub(crate) steps: u64,
+    pub(crate) messages: u64,
+    pub(crate) leaders: u64,
+    pub(crate) committed: u64,
+    pub(crate) crashes: u64,
+    pub(crate) truncations: u64,
+    pub(crate) conf_changes: u64,
+    pub(crate) installs: u64,
+    pub(crate) transfers: u64,
+    pub(crate) reads_served: u64,
+    pub(crate) reads_refused: u64,
     /// Directed scenarios that were completed.
-    pub scenarios: u64,
+    pub(crate) scenarios: u64,
     /// Groups at rest whose leader's process ended.
-    pub gone_leaders: u64,
-    pub heal_ticks: u64,
+    pub(crate) gone_leaders: u64,
+    pub(crate) heal_ticks: u64,
 }
 
 /// Makes one history. The same seed and steps give the same `Stats`.

@@ -8,20 +8,20 @@ use crate::random::SimRng;
 
 /// Messages on their way, and the directed links that are cut.
 #[derive(Default)]
-pub struct Network {
+pub(crate) struct Network {
     messages: Vec<Message>,
     cut: BTreeSet<(NodeId, NodeId)>,
-    pub drop_per_mille: u64,
-    pub duplicate_per_mille: u64,
+    pub(crate) drop_per_mille: u64,
+    pub(crate) duplicate_per_mille: u64,
     /// How many of a thousand messages on a cut link are lost when they are drawn. The others wait
     /// for the link, as in a connection that is not given up.
-    pub cut_loses_per_mille: u64,
+    pub(crate) cut_loses_per_mille: u64,
     /// Whether a message may overtake others on its link.
-    pub reorder: bool,
+    pub(crate) reorder: bool,
 }
 
 /// The result of drawing a message.
-pub enum Drawn {
+pub(crate) enum Drawn {
     Nothing,
     Lost(Message),
     Arrives(Message),
@@ -31,12 +31,12 @@ impl Network {
     /// If there are more messages, the oldest are lost, as in a full queue.
     const MESSAGES_MAX: usize = 2000;
 
-    pub fn put(&mut self, message: Message) -> Option<Message> {
+    pub(crate) fn put(&mut self, message: Message) -> Option<Message> {
         self.messages.push(message);
         (self.messages.len() > Self::MESSAGES_MAX).then(|| self.messages.remove(0))
     }
 
-    pub fn draw(&mut self, rng: &mut SimRng) -> Drawn {
+    pub(crate) fn draw(&mut self, rng: &mut SimRng) -> Drawn {
         if self.messages.is_empty() {
             return Drawn::Nothing;
         }
@@ -61,25 +61,25 @@ impl Network {
     }
 
     /// Takes out all messages in order, for a network that works.
-    pub fn drain(&mut self) -> Vec<Message> {
+    pub(crate) fn drain(&mut self) -> Vec<Message> {
         std::mem::take(&mut self.messages)
     }
 
     /// Takes out all messages of some kind, in order.
-    pub fn take(&mut self, of_kind: impl Fn(&Message) -> bool) -> Vec<Message> {
+    pub(crate) fn take(&mut self, of_kind: impl Fn(&Message) -> bool) -> Vec<Message> {
         self.messages.extract_if(.., |message| of_kind(message)).collect()
     }
 
     /// Puts messages back that were taken out, before all others.
-    pub fn put_back(&mut self, messages: Vec<Message>) {
+    pub(crate) fn put_back(&mut self, messages: Vec<Message>) {
         self.messages.splice(..0, messages);
     }
 
-    pub fn cut(&mut self, from: NodeId, to: NodeId) {
+    pub(crate) fn cut(&mut self, from: NodeId, to: NodeId) {
         self.cut.insert((from, to));
     }
 
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }
 }

@@ -2,9 +2,9 @@
 
 use detcd_raft::{ConfChange, NodeId};
 
+use crate::raft_fuzz::Group;
 use crate::raft_fuzz::member::encode;
 use crate::raft_fuzz::network::Drawn;
-use crate::raft_fuzz::{Group, Stats};
 
 impl Group {
     fn any_member(&mut self) -> NodeId {
@@ -196,8 +196,9 @@ impl Group {
     }
 }
 
-impl Stats {
-    pub fn add(&mut self, other: &Stats) {
+#[cfg(test)]
+impl super::Stats {
+    pub(crate) fn add(&mut self, other: &Self) {
         self.steps += other.steps;
         self.messages += other.messages;
         self.leaders += other.leaders;
@@ -215,7 +216,7 @@ impl Stats {
     }
 
     /// Whether a sweep reached every kind of event that it should reach.
-    pub fn reaches_everything(&self) -> bool {
+    pub(crate) fn reaches_everything(&self) -> bool {
         [
             self.leaders,
             self.committed,

@@ -8,7 +8,7 @@ use crate::random::SimRng;
 
 /// A kind of scenario.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// A deposed leader gets the responses to its last heartbeats when another member leads
     /// already. They must not confirm a read that began later.
     LateAnswers,
@@ -34,24 +34,24 @@ pub enum Kind {
 }
 
 /// A scenario for late responses, which takes many steps.
-pub struct HeldResponses {
-    pub leader: NodeId,
-    pub term: Term,
+pub(crate) struct HeldResponses {
+    pub(crate) leader: NodeId,
+    pub(crate) term: Term,
     /// The messages that are held back.
-    pub held: Vec<Message>,
-    pub steps: u32,
+    pub(crate) held: Vec<Message>,
+    pub(crate) steps: u32,
 }
 
 /// The scenarios of one history.
-pub struct Scenarios {
-    pub rng: SimRng,
-    pub kinds: Vec<Kind>,
-    pub pending: Option<HeldResponses>,
+pub(crate) struct Scenarios {
+    pub(crate) rng: SimRng,
+    pub(crate) kinds: Vec<Kind>,
+    pub(crate) pending: Option<HeldResponses>,
 }
 
 impl Scenarios {
     /// Draws the kinds of scenarios. Each kind is on or off for the whole history.
-    pub fn draw(mut rng: SimRng, profile: &mut FaultProfile) -> Scenarios {
+    pub(crate) fn draw(mut rng: SimRng, profile: &mut FaultProfile) -> Scenarios {
         let kinds = [
             Kind::LateAnswers,
             Kind::LateAcks,

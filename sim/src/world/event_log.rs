@@ -1,18 +1,12 @@
 //! The event log of a run: everything that happens, with the checkers that look at each event at
 //! once.
 
-/// The coverage points that a response reaches.
 mod operation_coverage;
-/// Collects the data of a timeline.
-pub mod record;
-/// Notes what the members report.
+pub(crate) mod record;
 mod reports;
-/// Short texts for requests and outcomes.
-pub mod short;
-/// The steps of a state transfer.
+pub(crate) mod short;
 mod transfer;
-/// The facts that the watchers receive at the end of a run.
-pub mod watch_goal;
+pub(crate) mod watch_goal;
 
 use crate::checker::containment::{self, Corruption};
 use crate::checker::leadership::{DiskFaultWindow, Elected};
@@ -40,73 +34,73 @@ use watch_goal::WatchGoal;
 
 /// The known state of one member.
 #[derive(Clone, Debug, Default)]
-pub struct MemberView {
-    pub up: bool,
+pub(crate) struct MemberView {
+    pub(crate) up: bool,
     /// It has left for good: it refused to start with a corrupt log, or it was removed.
-    pub out: bool,
-    pub leads: bool,
-    pub term: u64,
+    pub(crate) out: bool,
+    pub(crate) leads: bool,
+    pub(crate) term: u64,
     /// The leader that this member knows.
-    pub leader: Option<usize>,
-    pub elected_at: Nanos,
-    pub persisted: u64,
-    pub applied: u64,
+    pub(crate) leader: Option<usize>,
+    pub(crate) elected_at: Nanos,
+    pub(crate) persisted: u64,
+    pub(crate) applied: u64,
     /// Another member's state is on its way to it.
-    pub receives: bool,
+    pub(crate) receives: bool,
     /// A leader has offered it a state since it last installed one.
-    pub has_offer: bool,
+    pub(crate) has_offer: bool,
     /// The index and the revision of its newest checkpoint.
-    pub checkpoint: (u64, i64),
+    pub(crate) checkpoint: (u64, i64),
     /// How often it has replaced data files by others.
-    pub rewrites: u64,
+    pub(crate) rewrites: u64,
     /// This process has found its state corrupt.
-    pub was_quarantined: bool,
+    pub(crate) was_quarantined: bool,
     /// When it last found that its leader refuses connections.
-    pub found_gone: Option<Nanos>,
+    pub(crate) found_gone: Option<Nanos>,
     /// The term and the time of the last message from a leader.
-    pub heard: (u64, Nanos),
+    pub(crate) heard: (u64, Nanos),
 }
 
 /// The last leader that was elected. Its number rises with each election, so that a leader that is
 /// elected again counts as a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Election {
-    pub number: u64,
-    pub member: usize,
+pub(crate) struct Election {
+    pub(crate) number: u64,
+    pub(crate) member: usize,
 }
 
-pub struct EventLog {
-    pub trace: Trace,
-    pub raft: Raft,
-    pub history: History,
-    pub coverage: Coverage,
-    pub totals: Totals,
-    pub members: Vec<MemberView>,
+pub(crate) struct EventLog {
+    pub(crate) trace: Trace,
+    pub(crate) raft: Raft,
+    pub(crate) history: History,
+    pub(crate) coverage: Coverage,
+    pub(crate) totals: Totals,
+    pub(crate) members: Vec<MemberView>,
     /// The corruption that faults caused in the state of each member.
-    pub corruption: Vec<Corruption>,
-    pub violation: Option<Violation>,
+    pub(crate) corruption: Vec<Corruption>,
+    pub(crate) violation: Option<Violation>,
     /// The leader before the present one, and the present leader.
-    pub leaders: [Option<usize>; 2],
+    pub(crate) leaders: [Option<usize>; 2],
     /// Every leader that was elected, in order.
-    pub elected: Vec<Elected>,
+    pub(crate) elected: Vec<Elected>,
     /// In slow-disk mode: the times in which a disk was slow or stalled.
-    pub fault_windows: Vec<DiskFaultWindow>,
+    pub(crate) fault_windows: Vec<DiskFaultWindow>,
     /// The number of faults with clients that look for stale reads.
-    pub stale_read_probes: u64,
+    pub(crate) stale_read_probes: u64,
     /// The number of faults with clients that hold leases meanwhile.
-    pub lease_probes: u64,
+    pub(crate) lease_probes: u64,
     /// The number of faults whose corrupt values were overwritten by a client.
-    pub overwriters: u64,
-    pub first_fault: Option<Nanos>,
-    pub acknowledged_revision: i64,
+    pub(crate) overwriters: u64,
+    pub(crate) first_fault: Option<Nanos>,
+    pub(crate) acknowledged_revision: i64,
     /// Entries that members may have released from their logs.
-    pub released: BTreeMap<u64, Entry>,
+    pub(crate) released: BTreeMap<u64, Entry>,
     /// The data for a timeline, if one is wanted.
-    pub events: Option<Vec<TimedEvent>>,
+    pub(crate) events: Option<Vec<TimedEvent>>,
     /// The demands on leases at the end of the run.
-    pub deadline: Option<LeaseDeadline>,
+    pub(crate) deadline: Option<LeaseDeadline>,
     /// When leases had to end that another leader took over at the end of the run.
-    pub carried: Vec<LeaseFailover>,
+    pub(crate) carried: Vec<LeaseFailover>,
     /// The lease entries that some member has applied, by index and lease id.
     leased: BTreeSet<(u64, i64)>,
     /// The clocks of the members.
@@ -116,19 +110,19 @@ pub struct EventLog {
     /// (`detcd_state::apply::operations`).
     feature_versions: BTreeMap<usize, u32>,
     /// The addresses of each member in the newest configuration.
-    pub urls: BTreeMap<usize, Vec<String>>,
-    pub urls_at: u64,
+    pub(crate) urls: BTreeMap<usize, Vec<String>>,
+    pub(crate) urls_at: u64,
     founders: usize,
     /// The added members that have applied their own addition.
     joined: MemberSet,
-    pub has_quotas: bool,
+    pub(crate) has_quotas: bool,
     /// Some clients send fuzzed requests, which may raise alarms.
-    pub fuzzes_requests: bool,
+    pub(crate) fuzzes_requests: bool,
 }
 
 /// The event log, shared by all tasks that write into it.
 #[derive(Clone)]
-pub struct SharedEventLog {
+pub(crate) struct SharedEventLog {
     event_log: Arc<Mutex<EventLog>>,
     start: Instant,
     elections: Arc<Signal<Election>>,
@@ -145,7 +139,7 @@ pub struct SharedEventLog {
 impl SharedEventLog {
     /// A new event log for initial members with these ids, with slots for members that may join
     /// them.
-    pub fn new(ids: BTreeMap<u64, usize>, slots: usize, keep_trace: bool) -> SharedEventLog {
+    pub(crate) fn new(ids: BTreeMap<u64, usize>, slots: usize, keep_trace: bool) -> SharedEventLog {
         let event_log = EventLog {
             trace: Trace::new(keep_trace),
             raft: Raft::default(),
@@ -191,30 +185,30 @@ impl SharedEventLog {
     }
 
     /// Nanoseconds since the run began.
-    pub fn now(&self) -> Nanos {
+    pub(crate) fn now(&self) -> Nanos {
         u64::try_from(self.start.elapsed().as_nanos()).expect("a run is shorter than 500 years")
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, EventLog> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, EventLog> {
         self.event_log.lock().expect("no holder of the event log panics and goes on")
     }
 
     /// Records an event for the timeline, if one is wanted.
-    pub fn keep(&self, member: Option<usize>, what: impl FnOnce() -> What) {
+    pub(crate) fn keep(&self, member: Option<usize>, what: impl FnOnce() -> What) {
         if let Some(events) = &mut self.lock().events {
             events.push(TimedEvent { at: self.now(), member, what: what() });
         }
     }
 
     /// Adds a line to the trace.
-    pub fn line(&self, text: Arguments<'_>) {
+    pub(crate) fn line(&self, text: Arguments<'_>) {
         let at = self.now();
         self.lock().trace.line(at, text);
     }
 
     /// Records a broken guarantee. The first one ends the run, and is mostly its verdict (see
     /// `check_run`).
-    pub fn violated(&self, violation: Violation) {
+    pub(crate) fn violated(&self, violation: Violation) {
         let at = self.now();
         let mut event_log = self.lock();
         event_log
@@ -226,24 +220,28 @@ impl SharedEventLog {
     }
 
     /// What the watchers are told when the faults are over.
-    pub fn watch_goal(&self) -> &Signal<WatchGoal> {
+    pub(crate) fn watch_goal(&self) -> &Signal<WatchGoal> {
         &self.watch_goal
     }
 
     /// Resets the connections that a member serves.
-    pub fn reset_connections(&self, member: usize) {
+    pub(crate) fn reset_connections(&self, member: usize) {
         self.resets[member].update(|resets| *resets += 1);
         self.line(format_args!("m{member} loses its connections"));
         self.reach("connections reset");
     }
 
-    pub fn resets(&self, member: usize) -> u64 {
+    pub(crate) fn resets(&self, member: usize) -> u64 {
         self.resets[member].get()
     }
 
     /// Runs some work over a connection to a member. Returns nothing if the connection is reset
     /// first.
-    pub async fn unless_reset<T>(&self, member: usize, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn unless_reset<T>(
+        &self,
+        member: usize,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         let before = self.resets(member);
         tokio::select! {
             biased;
@@ -253,7 +251,7 @@ impl SharedEventLog {
     }
 
     /// Records what a watcher received over one stream.
-    pub fn streamed(&self, stream: Stream) {
+    pub(crate) fn streamed(&self, stream: Stream) {
         let closed = self.now();
         let mut event_log = self.lock();
         let first = stream.deliveries.first().map_or(u64::MAX, |delivery| delivery.at);
@@ -264,19 +262,19 @@ impl SharedEventLog {
     }
 
     /// Sets the clocks of the members.
-    pub fn set_clocks(&self, clocks: Vec<SimClock>) {
+    pub(crate) fn set_clocks(&self, clocks: Vec<SimClock>) {
         self.lock().clocks = clocks;
     }
 
     /// The present times of the members' clocks.
-    pub fn clocks(&self) -> Clocks {
+    pub(crate) fn clocks(&self) -> Clocks {
         let nanos = |clock: &SimClock| clock.now().since_start().as_nanos();
         let shown = |clock| u64::try_from(nanos(clock)).expect("a run is shorter than 500 years");
         self.lock().clocks.iter().map(shown).collect()
     }
 
     /// Records what a client was told about a lease.
-    pub fn leased(&self, call: LeaseCall) {
+    pub(crate) fn leased(&self, call: LeaseCall) {
         let (member, id, ask) = (call.member, call.id, call.ask);
         self.line(format_args!(
             "c{} <- m{member} lease {id:x} {ask:?} -> {:?}",
@@ -286,51 +284,51 @@ impl SharedEventLog {
     }
 
     /// Records that a client was told that it has the lock or was elected.
-    pub fn acquired(&self, acquisition: Acquisition) {
+    pub(crate) fn acquired(&self, acquisition: Acquisition) {
         self.line(format_args!("c{} has its turn with {}", acquisition.client, acquisition.key));
         self.lock().history.queues.acquisitions.push(acquisition);
     }
 
     /// Records that a client lost its lock key although it had not released it.
-    pub fn lost_lock(&self, loss: LostLock) {
+    pub(crate) fn lost_lock(&self, loss: LostLock) {
         self.line(format_args!("c{} has lost its turn with {}", loss.client, loss.key));
         self.lock().history.queues.losses.push(loss);
     }
 
     /// Records what an observer of an election was told.
-    pub fn observed(&self, observed: Observed) {
+    pub(crate) fn observed(&self, observed: Observed) {
         self.lock().history.queues.observed.push(observed);
     }
 
     /// Completes when a guarantee is broken.
-    pub async fn broken(&self) {
+    pub(crate) async fn broken(&self) {
         self.broken.wait_for(|broken| *broken).await;
     }
 
-    pub fn is_broken(&self) -> bool {
+    pub(crate) fn is_broken(&self) -> bool {
         self.broken.get()
     }
 
     /// Completes with the next leader that is elected.
-    pub async fn next_leader(&self) -> usize {
+    pub(crate) async fn next_leader(&self) -> usize {
         let before = self.elections.get();
         self.elections.wait_for(|election| *election != before).await.member
     }
 
     /// Completes with the next member that replaces durable entries by others.
-    pub async fn next_truncation(&self) -> usize {
+    pub(crate) async fn next_truncation(&self) -> usize {
         let before = self.truncations.get();
         self.truncations.wait_for(|truncation| *truncation != before).await.1
     }
 
     /// Completes when a member begins to fetch another member's state.
-    pub async fn next_transfer(&self) {
+    pub(crate) async fn next_transfer(&self) {
         let before = self.transfers.get();
         self.transfers.wait_for(|transfers| *transfers != before).await;
     }
 
     /// Records that a member's process has started, with a build of this feature version.
-    pub fn started(&self, member: usize, feature_version: u32) {
+    pub(crate) fn started(&self, member: usize, feature_version: u32) {
         let mut event_log = self.lock();
         event_log.feature_versions.insert(member, feature_version);
         let before = &mut event_log.members[member];
@@ -344,7 +342,7 @@ impl SharedEventLog {
     }
 
     /// Records that a member's process is gone.
-    pub fn went_down(&self, member: usize, loss: Loss) {
+    pub(crate) fn went_down(&self, member: usize, loss: Loss) {
         self.keep(Some(member), || What::Ended(loss));
         let mut event_log = self.lock();
         let MemberView { out, receives, .. } = event_log.members[member];
@@ -362,12 +360,12 @@ impl SharedEventLog {
         }
     }
 
-    pub fn reach(&self, point: &'static str) {
+    pub(crate) fn reach(&self, point: &'static str) {
         self.lock().coverage.reach(point);
     }
 
     /// Records an operation of a client.
-    pub fn operation(&self, mut operation: Operation) {
+    pub(crate) fn operation(&self, mut operation: Operation) {
         let at = self.now();
         let mut event_log = self.lock();
         let corruption = event_log.corruption.get(operation.member).copied().unwrap_or_default();
@@ -399,7 +397,7 @@ impl SharedEventLog {
         event_log.history.push(operation);
     }
 
-    pub fn fact(&self, member: usize, fact: Fact) {
+    pub(crate) fn fact(&self, member: usize, fact: Fact) {
         self.fact_at(self.now(), member, fact);
     }
 
@@ -425,7 +423,7 @@ impl SharedEventLog {
 
 impl EventLog {
     /// All members that ever existed, by their ids.
-    pub fn ids(&self) -> &BTreeMap<u64, usize> {
+    pub(crate) fn ids(&self) -> &BTreeMap<u64, usize> {
         &self.ids
     }
 
@@ -439,7 +437,7 @@ impl EventLog {
     }
 
     /// The members after the newest change that any member has applied, including learners.
-    pub fn current(&self) -> Vec<usize> {
+    pub(crate) fn current(&self) -> Vec<usize> {
         match self.raft.configuration() {
             Some(now) => slots(now.voters | now.learners),
             None => (0..self.founders).collect(),
@@ -447,7 +445,7 @@ impl EventLog {
     }
 
     /// The feature version of each current member that has ever started.
-    pub fn feature_versions(&self) -> impl Iterator<Item = (usize, u32)> {
+    pub(crate) fn feature_versions(&self) -> impl Iterator<Item = (usize, u32)> {
         let feature_version = |member| {
             self.feature_versions.get(&member).map(|feature_version| (member, *feature_version))
         };
@@ -455,29 +453,24 @@ impl EventLog {
     }
 
     /// The voters among the current members.
-    pub fn voters(&self) -> Vec<usize> {
+    pub(crate) fn voters(&self) -> Vec<usize> {
         match self.raft.configuration() {
             Some(now) => slots(now.voters),
             None => (0..self.founders).collect(),
         }
     }
 
-    pub fn is_removed(&self, member: usize) -> bool {
+    pub(crate) fn is_removed(&self, member: usize) -> bool {
         self.raft.configuration().is_some_and(|now| now.removed >> member & 1 == 1)
     }
 
     /// The id of a member, once it is known.
-    pub fn id_of(&self, member: usize) -> Option<u64> {
+    pub(crate) fn id_of(&self, member: usize) -> Option<u64> {
         self.ids.iter().find(|(_, seat)| **seat == member).map(|(id, _)| *id)
     }
 
-    /// The members that are up and not out.
-    pub fn up(&self) -> usize {
-        self.members.iter().filter(|m| m.up).count()
-    }
-
     /// The violation for a member that stopped without a fault.
-    pub fn needless_stop(at: Nanos, member: usize, reason: &str) -> Violation {
+    pub(crate) fn needless_stop(at: Nanos, member: usize, reason: &str) -> Violation {
         let text = format!("member {member} stopped without a fault: {reason}");
         Violation::new(Guarantee::NoNeedlessStop, Some(at), text)
     }

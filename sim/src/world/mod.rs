@@ -7,20 +7,13 @@
 //! `event_log`, whose checkers look at every event at once. The history of the clients is checked
 //! at the end.
 
-/// The clients and operators, which send requests.
-pub mod actors;
-/// The record of everything that happens, with the checkers that read it.
-pub mod event_log;
-/// Carries out the faults.
-pub mod faults;
-/// The members, their disks, and the links between them.
-pub mod harness;
-/// Heals the cluster and demands that it works.
-pub mod post_heal;
-/// Checks of disks, queues and values, which no client sees.
-pub mod probes;
-/// The cluster beside which `crate::scenario` runs a service.
-pub mod scenario;
+pub(crate) mod actors;
+pub(crate) mod event_log;
+pub(crate) mod faults;
+pub(crate) mod harness;
+pub(crate) mod post_heal;
+pub(crate) mod probes;
+pub(crate) mod scenario;
 
 use crate::checker::{Guarantee, Violation, backup, leadership, lease, linearizability, liveness};
 use crate::checker::{lock, refused, watch};
@@ -55,7 +48,7 @@ const SIMULATED_MAX: Duration = Duration::from_secs(600);
 const DOWN_MS: u64 = 200;
 
 /// Carries out a plan.
-pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
+pub(crate) fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     let mut config = Config::default();
     let (low, high) = plan.options.latency_us;
     config.net.send_latency = Duration::from_micros(low)..Duration::from_micros(high);

@@ -21,7 +21,11 @@ const SIMULATED_MAX: Duration = Duration::from_secs(3_600);
 
 /// Runs a scenario beside new members, and returns its result. Panics if a member breaks a
 /// guarantee.
-pub fn run<T, F>(seed: u64, members: usize, scenario: impl FnOnce(Arc<dyn Backend>) -> F) -> T
+pub(crate) fn run<T, F>(
+    seed: u64,
+    members: usize,
+    scenario: impl FnOnce(Arc<dyn Backend>) -> F,
+) -> T
 where
     T: Send + 'static,
     F: Future<Output = T> + Send + 'static,

@@ -3,10 +3,8 @@
 
 use crate::runtime;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
-use sim::history::{History, Operation, Outcome};
-use sim::options::{Mode, Weights, Workload};
-use sim::wire;
-use sim::workload::Generator;
+use sim::Mode;
+use sim::testing::{Generator, History, Operation, Outcome, Weights, Workload, wire};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -99,7 +97,8 @@ async fn client(
     if reads_only {
         (weights.put, weights.delete, weights.transaction) = (0, 0, 0);
     }
-    let workload = Workload { keys: 5, weights, ..Workload::draw(seed, Mode::Lite) };
+    let mut workload = Workload::draw(seed, Mode::Lite);
+    (workload.keys, workload.weights) = (5, weights);
     let mut generator = Generator::new(seed, number, &workload);
     let mut kv = connect(url);
     while !observations.stop.load(Ordering::Relaxed) {

@@ -45,7 +45,7 @@ enum CallResult {
 }
 
 /// Gives and takes the permission, and writes values, until `until`.
-pub async fn administer(cluster: Cluster, until: Instant) {
+pub(crate) async fn administer(cluster: Cluster, until: Instant) {
     let rng = SimRng::new(cluster.plan().seed, "guards/administrator");
     let mut admin = Admin { cluster, rng, until };
     if admin.set_up().await.is_none() {
@@ -210,7 +210,7 @@ fn if_turn(result: CompareResult, turn: u64, key: &str, value: &str) -> Op {
 }
 
 /// Reads and watches as the user, until `until`.
-pub async fn read(cluster: Cluster, number: u64, until: Instant) {
+pub(crate) async fn read(cluster: Cluster, number: u64, until: Instant) {
     let mut rng = SimRng::new(cluster.plan().seed, &format!("guards/reader/{number}"));
     let mut proof = Proof::default();
     while Instant::now() < until {
@@ -283,7 +283,7 @@ fn check_no_secret(cluster: &Cluster, member: usize, values: &[Bytes]) {
 }
 
 /// After the faults: lets everybody read and write again, since the other clients are no users.
-pub async fn end(cluster: &Cluster) {
+pub(crate) async fn end(cluster: &Cluster) {
     let rng = SimRng::new(cluster.plan().seed, "guards/end");
     let until = Instant::now() + 5 * TIMEOUT;
     let mut admin = Admin { cluster: cluster.clone(), rng, until };

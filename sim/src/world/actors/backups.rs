@@ -24,12 +24,12 @@ use tokio::time::Instant;
 /// A backup that takes longer is given up: its member is down, or waits for a repair.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The highest number of writes that are on their way when a backup begins.
-pub const WRITES_MAX: usize = 32;
+pub(crate) const WRITES_MAX: usize = 32;
 /// About how many pauses a slow reader makes.
 const PAUSES: u64 = 8;
 
 /// Takes backups until `until`.
-pub async fn run(cluster: Cluster, number: u64, until: Instant) {
+pub(crate) async fn run(cluster: Cluster, number: u64, until: Instant) {
     let plan = cluster.plan().clone();
     let mut rng = SimRng::new(plan.seed, &format!("backup/{number}"));
     loop {

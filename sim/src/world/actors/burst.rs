@@ -10,7 +10,7 @@ use crate::world::harness::nodes::BURST_NODES;
 use std::time::Duration;
 
 /// Sends this many requests at once. Ends when all were answered or given up.
-pub async fn run(cluster: &Cluster, number: usize, member: usize, requests: u64) {
+pub(crate) async fn run(cluster: &Cluster, number: usize, member: usize, requests: u64) {
     let plan = cluster.plan();
     let is_burst = |fault: &Fault| matches!(fault, Fault::Burst { .. });
     let before = plan.actions[..number].iter().filter(|action| is_burst(&action.fault)).count();

@@ -21,15 +21,15 @@ const REMOTE_READS_PER_MILLE: u64 = 300;
 
 /// Sends the requests of one client to all members.
 #[derive(Clone)]
-pub struct Caller {
-    pub client: u64,
+pub(crate) struct Caller {
+    pub(crate) client: u64,
     event_log: SharedEventLog,
     timeout: Duration,
     channels: Vec<KvClient<Channel>>,
 }
 
 impl Caller {
-    pub fn new(
+    pub(crate) fn new(
         client: u64,
         members: usize,
         timeout: Duration,
@@ -44,7 +44,7 @@ impl Caller {
     }
 
     /// Sends a request to `member` once, and records the outcome.
-    pub async fn ask(&mut self, member: usize, request: Request) -> Outcome {
+    pub(crate) async fn ask(&mut self, member: usize, request: Request) -> Outcome {
         let called = self.event_log.now();
         let response = {
             // Pinned here, because it is large and would be moved at every step.
@@ -73,7 +73,7 @@ impl Caller {
 }
 
 /// Runs one client until `until`: a request, a pause, the next request.
-pub async fn run(plan: Plan, client: u64, event_log: SharedEventLog, until: Instant) {
+pub(crate) async fn run(plan: Plan, client: u64, event_log: SharedEventLog, until: Instant) {
     let members = plan.slots();
     let timeout = Duration::from_millis(plan.workload.timeout_ms);
     let mut caller = Caller::new(client, members, timeout, event_log);

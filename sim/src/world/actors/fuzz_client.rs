@@ -34,7 +34,7 @@ use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Runs one client until `until`.
-pub async fn run(cluster: Cluster, number: u64, until: Instant) {
+pub(crate) async fn run(cluster: Cluster, number: u64, until: Instant) {
     let plan = cluster.plan();
     let mut rng = SimRng::new(plan.seed, &format!("wild/{number}"));
     let fuzzer = Fuzzer::new(rng.next());

@@ -31,7 +31,7 @@ const CHOSEN_IDS: u64 = 3;
 const LONG_TTL_SECS: (u64, u64) = (4, 8);
 
 /// Calls the Lease service of all members for one client.
-pub struct LeaseCaller {
+pub(crate) struct LeaseCaller {
     client: u64,
     event_log: SharedEventLog,
     timeout: Duration,
@@ -49,7 +49,7 @@ struct Link {
 }
 
 impl LeaseCaller {
-    pub fn new(client: u64, cluster: &Cluster) -> LeaseCaller {
+    pub(crate) fn new(client: u64, cluster: &Cluster) -> LeaseCaller {
         let channel = |member| {
             let uri = format!("http://{}", client_address(member));
             let endpoint = Endpoint::from_shared(uri).expect("an address is a valid URI");
@@ -66,13 +66,13 @@ impl LeaseCaller {
     }
 
     /// The same caller with another timeout.
-    pub fn with_timeout(self, timeout: Duration) -> LeaseCaller {
+    pub(crate) fn with_timeout(self, timeout: Duration) -> LeaseCaller {
         LeaseCaller { timeout, ..self }
     }
 
     /// Grants a lease with the given id; for 0 the server draws one. Returns the id and the TTL in
     /// seconds.
-    pub async fn grant(&mut self, member: usize, id: i64, ttl: i64) -> Option<(i64, i64)> {
+    pub(crate) async fn grant(&mut self, member: usize, id: i64, ttl: i64) -> Option<(i64, i64)> {
         let call = self.begin(member, id, LeaseRequest::Grant);
         let asked = self.channels[member].lease_grant(LeaseGrantRequest { ttl, id });
         let response = timer::timeout(self.timeout, asked).await;
@@ -99,7 +99,7 @@ impl LeaseCaller {
     }
 
     /// Renews a lease, over a stream that stays open or, with `once`, over a new one.
-    pub async fn renew(&mut self, member: usize, id: i64, once: bool) -> LeaseResponse {
+    pub(crate) async fn renew(&mut self, member: usize, id: i64, once: bool) -> LeaseResponse {
         let (call, timeout) = (self.begin(member, id, LeaseRequest::Renew), self.timeout);
         let event_log = self.event_log.clone();
         let asked = event_log.unless_reset(member, self.ask_renewal(member, id));
@@ -132,7 +132,7 @@ impl LeaseCaller {
         }
     }
 
-    pub async fn revoke(&mut self, member: usize, id: i64) -> LeaseResponse {
+    pub(crate) async fn revoke(&mut self, member: usize, id: i64) -> LeaseResponse {
         let mut call = self.begin(member, id, LeaseRequest::Revoke);
         let asked = self.channels[member].lease_revoke(LeaseRevokeRequest { id });
         let told = match timer::timeout(self.timeout, asked).await {
@@ -147,7 +147,7 @@ impl LeaseCaller {
     }
 
     /// Asks whether a lease exists, and for its keys.
-    pub async fn time_to_live(&mut self, member: usize, id: i64) -> LeaseResponse {
+    pub(crate) async fn time_to_live(&mut self, member: usize, id: i64) -> LeaseResponse {
         let call = self.begin(member, id, LeaseRequest::TimeToLive);
         let request = LeaseTimeToLiveRequest { id, keys: true };
         let asked = self.channels[member].lease_time_to_live(request);
@@ -201,7 +201,7 @@ fn refusal(status: &Status) -> LeaseResponse {
 }
 
 /// Runs one client, which holds one lease after the other, until `until`.
-pub async fn run(cluster: Cluster, number: u64, until: Instant) {
+pub(crate) async fn run(cluster: Cluster, number: u64, until: Instant) {
     let plan = cluster.plan().clone();
     let mut rng = SimRng::new(plan.seed, &format!("lessee/{number}"));
     let client = LEASE_CLIENT_NODES + number;

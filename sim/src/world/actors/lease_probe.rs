@@ -25,7 +25,7 @@ const HELD: u64 = 4;
 /// While a leader's disk stalls, it can commit entries but not apply them. Meanwhile a client
 /// grants leases through the other members, and at once asks the same member for their remaining
 /// time. That member asks the leader, which must not say that they do not exist.
-pub fn spawn_granter(cluster: &Cluster, leader: usize, for_ms: u64) {
+pub(crate) fn spawn_granter(cluster: &Cluster, leader: usize, for_ms: u64) {
     // After that another member leads.
     let for_ms = for_ms.min(cluster.plan().options.election_ms * 2);
     let until = cluster.event_log().now() + for_ms * MILLISECOND;
@@ -37,7 +37,7 @@ pub fn spawn_granter(cluster: &Cluster, leader: usize, for_ms: u64) {
 /// While a follower's disk stalls, it can't apply entries. A client holds leases that the follower
 /// has not heard of, and asks it to renew them when their time is up. The follower must not say
 /// that they are gone.
-pub fn spawn_late_renewer(cluster: &Cluster, behind: usize, for_ms: u64) {
+pub(crate) fn spawn_late_renewer(cluster: &Cluster, behind: usize, for_ms: u64) {
     let until = last_call(cluster).min(cluster.event_log().now() + for_ms * MILLISECOND);
     if for_ms < SHORTEST_TTL_MS_MAX / 3 {
         return;
@@ -132,7 +132,7 @@ async fn renew_late(cluster: Cluster, client: u64, behind: usize, until: Nanos) 
 }
 
 /// Leases that are about to end on the leader that granted them.
-pub struct Held {
+pub(crate) struct Held {
     node: NodeHandle,
     leases: Vec<(LeaseCaller, i64)>,
 }
@@ -140,7 +140,7 @@ pub struct Held {
 /// Grants leases that end on `leader` within `within_ms`, one after the other, and waits until the
 /// first one is about to end. Returns nothing if the plan has no leases or there is not enough
 /// time.
-pub async fn about_to_end(cluster: &Cluster, leader: usize, within_ms: u64) -> Option<Held> {
+pub(crate) async fn about_to_end(cluster: &Cluster, leader: usize, within_ms: u64) -> Option<Held> {
     let event_log = cluster.event_log();
     let needed = (SHORTEST_TTL_MS_MAX + 4 * within_ms) * MILLISECOND;
     if event_log.now() + needed > last_call(cluster) {
@@ -176,7 +176,7 @@ pub async fn about_to_end(cluster: &Cluster, leader: usize, within_ms: u64) -> O
 
 impl Held {
     /// Renews them on the next leader after `before`.
-    pub fn keep(self, cluster: &Cluster, before: usize, for_ms: u64) {
+    pub(crate) fn keep(self, cluster: &Cluster, before: usize, for_ms: u64) {
         let until = last_call(cluster).min(cluster.event_log().now() + for_ms * MILLISECOND);
         for (leases, id) in self.leases {
             drop(self.node.spawn(keep(cluster.clone(), leases, id, before, until)));

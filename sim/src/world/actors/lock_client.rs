@@ -2,8 +2,7 @@
 //! run over KV. A lock holder increments a counter, each time in a transaction that requires its
 //! lock key to be the one that it created. An elected client makes announcements.
 
-/// Clients that stop waiting and ask again.
-pub mod retrying;
+pub(crate) mod retrying;
 
 use super::client::Caller;
 use super::lease_client::LeaseCaller;
@@ -51,7 +50,7 @@ enum Kind {
 }
 
 /// Runs one client until `until`.
-pub async fn run(cluster: Cluster, number: u64, until: Instant) {
+pub(crate) async fn run(cluster: Cluster, number: u64, until: Instant) {
     let plan = cluster.plan().clone();
     let mut rng = SimRng::new(plan.seed, &format!("locker/{number}"));
     let client = LOCK_CLIENT_NODES + number;

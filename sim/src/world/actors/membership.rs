@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the process of each added member. Runs until the end.
-pub async fn start_added(cluster: Cluster) {
+pub(crate) async fn start_added(cluster: Cluster) {
     if !cluster.plan().changes_members() {
         return;
     }
@@ -49,14 +49,14 @@ pub async fn start_added(cluster: Cluster) {
 }
 
 /// Whether a member stopped because it was removed.
-pub fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
+pub(crate) fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
     let told = stop.reason == "Removed" || stop.reason.contains("permanently removed");
     told && cluster.event_log().lock().is_removed(stop.member)
 }
 
 /// Whether an added member stopped because no other member could tell it the list of members. Then
 /// it is started again.
-pub fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
+pub(crate) fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
     const REASONS: [&str; 3] =
         ["cannot fetch cluster info", "error validating peerURLs", "couldn't find local name"];
     let known = REASONS.iter().any(|reason| stop.reason.starts_with(reason));
@@ -64,7 +64,7 @@ pub fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
 }
 
 /// Carries out one change, after the earlier ones.
-pub async fn change(cluster: &Cluster, action: &Action) {
+pub(crate) async fn change(cluster: &Cluster, action: &Action) {
     let mut changes = cluster.changes().lock().await;
     changes.operators += 1;
     let node = cluster.client_node(OPERATOR_NODES + changes.operators);

@@ -23,10 +23,10 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The client number of the operator in the history. It comes after all clients and probes, even if
 /// members are added.
-pub const CLIENT: u64 = 60;
+pub(crate) const CLIENT: u64 = 60;
 
 /// Works until `until`: lists alarms and clears one, compacts, or deletes everything.
-pub async fn run(plan: Plan, event_log: SharedEventLog, until: Instant) {
+pub(crate) async fn run(plan: Plan, event_log: SharedEventLog, until: Instant) {
     let mut rng = SimRng::new(plan.seed, "operator");
     let members = plan.options.members;
     let mut caller = Caller::new(CLIENT, members, TIMEOUT, event_log.clone());
@@ -61,7 +61,11 @@ fn maintenance(member: usize) -> MaintenanceClient<Channel> {
 }
 
 /// Sends an alarm request. Returns nothing if there was no response.
-pub async fn ask(member: usize, action: AlarmAction, alarm: AlarmMember) -> Vec<AlarmMember> {
+pub(crate) async fn ask(
+    member: usize,
+    action: AlarmAction,
+    alarm: AlarmMember,
+) -> Vec<AlarmMember> {
     let AlarmMember { member_id, alarm } = alarm;
     let request = AlarmRequest { action: action.into(), member_id, alarm };
     let mut client = maintenance(member);
@@ -91,7 +95,7 @@ fn raised(cluster: &Cluster, member: usize) -> Vec<AlarmMember> {
 
 /// Clears by hand the alarms of members that are lost with their disks, but were not removed: no
 /// process is left that would do it.
-pub async fn clear_alarms_of_lost(cluster: &Cluster, member: usize) {
+pub(crate) async fn clear_alarms_of_lost(cluster: &Cluster, member: usize) {
     for alarm in raised(cluster, member) {
         let is_lost = {
             let event_log = cluster.event_log().lock();
@@ -106,7 +110,7 @@ pub async fn clear_alarms_of_lost(cluster: &Cluster, member: usize) {
 
 /// Frees space as the runbook says, and waits until the members of `core` have cleared their
 /// alarms. Clears the alarms of lost members by hand.
-pub async fn free_space(cluster: &Cluster, core: &[usize], until: Nanos) {
+pub(crate) async fn free_space(cluster: &Cluster, core: &[usize], until: Nanos) {
     let node = cluster.client_node(CLIENT + 1);
     let (cluster, core) = (cluster.clone(), core.to_vec());
     let work = node.spawn(async move {

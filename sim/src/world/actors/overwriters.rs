@@ -17,7 +17,7 @@ const FAULTS_MAX: u64 = 20;
 const KEYS_MAX: usize = 6;
 
 /// Starts a client that overwrites the first ones of these keys.
-pub fn send(cluster: &Cluster, keys: Vec<String>) {
+pub(crate) fn send(cluster: &Cluster, keys: Vec<String>) {
     let number = {
         let mut event_log = cluster.event_log().lock();
         event_log.overwriters += 1;

@@ -17,7 +17,7 @@ const SLACK_MS: u64 = 500;
 
 /// A disk fault begins. It may change the leader `moves_max` times. The previous fault may not
 /// change it any more.
-pub fn begins(cluster: &Cluster, member: usize, moves_max: usize) {
+pub(crate) fn begins(cluster: &Cluster, member: usize, moves_max: usize) {
     let from = cluster.event_log().now();
     let mut event_log = cluster.event_log().lock();
     if let Some(before) = event_log.fault_windows.last_mut() {
@@ -27,7 +27,7 @@ pub fn begins(cluster: &Cluster, member: usize, moves_max: usize) {
 }
 
 /// The last disk fault is over.
-pub fn ends(cluster: &Cluster) {
+pub(crate) fn ends(cluster: &Cluster) {
     let now = cluster.event_log().now();
     if let Some(fault_windows) = cluster.event_log().lock().fault_windows.last_mut() {
         fault_windows.until = fault_windows.until.min(now);
@@ -36,7 +36,7 @@ pub fn ends(cluster: &Cluster) {
 
 /// Observes a stall until it ends. Within three election timeouts a write through another member
 /// must work, and the stalled member must no longer lead.
-pub async fn observe(cluster: &Cluster, member: usize, for_ms: u64) {
+pub(crate) async fn observe(cluster: &Cluster, member: usize, for_ms: u64) {
     begins(cluster, member, 1);
     let stall_began = cluster.event_log().now();
     // Clocks may be a tenth slow.
@@ -115,7 +115,7 @@ async fn write_on(cluster: Cluster, client: u64, expectation: Expectation) {
 }
 
 /// Puts and deletes by turns, because a member above its quota accepts only deletes.
-pub fn write_of(client: u64, attempt: usize) -> Request {
+pub(crate) fn write_of(client: u64, attempt: usize) -> Request {
     if attempt / 2 % 2 == 1 {
         return Request::Delete(Delete { span: Span::one("stall"), prev_kv: false });
     }

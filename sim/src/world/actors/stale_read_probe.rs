@@ -15,7 +15,7 @@ const NODES: u64 = 300;
 const FAULTS_MAX: u64 = 20;
 
 /// Sends a reader to `member` and a writer to the others, for as long as the fault lasts.
-pub fn send(cluster: &Cluster, member: usize, for_ms: u64) {
+pub(crate) fn send(cluster: &Cluster, member: usize, for_ms: u64) {
     let number = {
         let mut event_log = cluster.event_log().lock();
         event_log.stale_read_probes += 1;

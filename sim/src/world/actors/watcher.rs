@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 use tonic::transport::Endpoint;
 
 /// A stream that is silent for this long is given up, as a client's keep-alive would do.
-pub const SILENCE: Duration = Duration::from_secs(3);
+pub(crate) const SILENCE: Duration = Duration::from_secs(3);
 /// Pause before a stream is opened again.
 const RETRY: Duration = Duration::from_millis(100);
 /// The longest pause of a slow reader.
@@ -64,7 +64,7 @@ enum End {
 }
 
 /// Runs one watcher until the end of the run.
-pub async fn run(cluster: Cluster, watcher: u64) {
+pub(crate) async fn run(cluster: Cluster, watcher: u64) {
     let (plan, event_log) = (cluster.plan().clone(), cluster.event_log().clone());
     let mut rng = SimRng::new(plan.seed, &format!("watcher/{watcher}"));
     let spec = WatchSpec::draw(&mut rng, plan.workload.keys);

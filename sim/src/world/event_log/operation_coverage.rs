@@ -12,7 +12,7 @@ const REFUSED: [(&str, &str); 3] = [
 
 /// The coverage point of this operation, when `newest` is the newest revision that any client knew
 /// of.
-pub fn point(operation: &Operation, newest: i64) -> Option<&'static str> {
+pub(crate) fn point(operation: &Operation, newest: i64) -> Option<&'static str> {
     match (&operation.request, &operation.outcome) {
         (request, Outcome::Done(reply)) => match (request, &reply.body) {
             (Request::Range(range), _) if range.serializable && reply.revision < newest => {

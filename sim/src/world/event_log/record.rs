@@ -9,7 +9,7 @@ use crate::plan::Plan;
 use detcd_timeline::record::{Broken, Call, CallOutcome, Record, Watch};
 
 /// The data of a timeline, if one is wanted.
-pub fn record(
+pub(crate) fn record(
     plan: &Plan,
     event_log: &mut EventLog,
     violation: Option<&Violation>,

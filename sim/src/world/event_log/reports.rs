@@ -52,7 +52,7 @@ impl MemberRecorder {
 
 impl SharedEventLog {
     /// The recorder that receives the events of one member.
-    pub fn recorder(&self, member: usize, disk: SimDisk) -> Arc<dyn Recorder> {
+    pub(crate) fn recorder(&self, member: usize, disk: SimDisk) -> Arc<dyn Recorder> {
         Arc::new(MemberRecorder { event_log: self.clone(), member, disk })
     }
 

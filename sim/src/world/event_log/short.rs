@@ -4,7 +4,7 @@ use crate::history::Outcome;
 use crate::model::Request;
 
 /// A request in a few words.
-pub struct Short<'a>(pub &'a Request);
+pub(crate) struct Short<'a>(pub &'a Request);
 
 impl std::fmt::Display for Short<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -33,7 +33,7 @@ fn tag(value: &str) -> &str {
 }
 
 /// An outcome in a few words.
-pub struct ShortOutcome<'a>(pub &'a Outcome);
+pub(crate) struct ShortOutcome<'a>(pub &'a Outcome);
 
 impl std::fmt::Display for ShortOutcome<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -7,7 +7,7 @@ use crate::time::Nanos;
 use detcd_env::recorder::Transfer;
 
 /// Handles one step of a transfer to a member.
-pub fn note(step: Transfer, view: &mut MemberView, coverage: &mut Coverage) {
+pub(crate) fn note(step: Transfer, view: &mut MemberView, coverage: &mut Coverage) {
     view.has_offer |= step == Transfer::Offered;
     match step {
         Transfer::Offered if view.receives => coverage.reach("second snapshot during an install"),
@@ -19,7 +19,12 @@ pub fn note(step: Transfer, view: &mut MemberView, coverage: &mut Coverage) {
 }
 
 /// After an install, a member may only accept a new offer.
-pub fn check(at: Nanos, step: Transfer, member: usize, view: &MemberView) -> Result<(), Violation> {
+pub(crate) fn check(
+    at: Nanos,
+    step: Transfer,
+    member: usize,
+    view: &MemberView,
+) -> Result<(), Violation> {
     if step != Transfer::Accepted || view.has_offer {
         return Ok(());
     }

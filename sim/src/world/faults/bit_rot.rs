@@ -77,7 +77,7 @@ fn of_checkpoints(disk: &SimDisk, kind: &str) -> Vec<PathBuf> {
 impl Cluster {
     /// Flips a bit in the log of a member that is down. Returns the place, or nothing if the log is
     /// too short.
-    pub fn rot(&self, member: usize, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
+    pub(crate) fn rot(&self, member: usize, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
         let disk = self.disk(member);
         let places = segments(&disk.durable_image());
         if places.is_empty() {
@@ -93,7 +93,7 @@ impl Cluster {
     }
 
     /// Flips a bit in every hint file of a member. None of its data is lost by that.
-    pub fn rot_hint_files(&self, member: usize, rng: &mut SimRng) {
+    pub(crate) fn rot_hint_files(&self, member: usize, rng: &mut SimRng) {
         let (disk, dir) = (self.disk(member), checkpoint_dir().join("outlines"));
         for path in disk.durable_names(&dir) {
             let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len() as u64);
@@ -103,7 +103,7 @@ impl Cluster {
 
     /// Flips a bit in a data file or a manifest of a member. Returns the place, or nothing if there
     /// is none.
-    pub fn rot_checkpoint(&self, member: usize, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
+    pub(crate) fn rot_checkpoint(&self, member: usize, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
         let disk = self.disk(member);
         let kind = if rng.chance(800) { ".run" } else { ".manifest" };
         let paths = of_checkpoints(disk, kind);
@@ -139,7 +139,7 @@ impl Cluster {
 
     /// Flips a bit in a value in a data file of a member. Returns the place, if the data file
     /// exists.
-    pub fn rot_value(
+    pub(crate) fn rot_value(
         &self,
         member: usize,
         value: Location,
@@ -152,7 +152,7 @@ impl Cluster {
 
     /// Waits until a member receives a data file from another member, and flips a bit in it.
     /// Returns the place, or nothing if no data file arrives in time.
-    pub async fn rot_received(
+    pub(crate) async fn rot_received(
         &self,
         member: usize,
         within: Duration,
@@ -182,7 +182,7 @@ impl Cluster {
     /// Waits until a leader is asked for its state, and flips a bit at the end of one of its data
     /// files, so that the data file can't be opened. Returns the place, or nothing if no member
     /// asks in time.
-    pub async fn rot_asked_for(
+    pub(crate) async fn rot_asked_for(
         &self,
         member: usize,
         within: Duration,
@@ -211,7 +211,7 @@ impl Cluster {
     }
 
     /// Flips a bit in every manifest or in every data file of a member. Returns the places.
-    pub fn rot_checkpoints(&self, member: usize, rng: &mut SimRng) -> Vec<(PathBuf, u64)> {
+    pub(crate) fn rot_checkpoints(&self, member: usize, rng: &mut SimRng) -> Vec<(PathBuf, u64)> {
         let kind = if rng.chance(500) { ".run" } else { ".manifest" };
         let disk = self.disk(member);
         let mut places = Vec::new();
@@ -235,7 +235,7 @@ impl Cluster {
 
     /// Waits until all of a member's log but its last segment was released, durably. Returns false
     /// if that does not happen in time.
-    pub async fn log_released(&self, member: usize, within: Duration) -> bool {
+    pub(crate) async fn log_released(&self, member: usize, within: Duration) -> bool {
         let disk = self.disk(member);
         let (until, mut before) = (Instant::now() + within, 0);
         while Instant::now() < until {
@@ -253,7 +253,7 @@ impl Cluster {
 
     /// Moves sectors of the log or of a checkpoint of a member that is down to another place of the
     /// same file, or to another file. Returns both places.
-    pub fn misdirect(
+    pub(crate) fn misdirect(
         &self,
         member: usize,
         rng: &mut SimRng,
@@ -302,13 +302,13 @@ impl Cluster {
         Some(((from.path, source), (to.path, target)))
     }
 
-    pub fn is_corrupt(&self, member: usize) -> bool {
+    pub(crate) fn is_corrupt(&self, member: usize) -> bool {
         let state = self.state(member);
         state.log_corrupt || state.checkpoints_corrupt
     }
 
     /// Whether its log was corrupted. Then nobody can know what the member has promised.
-    pub fn is_log_corrupt(&self, member: usize) -> bool {
+    pub(crate) fn is_log_corrupt(&self, member: usize) -> bool {
         self.state(member).log_corrupt
     }
 }

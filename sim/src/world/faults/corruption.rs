@@ -20,7 +20,7 @@ const POLLS_MAX: usize = 1_000;
 
 /// Flips a bit in a value of the target. If the plan has no other faults but leadership transfers,
 /// also waits until the target has found the corruption.
-pub async fn corrupt(cluster: &Cluster, fault: &Fault) {
+pub(crate) async fn corrupt(cluster: &Cluster, fault: &Fault) {
     let Fault::Corrupt { target, nth, shows, unwritten } = *fault else {
         unreachable!("{fault:?} is another fault");
     };
@@ -145,7 +145,7 @@ fn look(cluster: &Cluster, members: &[usize]) {
 }
 
 /// Whether none of these members has a corrupt state or regards its state as corrupt.
-pub fn is_over(cluster: &Cluster, members: &[usize]) -> bool {
+pub(crate) fn is_over(cluster: &Cluster, members: &[usize]) -> bool {
     look(cluster, members);
     let event_log = cluster.event_log().lock();
     let is_well = |m: &usize| {
@@ -156,7 +156,7 @@ pub fn is_over(cluster: &Cluster, members: &[usize]) -> bool {
 
 /// Reports the first of these members whose corruption was not repaired or was written to disk.
 /// From there the corruption would come back with a valid checksum.
-pub fn report(cluster: &Cluster, members: &[usize]) {
+pub(crate) fn report(cluster: &Cluster, members: &[usize]) {
     let at = cluster.event_log().now();
     for member in members {
         let server = cluster.server(*member);

@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Waits until another member's state is on its way to this one, and cuts the power after the n-th
 /// sync of its log from then on. The first of these syncs is that of a log that starts over.
-pub async fn in_install(cluster: &Cluster, member: usize, nth: u64, within: Duration) {
+pub(crate) async fn in_install(cluster: &Cluster, member: usize, nth: u64, within: Duration) {
     let event_log = cluster.event_log();
     let until = event_log.now() + nanos(within);
     while !event_log.lock().members[member].receives {
@@ -28,7 +28,7 @@ pub async fn in_install(cluster: &Cluster, member: usize, nth: u64, within: Dura
 /// Makes a sync of the member fail, which ends its process and leaves the page cache as it is. The
 /// cache regards the lost pages as written. The power fails when the next process has worked for a
 /// while.
-pub async fn after_lost_sync(cluster: &Cluster, member: usize, worked: Duration) {
+pub(crate) async fn after_lost_sync(cluster: &Cluster, member: usize, worked: Duration) {
     let disk = cluster.disk(member);
     let (boots, failed) = (cluster.boots(member), disk.counters().failed_syncs);
     let until = cluster.event_log().now() + cluster.plan().options.election_ms * 4_000_000;

@@ -31,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 type Checked<T> = Result<T, Violation>;
 
 /// Carries out the disaster of the plan, if all members are up and intact.
-pub async fn run(cluster: &Cluster) {
+pub(crate) async fn run(cluster: &Cluster) {
     let Some(disaster) = cluster.plan().disaster else { return };
     let whole = {
         let event_log = cluster.event_log().lock();

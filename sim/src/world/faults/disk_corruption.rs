@@ -14,7 +14,7 @@ fn ms(ms: u64) -> Duration {
 }
 
 /// Carries out one such fault.
-pub async fn execute(cluster: &Cluster, action: &Action) {
+pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
     match &action.fault {
         Fault::RunRot { target } => {
             let member = cluster.resolve(*target);

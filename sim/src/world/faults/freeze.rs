@@ -18,13 +18,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The fault of a plan. `number` is that of its action.
-pub async fn run(cluster: &Cluster, number: usize, member: usize, time: Duration) {
+pub(crate) async fn run(cluster: &Cluster, number: usize, member: usize, time: Duration) {
     freeze(cluster, number, member, time, cluster.plan().duration_ms * 1_000_000).await;
 }
 
 /// Repeats the plan's first freeze after the healing, on a follower. Among other faults a frozen
 /// member seldom lives to go on, and to find the same leader.
-pub async fn repeat(cluster: &Cluster, core: &[usize]) {
+pub(crate) async fn repeat(cluster: &Cluster, core: &[usize]) {
     let plan = cluster.plan();
     let time = plan.actions.iter().find_map(|action| match action.fault {
         Fault::Freeze { for_ms, .. } => Some(Duration::from_millis(for_ms)),

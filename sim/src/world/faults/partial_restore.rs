@@ -41,7 +41,11 @@ struct Machine {
 }
 
 /// Restores a backup of `source` on `restored` of three members. Runs on the operator's node.
-pub async fn play(cluster: &Cluster, source: usize, restored: usize) -> Result<(), Violation> {
+pub(crate) async fn play(
+    cluster: &Cluster,
+    source: usize,
+    restored: usize,
+) -> Result<(), Violation> {
     let Some((revision, keys)) = read(source, 0).await else { return Ok(()) };
     let Some(backup) = timer::timeout(10 * ELECTION, save(cluster, source)).await.ok().flatten()
     else {

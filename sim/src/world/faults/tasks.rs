@@ -23,7 +23,7 @@ async fn pause(for_ms: u64) {
 }
 
 /// Carries out one action whose time has come.
-pub async fn execute(cluster: Cluster, number: usize, action: Action) {
+pub(crate) async fn execute(cluster: Cluster, number: usize, action: Action) {
     let class = action.fault.class();
     cluster.event_log().line(format_args!("nemesis {class} {}", detail(&action.fault)));
     // The target is determined here only for the story. The fault itself determines it again.
@@ -228,7 +228,7 @@ async fn deaf_handover(cluster: &Cluster, member: usize, deaf_ms: u64) {
 }
 
 /// Sets the latency of the network back to that of the plan.
-pub fn usual_latency(cluster: &Cluster) {
+pub(crate) fn usual_latency(cluster: &Cluster) {
     let (low, high) = cluster.plan().options.latency_us;
     let latency = Duration::from_micros(low)..Duration::from_micros(high);
     cluster.net().update_config(|c| c.send_latency = latency);

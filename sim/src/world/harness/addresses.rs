@@ -3,21 +3,21 @@
 use std::net::SocketAddr;
 
 /// Where a member serves its clients.
-pub fn client_address(member: usize) -> SocketAddr {
+pub(crate) fn client_address(member: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, member as u8 + 1], 2379))
 }
 
 /// Where a member listens for its peers.
-pub fn peer_address(member: usize) -> SocketAddr {
+pub(crate) fn peer_address(member: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, member as u8 + 1], 2380))
 }
 
-pub fn peer_url(member: usize) -> String {
+pub(crate) fn peer_url(member: usize) -> String {
     format!("http://{}", peer_address(member))
 }
 
 /// A second address for a member, at which no process listens.
-pub fn second_peer_url(member: usize) -> String {
+pub(crate) fn second_peer_url(member: usize) -> String {
     let mut address = peer_address(member);
     address.set_port(2381);
     format!("http://{address}")

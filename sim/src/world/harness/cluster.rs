@@ -42,12 +42,12 @@ const TOKEN: &str = "simulated";
 const EPOCH: Duration = Duration::from_secs(1_700_000_000);
 
 /// The id of a member, as the server computes it.
-pub fn id_of(member: usize) -> u64 {
+pub(crate) fn id_of(member: usize) -> u64 {
     member_id(&[peer_url(member)], TOKEN, None)
 }
 
 /// The number of each member by its id.
-pub fn ids(members: usize) -> BTreeMap<u64, usize> {
+pub(crate) fn ids(members: usize) -> BTreeMap<u64, usize> {
     (0..members).map(|m| (id_of(m), m)).collect()
 }
 
@@ -65,7 +65,7 @@ struct Slot {
 }
 
 #[derive(Default)]
-pub struct SlotState {
+pub(crate) struct SlotState {
     /// The member is an initial member or was added since, so its process may run.
     is_added: bool,
     server: Option<ServerHandle>,
@@ -76,13 +76,13 @@ pub struct SlotState {
     holds: u32,
     pauses: u32,
     /// The plan corrupted its log.
-    pub log_corrupt: bool,
+    pub(crate) log_corrupt: bool,
     /// The plan corrupted its checkpoints.
-    pub checkpoints_corrupt: bool,
+    pub(crate) checkpoints_corrupt: bool,
     /// It is started with `--force-new-cluster`.
     forced: bool,
     /// It has come up once, so its data directory knows the place of the log.
-    pub came_up: bool,
+    pub(crate) came_up: bool,
     /// The number of tasks of the process when they were last counted.
     tasks: usize,
     /// How long the member stays down after a disk fault has stopped it.
@@ -90,18 +90,18 @@ pub struct SlotState {
     /// The page cache survives such a stop.
     keeps_cache: bool,
     /// An earlier copy of its disk, and whether the disk has gone back to it.
-    pub copy: Option<SimDisk>,
-    pub is_rolled_back: bool,
-    pub worker: Worker,
+    pub(crate) copy: Option<SimDisk>,
+    pub(crate) is_rolled_back: bool,
+    pub(crate) worker: Worker,
 }
 
 /// A process that ended by itself.
-pub struct Stop {
-    pub member: usize,
-    pub boot: u64,
-    pub reason: String,
+pub(crate) struct Stop {
+    pub(crate) member: usize,
+    pub(crate) boot: u64,
+    pub(crate) reason: String,
     /// It ended before it had come up.
-    pub at_start: bool,
+    pub(crate) at_start: bool,
 }
 
 struct Member {
@@ -111,7 +111,7 @@ struct Member {
 
 /// All members and links of a run.
 #[derive(Clone)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     inner: Arc<Inner>,
 }
 
@@ -123,8 +123,8 @@ struct Inner {
     /// The node of the tasks that resume members which stand still.
     devices: NodeHandle,
     net: Arc<NetSim>,
-    pub plan: Plan,
-    pub event_log: SharedEventLog,
+    pub(crate) plan: Plan,
+    pub(crate) event_log: SharedEventLog,
     members: Vec<Member>,
     clients: Mutex<Vec<NodeId>>,
     /// The calls of bursts.
@@ -134,23 +134,23 @@ struct Inner {
     /// The transfers of states that are to break off.
     breaks: Breaks,
     /// Held during a change of the members: operators make one at a time, as far as they know.
-    pub changes: tokio::sync::Mutex<Changes>,
+    pub(crate) changes: tokio::sync::Mutex<Changes>,
 }
 
 /// What the operators know about the results of their changes.
 #[derive(Default)]
-pub struct Changes {
-    pub operators: u64,
+pub(crate) struct Changes {
+    pub(crate) operators: u64,
     /// The result of a change is unknown: it may still be made.
-    pub uncertain: bool,
+    pub(crate) uncertain: bool,
     /// Slots whose addition got no response and may still be made. A member that is removed there
     /// may have to be added again, under another id.
-    pub doubtful: BTreeSet<usize>,
+    pub(crate) doubtful: BTreeSet<usize>,
 }
 
 impl Cluster {
     /// Makes the nodes and starts the members.
-    pub fn start(
+    pub(crate) fn start(
         plan: &Plan,
         event_log: &SharedEventLog,
     ) -> (Cluster, mpsc::UnboundedReceiver<Stop>) {
@@ -222,7 +222,7 @@ impl Cluster {
     }
 
     /// Stops all tasks of a member until then. (The simulated runtime first ends the present step.)
-    pub fn block_member(&self, member: usize, until: Instant) {
+    pub(crate) fn block_member(&self, member: usize, until: Instant) {
         self.pause(member);
         // No task of this member runs meanwhile, so a task of another node has to resume it.
         let cluster = self.clone();
@@ -256,35 +256,35 @@ impl Cluster {
         until
     }
 
-    pub fn plan(&self) -> &Plan {
+    pub(crate) fn plan(&self) -> &Plan {
         &self.inner.plan
     }
 
-    pub fn event_log(&self) -> &SharedEventLog {
+    pub(crate) fn event_log(&self) -> &SharedEventLog {
         &self.inner.event_log
     }
 
     /// The most members that this run may have (`Plan::slots`), including those that are not added
     /// yet or already removed. `current` has the present ones.
-    pub fn members(&self) -> usize {
+    pub(crate) fn members(&self) -> usize {
         self.inner.members.len()
     }
 
     /// The present members, by the newest configuration that any member has applied.
-    pub fn current(&self) -> Vec<usize> {
+    pub(crate) fn current(&self) -> Vec<usize> {
         self.inner.event_log.lock().current()
     }
 
-    pub fn breaks(&self) -> &Breaks {
+    pub(crate) fn breaks(&self) -> &Breaks {
         &self.inner.breaks
     }
 
-    pub fn changes(&self) -> &tokio::sync::Mutex<Changes> {
+    pub(crate) fn changes(&self) -> &tokio::sync::Mutex<Changes> {
         &self.inner.changes
     }
 
     /// Starts the process of a member that was added.
-    pub fn start_added(&self, member: usize) {
+    pub(crate) fn start_added(&self, member: usize) {
         let mut state = self.state(member);
         if std::mem::replace(&mut state.is_added, true) || state.holds > 0 {
             return;
@@ -295,16 +295,16 @@ impl Cluster {
         self.inner.runtime.restart(node);
     }
 
-    pub fn is_added_member(&self, member: usize) -> bool {
+    pub(crate) fn is_added_member(&self, member: usize) -> bool {
         member >= self.inner.plan.options.members
     }
 
-    pub fn net(&self) -> &NetSim {
+    pub(crate) fn net(&self) -> &NetSim {
         &self.inner.net
     }
 
     /// Makes a node for a client.
-    pub fn client_node(&self, client: u64) -> madsim::runtime::NodeHandle {
+    pub(crate) fn client_node(&self, client: u64) -> madsim::runtime::NodeHandle {
         let (net, host) = (1 + client / 250, 1 + client % 250);
         let part = |n: u64| u8::try_from(n).expect("few clients");
         let ip = [10, 0, part(net), part(host)];
@@ -315,30 +315,30 @@ impl Cluster {
     }
 
     /// Notes a call that the run has to wait for at its end.
-    pub fn add_burst_call(&self, call: JoinHandle<()>) {
+    pub(crate) fn add_burst_call(&self, call: JoinHandle<()>) {
         self.inner.burst_calls.lock().expect("not poisoned").push(call);
     }
 
-    pub fn take_burst_calls(&self) -> Vec<JoinHandle<()>> {
+    pub(crate) fn take_burst_calls(&self) -> Vec<JoinHandle<()>> {
         std::mem::take(&mut *self.inner.burst_calls.lock().expect("not poisoned"))
     }
 
-    pub fn disk(&self, member: usize) -> &SimDisk {
+    pub(crate) fn disk(&self, member: usize) -> &SimDisk {
         &self.inner.members[member].seat.disk
     }
 
-    pub fn clock(&self, member: usize) -> &SimClock {
+    pub(crate) fn clock(&self, member: usize) -> &SimClock {
         &self.inner.members[member].seat.clock
     }
 
     /// The server of a member, if it is up.
-    pub fn server(&self, member: usize) -> Option<ServerHandle> {
+    pub(crate) fn server(&self, member: usize) -> Option<ServerHandle> {
         self.state(member).server.clone()
     }
 
     /// Runs some work in a member's process; nothing if that is down. The work ends with the
     /// process, or when its caller stops waiting.
-    pub fn within<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    pub(crate) fn within<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         member: usize,
         work: impl FnOnce(ServerHandle) -> F,
@@ -356,12 +356,12 @@ impl Cluster {
         Some(ended.boxed())
     }
 
-    pub fn state(&self, member: usize) -> MutexGuard<'_, SlotState> {
+    pub(crate) fn state(&self, member: usize) -> MutexGuard<'_, SlotState> {
         self.inner.members[member].seat.state()
     }
 
     /// The member that a target means at this moment.
-    pub fn resolve(&self, target: Target) -> usize {
+    pub(crate) fn resolve(&self, target: Target) -> usize {
         let event_log = self.inner.event_log.lock();
         let current = event_log.current();
         let by_log = |want_longest: bool| {
@@ -386,7 +386,7 @@ impl Cluster {
     // --- processes ---
 
     /// Ends the process. It stays down until `release` was called as often as this.
-    pub fn hold_down(&self, member: usize, power_cut: bool) {
+    pub(crate) fn hold_down(&self, member: usize, power_cut: bool) {
         let view = self.inner.event_log.lock().members[member].clone();
         self.state(member).holds += 1;
         let disk = self.disk(member);
@@ -418,7 +418,7 @@ impl Cluster {
     }
 
     /// Undoes one `hold_down`. After the last one the process starts again.
-    pub fn release(&self, member: usize) {
+    pub(crate) fn release(&self, member: usize) {
         let mut state = self.state(member);
         assert!(state.holds > 0, "member {member} is not held down");
         state.holds -= 1;
@@ -433,15 +433,15 @@ impl Cluster {
     }
 
     /// Sets whether the member is started with `--force-new-cluster` from now on.
-    pub fn set_forced(&self, member: usize, forced: bool) {
+    pub(crate) fn set_forced(&self, member: usize, forced: bool) {
         self.state(member).forced = forced;
     }
 
-    pub fn is_held_down(&self, member: usize) -> bool {
+    pub(crate) fn is_held_down(&self, member: usize) -> bool {
         self.state(member).holds > 0
     }
 
-    pub fn pause(&self, member: usize) {
+    pub(crate) fn pause(&self, member: usize) {
         let mut state = self.state(member);
         state.pauses += 1;
         if state.pauses == 1 {
@@ -450,7 +450,7 @@ impl Cluster {
         }
     }
 
-    pub fn resume(&self, member: usize) {
+    pub(crate) fn resume(&self, member: usize) {
         let mut state = self.state(member);
         // A process that died meanwhile is no longer paused.
         let Some(left) = state.pauses.checked_sub(1) else { return };
@@ -461,40 +461,40 @@ impl Cluster {
         }
     }
 
-    pub fn is_paused(&self, member: usize) -> bool {
+    pub(crate) fn is_paused(&self, member: usize) -> bool {
         self.state(member).pauses > 0
     }
 
     /// Sets how long the member stays down if a disk fault stops it.
-    pub fn set_down_ms(&self, member: usize, down_ms: u64) {
+    pub(crate) fn set_down_ms(&self, member: usize, down_ms: u64) {
         self.state(member).down_ms = down_ms;
     }
 
     /// Sets whether only the member's process restarts after a disk fault, and not the whole
     /// machine.
-    pub fn set_keeps_cache(&self, member: usize, keeps: bool) {
+    pub(crate) fn set_keeps_cache(&self, member: usize, keeps: bool) {
         self.state(member).keeps_cache = keeps;
     }
 
-    pub fn keeps_cache(&self, member: usize) -> bool {
+    pub(crate) fn keeps_cache(&self, member: usize) -> bool {
         self.state(member).keeps_cache
     }
 
-    pub fn down_ms(&self, member: usize) -> u64 {
+    pub(crate) fn down_ms(&self, member: usize) -> u64 {
         self.state(member).down_ms
     }
 
     // --- disks ---
 
     /// Removes all faults from a disk and gives it its usual speed.
-    pub fn heal_disk(&self, member: usize) {
+    pub(crate) fn heal_disk(&self, member: usize) {
         let usual = usual_disk(&self.inner.plan.options);
         self.disk(member).set_faults(|faults| *faults = usual);
     }
 
     /// Whether a disk fault explains this stop. A full disk keeps a member from starting, but does
     /// not stop a running one.
-    pub fn is_excused(&self, stop: &Stop) -> bool {
+    pub(crate) fn is_excused(&self, stop: &Stop) -> bool {
         let member = stop.member;
         let disk = self.disk(member);
         let (now, then) = (disk.counters(), self.state(member).counters);
@@ -505,7 +505,7 @@ impl Cluster {
         disk.has_crashed() || faults(now) > faults(then)
     }
 
-    pub fn boots(&self, member: usize) -> u64 {
+    pub(crate) fn boots(&self, member: usize) -> u64 {
         self.state(member).boots
     }
 
@@ -516,14 +516,18 @@ impl Cluster {
         self.inner.clients.lock().expect("not poisoned").clone()
     }
 
-    pub fn member_links(&self, links: &[(usize, usize)]) -> Vec<(NodeId, NodeId)> {
+    pub(crate) fn member_links(&self, links: &[(usize, usize)]) -> Vec<(NodeId, NodeId)> {
         let node = |m: usize| self.inner.members[m].node;
         let known = |(a, b): &&(usize, usize)| *a < self.members() && *b < self.members();
         links.iter().filter(known).map(|(from, to)| (node(*from), node(*to))).collect()
     }
 
     /// The links between a member and all others, in one direction or both.
-    pub fn links_around(&self, member: usize, direction: Direction) -> Vec<(NodeId, NodeId)> {
+    pub(crate) fn links_around(
+        &self,
+        member: usize,
+        direction: Direction,
+    ) -> Vec<(NodeId, NodeId)> {
         let (outward, inward) = (direction != Direction::In, direction != Direction::Out);
         let mut links = Vec::new();
         for other in (0..self.members()).filter(|m| *m != member) {
@@ -538,13 +542,13 @@ impl Cluster {
     }
 
     /// The links between a member and all clients, both ways.
-    pub fn client_links(&self, member: usize) -> Vec<(NodeId, NodeId)> {
+    pub(crate) fn client_links(&self, member: usize) -> Vec<(NodeId, NodeId)> {
         let node = self.inner.members[member].node;
         self.client_nodes().into_iter().flat_map(|c| [(c, node), (node, c)]).collect()
     }
 
     /// Cuts links. Each one stays cut until `join` was called as often as this.
-    pub fn cut(&self, links: &[(NodeId, NodeId)]) {
+    pub(crate) fn cut(&self, links: &[(NodeId, NodeId)]) {
         let mut cuts = self.inner.cuts.lock().expect("not poisoned");
         for (from, to) in links {
             let cut = cuts.entry((key(*from), key(*to))).or_insert((*from, *to, 0));
@@ -555,7 +559,7 @@ impl Cluster {
         }
     }
 
-    pub fn join(&self, links: &[(NodeId, NodeId)]) {
+    pub(crate) fn join(&self, links: &[(NodeId, NodeId)]) {
         let mut cuts = self.inner.cuts.lock().expect("not poisoned");
         for (from, to) in links {
             let cut = cuts.entry((key(*from), key(*to))).or_insert((*from, *to, 0));
@@ -567,7 +571,7 @@ impl Cluster {
     }
 
     /// Restores every link within `core` and between it and the clients, whatever cut it.
-    pub fn heal_links(&self, core: &[usize]) {
+    pub(crate) fn heal_links(&self, core: &[usize]) {
         let mut healed: Vec<u64> = core.iter().map(|m| key(self.inner.members[*m].node)).collect();
         healed.extend(self.client_nodes().into_iter().map(key));
         let mut cuts = self.inner.cuts.lock().expect("not poisoned");
@@ -580,7 +584,7 @@ impl Cluster {
     }
 
     /// Ends all faults of a member: it runs, and its disk and its clock work as usual.
-    pub fn heal_member(&self, member: usize) {
+    pub(crate) fn heal_member(&self, member: usize) {
         self.heal_disk(member);
         self.disk(member).disarm_crash();
         self.clock(member).set_rate(TRUE_RATE);
@@ -598,7 +602,7 @@ impl Cluster {
     }
 
     /// Ends all processes, so that nothing outlives the run.
-    pub fn kill_all(&self) {
+    pub(crate) fn kill_all(&self) {
         for member in &self.inner.members {
             self.inner.runtime.kill(member.node);
             member.seat.state().server = None;
@@ -609,7 +613,7 @@ impl Cluster {
     }
 
     /// Makes the runtime forget finished tasks, and notes how many tasks each member has.
-    pub fn prune(&self) {
+    pub(crate) fn prune(&self) {
         let tasks = self.inner.runtime.metrics().num_tasks_by_node();
         for (number, member) in self.inner.members.iter().enumerate() {
             let count = tasks.get(&format!("m{number}")).copied().unwrap_or(0);
@@ -618,7 +622,7 @@ impl Cluster {
     }
 
     /// The number of tasks of a member's process when they were last counted.
-    pub fn tasks(&self, member: usize) -> usize {
+    pub(crate) fn tasks(&self, member: usize) -> usize {
         self.state(member).tasks
     }
 }
@@ -790,7 +794,7 @@ impl Slot {
 }
 
 /// Records that a member stopped without a fault, which is a violation.
-pub fn needless(event_log: &SharedEventLog, stop: &Stop) {
+pub(crate) fn needless(event_log: &SharedEventLog, stop: &Stop) {
     let at = event_log.now();
     event_log.violated(EventLog::needless_stop(at, stop.member, &stop.reason));
 }

@@ -3,16 +3,16 @@
 
 /// The watchers come after all clients and the operator. The others follow, each kind with space
 /// for as many as a plan has. The same numbers are used in the history.
-pub const WATCHER_NODES: u64 = 100;
-pub const LEASE_CLIENT_NODES: u64 = 120;
-pub const LOCK_CLIENT_NODES: u64 = 140;
-pub const RETRYING_NODES: u64 = 145;
-pub const WAITERS_NODE: u64 = 149;
-pub const FUZZ_NODES: u64 = 150;
-pub const AUTH_NODES: u64 = 155;
-pub const OVERLOAD_NODE: u64 = 158;
-pub const FAILOVER_NODE: u64 = 159;
-pub const BACKUP_NODES: u64 = 160;
-pub const ROLLBACK_NODE: u64 = 178;
-pub const FREEZE_CLIENT: u64 = 179;
-pub const BURST_NODES: u64 = 180;
+pub(crate) const WATCHER_NODES: u64 = 100;
+pub(crate) const LEASE_CLIENT_NODES: u64 = 120;
+pub(crate) const LOCK_CLIENT_NODES: u64 = 140;
+pub(crate) const RETRYING_NODES: u64 = 145;
+pub(crate) const WAITERS_NODE: u64 = 149;
+pub(crate) const FUZZ_NODES: u64 = 150;
+pub(crate) const AUTH_NODES: u64 = 155;
+pub(crate) const OVERLOAD_NODE: u64 = 158;
+pub(crate) const FAILOVER_NODE: u64 = 159;
+pub(crate) const BACKUP_NODES: u64 = 160;
+pub(crate) const ROLLBACK_NODE: u64 = 178;
+pub(crate) const FREEZE_CLIENT: u64 = 179;
+pub(crate) const BURST_NODES: u64 = 180;

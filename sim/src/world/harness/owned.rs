@@ -3,7 +3,7 @@
 use tokio::task::JoinHandle;
 
 /// A task that is aborted when this value is dropped.
-pub struct Owned(pub JoinHandle<()>);
+pub(crate) struct Owned(pub(crate) JoinHandle<()>);
 
 impl Drop for Owned {
     fn drop(&mut self) {

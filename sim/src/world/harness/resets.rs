@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 /// The service of a member's peer port, over connections that may be reset.
 #[derive(Clone)]
-pub struct ResettablePeer {
+pub(crate) struct ResettablePeer {
     service: PeerService,
     event_log: SharedEventLog,
     member: usize,
@@ -34,19 +34,19 @@ pub struct ResettablePeer {
 
 /// The transfers of states that are to break off, in order.
 #[derive(Clone, Default)]
-pub struct Breaks(Arc<Mutex<VecDeque<Break>>>);
+pub(crate) struct Breaks(Arc<Mutex<VecDeque<Break>>>);
 
 /// After how many pieces a transfer breaks off or, with a duration, pauses.
 type Break = (u64, Option<Duration>);
 
 impl Breaks {
-    pub fn add(&self, pieces: u64, times: u64, stall: Option<Duration>) {
+    pub(crate) fn add(&self, pieces: u64, times: u64, stall: Option<Duration>) {
         let mut waiting = self.0.lock().expect("no holder of this lock panics");
         waiting.extend((0..times).map(|_| (pieces, stall)));
     }
 
     /// Drops all breaks that have not happened yet.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.0.lock().expect("no holder of this lock panics").clear();
     }
 
@@ -62,7 +62,7 @@ fn reset() -> Status {
 }
 
 impl ResettablePeer {
-    pub fn new(
+    pub(crate) fn new(
         server: &Server,
         event_log: SharedEventLog,
         member: usize,

@@ -7,13 +7,13 @@ use detcd_state::apply::operations;
 use std::time::Duration;
 
 /// The feature version of the operations that this process knows.
-pub fn feature_version(options: &Options, member: usize, boot: u64) -> u32 {
+pub(crate) fn feature_version(options: &Options, member: usize, boot: u64) -> u32 {
     let is_old = boot == 1 && member < options.old_members;
     if is_old { 1 } else { operations::FEATURE_VERSION }
 }
 
 /// The settings of this process that no plan changes.
-pub fn settings(options: &Options, member: usize, boot: u64) -> ServerConfig {
+pub(crate) fn settings(options: &Options, member: usize, boot: u64) -> ServerConfig {
     let feature_version = feature_version(options, member, boot);
     let rollback_time = Duration::from_secs(3);
     // Passwords are hashed on the only thread here.

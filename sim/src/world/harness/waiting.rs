@@ -6,7 +6,7 @@ use crate::time::Nanos;
 use std::time::Duration;
 
 /// Waits until these members follow one leader. The limit is the longest time of an election.
-pub async fn wait_for_leader(cluster: &Cluster, members: &[usize]) {
+pub(crate) async fn wait_for_leader(cluster: &Cluster, members: &[usize]) {
     let options = &cluster.plan().options;
     let until = cluster.event_log().now() + limit(options);
     let step = Duration::from_millis((options.heartbeat_ms / 2).max(5));
@@ -14,7 +14,7 @@ pub async fn wait_for_leader(cluster: &Cluster, members: &[usize]) {
 }
 
 /// The leader that all these members follow in its term, if there is one.
-pub fn agreed_leader(cluster: &Cluster, core: &[usize]) -> bool {
+pub(crate) fn agreed_leader(cluster: &Cluster, core: &[usize]) -> bool {
     let event_log = cluster.event_log().lock();
     let Some(leader) = event_log.members[core[0]].leader else { return false };
     let leading = &event_log.members[leader];
@@ -28,12 +28,12 @@ pub fn agreed_leader(cluster: &Cluster, core: &[usize]) -> bool {
 
 /// The time limit for an election, plus one second for starting, connecting, and reading a full
 /// log.
-pub fn limit(options: &Options) -> Nanos {
+pub(crate) fn limit(options: &Options) -> Nanos {
     (options.election_ms * 10 + 1_000) * 1_000_000
 }
 
 /// Polls until `done` is true, and returns the time of that.
-pub async fn wait_until(
+pub(crate) async fn wait_until(
     cluster: &Cluster,
     until: Nanos,
     step: Duration,

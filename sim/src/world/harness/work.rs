@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Work that takes less time than this is added to the next pause of the member.
-pub const NOTICED: Duration = Duration::from_micros(200);
+pub(crate) const NOTICED: Duration = Duration::from_micros(200);
 
 /// The recent work of one member.
 #[derive(Default)]
-pub struct Worker {
+pub(crate) struct Worker {
     /// The records that the present step of a task has looked at, and the time of that step.
     records: u64,
     step: Option<Instant>,
@@ -20,7 +20,7 @@ pub struct Worker {
 
 impl Worker {
     /// Adds to the present work. Returns all work that was done without letting other tasks run.
-    pub fn add(&mut self, records: u64) -> u64 {
+    pub(crate) fn add(&mut self, records: u64) -> u64 {
         // The simulated clock moves between any two steps of tasks, and never within one.
         let now = Instant::now();
         if self.step.replace(now) != Some(now) {
@@ -31,7 +31,7 @@ impl Worker {
     }
 
     /// Adds this much work, and returns when it is done.
-    pub fn busy(&mut self, time: Duration) -> Instant {
+    pub(crate) fn busy(&mut self, time: Duration) -> Instant {
         let now = Instant::now();
         let until = self.busy_until.map_or(now, |until| until.max(now)) + time;
         self.busy_until = Some(until);

@@ -42,7 +42,7 @@ const LEASE_MS_MAX: u64 = 8_000;
 const OLD_STATES_MAX: usize = 300;
 
 /// Heals the cluster and observes it. `checker::liveness` checks the result.
-pub async fn heal(cluster: &Cluster) -> Healing {
+pub(crate) async fn heal(cluster: &Cluster) -> Healing {
     let mut core = choose_core(cluster);
     cluster.event_log().line(format_args!("the faults are over; the core is {core:?}"));
     cluster.event_log().keep(None, || What::Healed);
@@ -264,7 +264,7 @@ fn lose_the_others(cluster: &Cluster, core: &[usize]) {
 }
 
 /// A quorum whose links no action of the plan cuts, if there is one.
-pub fn connected(plan: &Plan, quorum: usize) -> Option<Vec<usize>> {
+pub(crate) fn connected(plan: &Plan, quorum: usize) -> Option<Vec<usize>> {
     let cut = |a: usize, b: usize| {
         plan.actions.iter().any(|action| match &action.fault {
             Fault::CutLinks { links, .. } => links.contains(&(a, b)) || links.contains(&(b, a)),

@@ -36,7 +36,7 @@ const CAUGHT_UP: Duration = Duration::from_secs(2);
 const SWEPT: Duration = Duration::from_secs(10);
 
 /// Loads the leader, in a few of the runs whose steps are short.
-pub async fn run(cluster: &Cluster) {
+pub(crate) async fn run(cluster: &Cluster) {
     let plan = cluster.plan();
     let options = &plan.options;
     let is_short = options.apply_step_keys <= STEP_KEYS_MAX && options.record_ns <= RECORD_NS_MAX;

@@ -14,7 +14,7 @@ use std::time::Duration;
 const SLACK_MS: u64 = 10;
 
 /// Ends the leader's process if the plan has such faults. Returns how the others reacted.
-pub async fn check(cluster: &Cluster, core: &[usize]) -> Vec<LeaderExit> {
+pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Vec<LeaderExit> {
     let plan = cluster.plan();
     let kills = |fault: &Fault| matches!(fault, Fault::Kill { .. });
     let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);

@@ -19,7 +19,7 @@ use std::time::Duration;
 const SLACK_MS: u64 = 60;
 
 /// Cuts off the leader in some runs. Returns how long it took until another member led.
-pub async fn check(cluster: &Cluster, core: &[usize]) -> Option<LeaderIsolation> {
+pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<LeaderIsolation> {
     let plan = cluster.plan();
     let limit = limit_ms(&plan.options, core.len() as u64);
     let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);

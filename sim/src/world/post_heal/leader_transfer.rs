@@ -11,7 +11,7 @@ use std::time::Duration;
 const ATTEMPTS: usize = 3;
 
 /// Asks for a leadership transfer if the plan has such faults. Returns why it failed.
-pub async fn check(cluster: &Cluster, core: &[usize]) -> Option<String> {
+pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<String> {
     let hands_over = |fault: &Fault| matches!(fault, Fault::TransferLeader { .. });
     let plan = cluster.plan();
     // In slow-disk mode every change of leaders counts. If members change, the cluster may still be

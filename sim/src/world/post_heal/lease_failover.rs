@@ -17,7 +17,7 @@ const INTERVAL_MS_MAX: u64 = 1_000;
 const MILLISECOND: u64 = 1_000_000;
 
 /// In some of the runs with leases: ends the leader's process while two leases live.
-pub async fn check(cluster: &Cluster, core: &[usize]) {
+pub(crate) async fn check(cluster: &Cluster, core: &[usize]) {
     let plan = cluster.plan();
     let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
     let whole = core.len() > 2 && core.len() == plan.options.members && !plan.changes_members();

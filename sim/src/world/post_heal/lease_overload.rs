@@ -23,7 +23,7 @@ const OVERLOADED: Duration = Duration::from_millis(25);
 const LATE_MAX: u64 = 3 * SECOND;
 
 /// In some of the runs in which a burst is too much for a member.
-pub async fn check(cluster: &Cluster, core: &[usize]) {
+pub(crate) async fn check(cluster: &Cluster, core: &[usize]) {
     let plan = cluster.plan();
     let is_small = plan.options.pending_max <= PENDING_MAX && plan.options.quotas.is_empty();
     let is_free = matches!(plan.mode, Mode::Safety) && plan.workload.has_leases();

@@ -21,12 +21,12 @@ const WRITES: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Whether a member has stopped, or refused to start, because its disk went back.
-pub fn has_halted(cluster: &Cluster, stop: &Stop) -> bool {
+pub(crate) fn has_halted(cluster: &Cluster, stop: &Stop) -> bool {
     cluster.state(stop.member).is_rolled_back && stop.reason.contains("has lost log entries")
 }
 
 /// Carries out the rollback of the plan, if all members are up and intact. Returns whether it did.
-pub async fn check(cluster: &Cluster) -> bool {
+pub(crate) async fn check(cluster: &Cluster) -> bool {
     let (plan, event_log) = (cluster.plan(), cluster.event_log());
     let all: Vec<usize> = (0..plan.options.members).collect();
     let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite) && all.len() > 1;

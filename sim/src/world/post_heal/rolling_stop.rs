@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Lets the leader hand over just after a follower has ended, if the plan has leadership transfers.
 /// Returns how long that took.
-pub async fn check(cluster: &Cluster, core: &[usize]) -> Option<RollingStop> {
+pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<RollingStop> {
     let plan = cluster.plan();
     let hands_over = |fault: &Fault| matches!(fault, Fault::TransferLeader { .. });
     let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);

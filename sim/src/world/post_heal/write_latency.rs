@@ -23,7 +23,7 @@ const SLACK_US: u64 = 5_000;
 
 /// Writes through a follower, and returns the shortest time. Returns nothing if heartbeats come so
 /// often that they would hide a delay.
-pub async fn check(cluster: &Cluster, core: &[usize]) -> Option<TimedWrite> {
+pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<TimedWrite> {
     let plan = cluster.plan();
     let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
     let whole = core.len() > 1 && core.len() == plan.options.members && !plan.changes_members();

@@ -20,7 +20,7 @@ const EVENTS_IDLE: usize = 16;
 const DELAYED: Duration = Duration::from_secs(12);
 
 /// Samples the members until the run is over.
-pub async fn watch(cluster: Cluster) {
+pub(crate) async fn watch(cluster: Cluster) {
     let limits = limits(cluster.plan());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -37,7 +37,7 @@ pub async fn watch(cluster: Cluster) {
 
 /// Waits until every member of the core has been seen at its idle level. All clients are done by
 /// then.
-pub async fn settle(cluster: &Cluster, core: &[usize]) {
+pub(crate) async fn settle(cluster: &Cluster, core: &[usize]) {
     let plan = cluster.plan();
     let limits = limits(plan);
     let timeout = request_timeout(plan) + DELAYED;
@@ -70,7 +70,7 @@ fn sample(cluster: &Cluster, member: usize) -> Option<Sample> {
 }
 
 /// For how long a request may wait on a member, by the slowest clock.
-pub fn request_timeout(plan: &Plan) -> Duration {
+pub(crate) fn request_timeout(plan: &Plan) -> Duration {
     2 * Duration::from_millis(5_000 + 2 * plan.options.election_ms)
 }
 

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Checks the disks as if the power of all members failed now.
-pub fn check(cluster: &Cluster) {
+pub(crate) fn check(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let index = event_log.lock().raft.highest_committed();
     let images: Vec<DurableEntry> =
@@ -33,7 +33,7 @@ pub fn check(cluster: &Cluster) {
 
 /// The revisions that no acknowledged write explains, each with the operation in the logs that made
 /// it.
-pub fn unexplained(cluster: &Cluster, event_log: &EventLog) -> Vec<(i64, Op)> {
+pub(crate) fn unexplained(cluster: &Cluster, event_log: &EventLog) -> Vec<(i64, Op)> {
     let gaps = event_log.history.unexplained_revisions();
     if gaps.is_empty() {
         return Vec::new();
@@ -51,7 +51,7 @@ pub fn unexplained(cluster: &Cluster, event_log: &EventLog) -> Vec<(i64, Op)> {
 
 /// Finds which operation of unknown outcome made which of these revisions. This is a hint for the
 /// search of `checker::linearizability`, which accepts only what the responses confirm.
-pub fn hints(event_log: &EventLog, unexplained: &[(i64, Op)]) -> BTreeMap<i64, usize> {
+pub(crate) fn hints(event_log: &EventLog, unexplained: &[(i64, Op)]) -> BTreeMap<i64, usize> {
     let unknown: Vec<(usize, Op)> = event_log
         .history
         .operations

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Checks the members until the run is over.
-pub async fn watch(cluster: Cluster) {
+pub(crate) async fn watch(cluster: Cluster) {
     let mut seen = vec![0; cluster.members()];
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -47,14 +47,14 @@ fn check(cluster: &Cluster, member: usize) -> Result<(), Violation> {
 }
 
 /// A key of the workload whose newest value is only in a data file.
-pub struct Cold {
-    pub key: String,
-    pub location: Location,
+pub(crate) struct Cold {
+    pub(crate) key: String,
+    pub(crate) location: Location,
 }
 
 /// Waits until a member has such keys in a new data file, which hardly any task can have read yet.
 /// Returns the keys, or none if that does not happen in time.
-pub async fn cold_within(cluster: &Cluster, member: usize, within: Duration) -> Vec<Cold> {
+pub(crate) async fn cold_within(cluster: &Cluster, member: usize, within: Duration) -> Vec<Cold> {
     let until = Instant::now() + within;
     let mut known = data_files(cluster, member);
     while Instant::now() < until {

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 /// Runs one client until `until`.
-pub async fn run(cluster: Cluster, number: u64, until: Instant) {
+pub(crate) async fn run(cluster: Cluster, number: u64, until: Instant) {
     let mut rng = SimRng::new(cluster.plan().seed, &format!("impatient/{number}"));
     let mut state = Client::new(RETRYING_NODES + number, &cluster);
     while Instant::now() < until {
@@ -28,7 +28,7 @@ pub async fn run(cluster: Cluster, number: u64, until: Instant) {
 }
 
 /// Lets many clients wait for the lock at once, at one member. Most of them leave together.
-pub async fn lock_waiters(cluster: Cluster) {
+pub(crate) async fn lock_waiters(cluster: Cluster) {
     let plan = cluster.plan();
     let mut rng = SimRng::new(plan.seed, "crowd");
     let arrival = Duration::from_millis(rng.below(plan.duration_ms / 2));
