@@ -1,7 +1,7 @@
 //! The simulated cluster beside which [`crate::scenario`] runs a service: members with the settings
 //! of the shipped server, and no faults but those that the scenario asks for.
 
-use super::harness::addresses::client_address;
+use super::harness::addresses::client_url;
 use super::harness::cluster::{self, Cluster, Stop};
 use super::harness::waiting::wait_for_leader;
 use crate::backend::{Backend, Entrypoint};
@@ -139,7 +139,7 @@ impl Backend for Nodes {
     }
 
     fn url(&self, member: usize) -> String {
-        format!("http://{}", client_address(member))
+        client_url(member)
     }
 
     fn start(&self, name: &str, entrypoint: Entrypoint) {

@@ -9,12 +9,12 @@ use crate::timer;
 use crate::wire;
 use crate::workload::Generator;
 use crate::world::event_log::SharedEventLog;
-use crate::world::harness::addresses::client_address;
+use crate::world::harness::addresses::channel;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 /// How many of a thousand reads go to another member than the client's own.
 const REMOTE_READS_PER_MILLE: u64 = 300;
@@ -35,11 +35,7 @@ impl Caller {
         timeout: Duration,
         event_log: SharedEventLog,
     ) -> Caller {
-        let channel = |member| {
-            let uri = format!("http://{}", client_address(member));
-            let endpoint = Endpoint::from_shared(uri).expect("an address is a valid URI");
-            KvClient::new(endpoint.connect_lazy())
-        };
+        let channel = |member| KvClient::new(channel(member));
         Caller { client, event_log, timeout, channels: (0..members).map(channel).collect() }
     }
 

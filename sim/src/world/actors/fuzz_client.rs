@@ -7,7 +7,7 @@
 use crate::fuzzed::{FuzzedRequest, Fuzzer, Known};
 use crate::random::SimRng;
 use crate::timer;
-use crate::world::harness::addresses::client_address;
+use crate::world::harness::addresses::channel;
 use crate::world::harness::cluster::Cluster;
 use detcd_proto::etcdserverpb::SnapshotRequest;
 use detcd_proto::etcdserverpb::cluster_server::Cluster as _;
@@ -30,7 +30,6 @@ use prost_reflect::DynamicMessage;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Runs one client until `until`.
@@ -95,8 +94,7 @@ macro_rules! call {
 
 /// Sends a request once, and reads the whole response.
 async fn send(cluster: &Cluster, member: usize, fuzzed: &FuzzedRequest) -> Result<(), Status> {
-    let uri = format!("http://{}", client_address(member));
-    let channel = Endpoint::from_shared(uri).expect("an address is a valid URI").connect_lazy();
+    let channel = channel(member);
     match fuzzed.method.name() {
         "Range" => call!(KvApi.range, cluster, member, fuzzed),
         "Put" => call!(KvApi.put, cluster, member, fuzzed),

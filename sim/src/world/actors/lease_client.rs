@@ -9,7 +9,7 @@ use crate::random::SimRng;
 use crate::timer;
 use crate::wire;
 use crate::world::event_log::SharedEventLog;
-use crate::world::harness::addresses::client_address;
+use crate::world::harness::addresses::channel;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::LEASE_CLIENT_NODES;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
@@ -20,7 +20,7 @@ use detcd_proto::etcdserverpb::{
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 /// The highest lease id that clients choose; the lowest is 1. There are few ids, so that each is
@@ -50,11 +50,7 @@ struct Link {
 
 impl LeaseCaller {
     pub(crate) fn new(client: u64, cluster: &Cluster) -> LeaseCaller {
-        let channel = |member| {
-            let uri = format!("http://{}", client_address(member));
-            let endpoint = Endpoint::from_shared(uri).expect("an address is a valid URI");
-            LeaseClient::new(endpoint.connect_lazy())
-        };
+        let channel = |member| LeaseClient::new(channel(member));
         LeaseCaller {
             client,
             event_log: cluster.event_log().clone(),

@@ -18,7 +18,7 @@ use crate::time::Nanos;
 use crate::timer;
 use crate::wire;
 use crate::world::event_log::SharedEventLog;
-use crate::world::harness::addresses::client_address;
+use crate::world::harness::addresses::channel;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::LOCK_CLIENT_NODES;
 use detcd_proto::v3electionpb::election_client::ElectionClient;
@@ -32,7 +32,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use tonic::transport::{Channel, Endpoint};
 
 const LOCK: &str = "lock";
 const ELECTION: &str = "vote";
@@ -159,11 +158,6 @@ impl Client {
         lease.let_go().await;
     }
 
-    fn channel(&self, member: usize) -> Channel {
-        let uri = format!("http://{}", client_address(member));
-        Endpoint::from_shared(uri).expect("an address is a valid URI").connect_lazy()
-    }
-
     /// A unique value.
     fn value(&mut self) -> String {
         self.written += 1;
@@ -206,8 +200,6 @@ impl Client {
         self.event_log.acquired(Acquisition { client, queue, key, revision, at });
     }
 
-    // --- the Lock service ---
-
     async fn lock(
         &mut self,
         mut queue_key: QueueKey,
@@ -215,7 +207,7 @@ impl Client {
         timeout: Duration,
         rng: &mut SimRng,
     ) {
-        let mut service = LockClient::new(self.channel(member));
+        let mut service = LockClient::new(channel(member));
         let request = LockRequest { name: wire::bytes(LOCK), lease: queue_key.lease };
         let call = async { Ok(service.lock(request).await?.into_inner()) };
         let (write, called) = (claim(&queue_key, String::new()), self.event_log.now());
@@ -230,15 +222,13 @@ impl Client {
         if !self.count_up(&queue_key, rng).await || rng.chance(200) {
             return;
         }
-        let mut service = LockClient::new(self.channel(member));
+        let mut service = LockClient::new(channel(member));
         let request = UnlockRequest { key: wire::bytes(&queue_key.key) };
         let call = async { Ok(service.unlock(request).await?.into_inner()) };
         let span = Span::one(queue_key.key.clone());
         let write = Request::Delete(Delete { span, prev_kv: false });
         self.on_behalf(member, write, timeout, call).await;
     }
-
-    // --- the recipe over KV ---
 
     async fn recipe(
         &mut self,
@@ -315,8 +305,6 @@ impl Client {
         true
     }
 
-    // --- the Election service ---
-
     async fn campaign(
         &mut self,
         mut queue_key: QueueKey,
@@ -324,7 +312,7 @@ impl Client {
         timeout: Duration,
         rng: &mut SimRng,
     ) {
-        let mut service = ElectionClient::new(self.channel(member));
+        let mut service = ElectionClient::new(channel(member));
         let value = self.value();
         let (name, lease) = (wire::bytes(ELECTION), queue_key.lease);
         let request = CampaignRequest { name, lease, value: wire::bytes(&value) };
@@ -344,7 +332,7 @@ impl Client {
             }
         }
         if rng.chance(800) {
-            let mut service = ElectionClient::new(self.channel(member));
+            let mut service = ElectionClient::new(channel(member));
             let request = ResignRequest { leader: Some(leader) };
             let call = async { Ok(service.resign(request).await?.into_inner()) };
             self.on_behalf(member, leave(&queue_key), timeout, call).await;
@@ -358,7 +346,7 @@ impl Client {
         member: usize,
         timeout: Duration,
     ) -> bool {
-        let mut service = ElectionClient::new(self.channel(member));
+        let mut service = ElectionClient::new(channel(member));
         let value = self.value();
         let (leader, value_bytes) = (Some(leader.clone()), wire::bytes(&value));
         let request = ProclaimRequest { leader, value: value_bytes };
@@ -369,7 +357,7 @@ impl Client {
     }
 
     async fn observe(&mut self, member: usize, until: Instant) {
-        let mut service = ElectionClient::new(self.channel(member));
+        let mut service = ElectionClient::new(channel(member));
         let request = LeaderRequest { name: wire::bytes(ELECTION) };
         let Ok(Ok(response)) = timer::timeout(SILENCE, service.observe(request)).await else {
             return;

@@ -10,7 +10,7 @@ use crate::fault::{Action, Fault};
 use crate::random::SimRng;
 use crate::timer;
 use crate::world::event_log::SharedEventLog;
-use crate::world::harness::addresses::{client_address, peer_url, second_peer_url};
+use crate::world::harness::addresses::{channel, peer_url, second_peer_url};
 use crate::world::harness::cluster::{Cluster, Stop};
 use crate::world::harness::owned::Owned;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -21,7 +21,7 @@ use detcd_proto::etcdserverpb::{
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// The numbers of the operators' nodes come after those of the ordinary clients.
@@ -301,9 +301,7 @@ impl Operator {
     /// A client for one of the present members.
     fn client(&mut self) -> ClusterClient<Channel> {
         let member = *self.rng.pick(&self.cluster.current());
-        let uri = format!("http://{}", client_address(member));
-        let endpoint = Endpoint::from_shared(uri).expect("an address is a valid URI");
-        ClusterClient::new(endpoint.connect_lazy())
+        ClusterClient::new(channel(member))
     }
 
     async fn pause(&mut self) {

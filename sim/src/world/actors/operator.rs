@@ -9,14 +9,14 @@ use crate::random::SimRng;
 use crate::time::Nanos;
 use crate::timer;
 use crate::world::event_log::SharedEventLog;
-use crate::world::harness::addresses::client_address;
+use crate::world::harness::addresses::channel;
 use crate::world::harness::cluster::{Cluster, id_of};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 /// How long one request of the operator may take.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,9 +55,7 @@ fn delete_all() -> Request {
 }
 
 fn maintenance(member: usize) -> MaintenanceClient<Channel> {
-    let uri = format!("http://{}", client_address(member));
-    let endpoint = Endpoint::from_shared(uri).expect("an address is a valid URI");
-    MaintenanceClient::new(endpoint.connect_lazy())
+    MaintenanceClient::new(channel(member))
 }
 
 /// Sends an alarm request. Returns nothing if there was no response.

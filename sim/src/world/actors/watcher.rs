@@ -13,7 +13,7 @@ use crate::model::{Range, Request, Span};
 use crate::random::SimRng;
 use crate::timer;
 use crate::wire;
-use crate::world::harness::addresses::client_address;
+use crate::world::harness::addresses::channel;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::WATCHER_NODES;
 use detcd_proto::etcdserverpb::watch_client::WatchClient;
@@ -26,7 +26,6 @@ use detcd_server::WatchSession;
 use detcd_state::auth::Identity;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tonic::transport::Endpoint;
 
 /// A stream that is silent for this long is given up, as a client's keep-alive would do.
 pub(crate) const SILENCE: Duration = Duration::from_secs(3);
@@ -184,9 +183,7 @@ impl Source {
             let session = cluster.server(member)?.watch.open(false).ok()?;
             return Some(Source::Pulled(Box::new(session)));
         }
-        let uri = format!("http://{}", client_address(member));
-        let endpoint = Endpoint::from_shared(uri).expect("an address is a valid URI");
-        let mut client = WatchClient::new(endpoint.connect_lazy());
+        let mut client = WatchClient::new(channel(member));
         let (requests, mut outgoing) = mpsc::channel(8);
         let outgoing = futures::stream::poll_fn(move |cx| outgoing.poll_recv(cx));
         match timer::timeout(SILENCE, client.watch(outgoing)).await {

@@ -13,7 +13,7 @@ use crate::checker::{Guarantee, Violation};
 use crate::fault::Direction;
 use crate::plan::Disaster;
 use crate::timer;
-use crate::world::harness::addresses::{client_address, peer_url};
+use crate::world::harness::addresses::{channel, peer_url};
 use crate::world::harness::cluster::{Cluster, id_of};
 use crate::world::harness::waiting::wait_for_leader;
 use detcd_proto::etcdserverpb as pb;
@@ -21,7 +21,6 @@ use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use std::time::Duration;
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
 
 /// The number of the operator's node comes after those of all other operators.
 const OPERATOR_NODE: u64 = 240;
@@ -325,11 +324,6 @@ impl Recovery {
 
 fn founders(cluster: &Cluster) -> Vec<usize> {
     (0..cluster.plan().options.members).collect()
-}
-
-fn channel(member: usize) -> Channel {
-    let uri = format!("http://{}", client_address(member));
-    Endpoint::from_shared(uri).expect("an address is a valid URI").connect_lazy()
 }
 
 async fn bounded<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {

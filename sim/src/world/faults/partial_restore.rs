@@ -9,7 +9,9 @@ use crate::checker::{Guarantee, Violation};
 use crate::clock::SimClock;
 use crate::random::SimRng;
 use crate::timer;
-use crate::world::harness::addresses::{client_address, peer_address, peer_url};
+use crate::world::harness::addresses::{
+    channel, client_address, client_url, peer_address, peer_url,
+};
 use crate::world::harness::cluster::Cluster;
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Env, MemDisk, SeededSecrets};
@@ -23,7 +25,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tonic::transport::Endpoint;
 
 /// The members of the new cluster. Their addresses come after those of all other members.
 const MEMBERS: [usize; 3] = [100, 101, 102];
@@ -145,7 +146,7 @@ impl Machine {
             initial_cluster: MEMBERS.map(|m| (format!("m{m}"), vec![peer_url(m)])).to_vec(),
             joins,
             advertise_peer_urls: vec![peer_url(self.member)],
-            advertise_client_urls: vec![format!("http://{}", client_address(self.member))],
+            advertise_client_urls: vec![client_url(self.member)],
             segment_bytes: 1 << 16,
             first_segment_bytes: 1 << 16,
             ..ServerConfig::default()
@@ -221,8 +222,7 @@ async fn save(cluster: &Cluster, member: usize) -> Option<Vec<u8>> {
 
 /// The newest revision of a member, and all keys at `revision`, or now for 0.
 async fn read(member: usize, revision: i64) -> Option<(i64, Vec<KeyValue>)> {
-    let endpoint = Endpoint::from_shared(format!("http://{}", client_address(member)));
-    let mut client = KvClient::new(endpoint.expect("an address is a valid URI").connect_lazy());
+    let mut client = KvClient::new(channel(member));
     let (key, range_end) = (vec![0].into(), vec![0].into());
     let request = pb::RangeRequest { key, range_end, revision, ..Default::default() };
     let response = timer::timeout(ELECTION, client.range(request)).await.ok()?.ok()?.into_inner();

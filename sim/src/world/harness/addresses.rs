@@ -1,10 +1,20 @@
 //! The addresses of the members.
 
 use std::net::SocketAddr;
+use tonic::transport::{Channel, Endpoint};
 
 /// Where a member serves its clients.
 pub(crate) fn client_address(member: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, member as u8 + 1], 2379))
+}
+
+pub(crate) fn client_url(member: usize) -> String {
+    format!("http://{}", client_address(member))
+}
+
+/// A channel to a member's client port. It connects at its first call.
+pub(crate) fn channel(member: usize) -> Channel {
+    Endpoint::from_shared(client_url(member)).expect("an address is a valid URI").connect_lazy()
 }
 
 /// Where a member listens for its peers.

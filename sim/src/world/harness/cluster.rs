@@ -1,7 +1,7 @@
 //! The members of a simulated cluster: nodes of the simulated runtime that run the shipped server,
 //! with all operations on them and on the links between them.
 
-use super::addresses::{client_address, peer_address, peer_url};
+use super::addresses::{client_address, client_url, peer_address, peer_url};
 use super::owned::Owned;
 use super::resets::{Breaks, ResettablePeer};
 use super::version;
@@ -383,8 +383,6 @@ impl Cluster {
         }
     }
 
-    // --- processes ---
-
     /// Ends the process. It stays down until `release` was called as often as this.
     pub(crate) fn hold_down(&self, member: usize, power_cut: bool) {
         let view = self.inner.event_log.lock().members[member].clone();
@@ -484,8 +482,6 @@ impl Cluster {
         self.state(member).down_ms
     }
 
-    // --- disks ---
-
     /// Removes all faults from a disk and gives it its usual speed.
     pub(crate) fn heal_disk(&self, member: usize) {
         let usual = usual_disk(&self.inner.plan.options);
@@ -508,8 +504,6 @@ impl Cluster {
     pub(crate) fn boots(&self, member: usize) -> u64 {
         self.state(member).boots
     }
-
-    // --- links ---
 
     /// The nodes of all clients.
     fn client_nodes(&self) -> Vec<NodeId> {
@@ -709,7 +703,7 @@ impl Slot {
             },
             initial_cluster_token: TOKEN.to_string(),
             advertise_peer_urls: vec![peer_url(self.member)],
-            advertise_client_urls: vec![format!("http://{}", client_address(self.member))],
+            advertise_client_urls: vec![client_url(self.member)],
             heartbeat_ms: options.heartbeat_ms,
             election_ms: options.election_ms,
             segment_bytes: options.wal_segment_bytes,
