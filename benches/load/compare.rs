@@ -69,7 +69,7 @@ enum Loss {
 }
 
 /// Runs all rounds and prints the table.
-pub async fn run(options: &CompareOptions) -> Result<(), String> {
+pub(crate) async fn run(options: &CompareOptions) -> Result<(), String> {
     assert!(options.members > 0 && options.rounds > 0 && options.shrink > 0, "{options:?}");
     let baseline = options.etcd.as_ref().expect("clap requires it");
     let mut etcd = Measured::default();
@@ -193,20 +193,20 @@ fn print_table(options: &CompareOptions, etcd: &Measured, detcd: &Measured) {
 }
 
 /// An empty table in Markdown. The titles of the columns are separated by ` | `.
-pub fn markdown(titles: &str) -> Table {
+pub(crate) fn markdown(titles: &str) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::ASCII_MARKDOWN).set_header(titles.split(" | "));
     table
 }
 
 /// Both figures, and how many times better the second one is.
-pub fn cell((theirs, ours): (f64, f64), more_is_better: bool) -> String {
+pub(crate) fn cell((theirs, ours): (f64, f64), more_is_better: bool) -> String {
     let ratio = if more_is_better { ours / theirs } else { theirs / ours };
     format!("{} / {} ({ratio:.2}x)", figure(theirs), figure(ours))
 }
 
 /// Three digits that count.
-pub fn figure(value: f64) -> String {
+pub(crate) fn figure(value: f64) -> String {
     let decimals = match value.abs() {
         v if v >= 100.0 => 0,
         v if v >= 10.0 => 1,

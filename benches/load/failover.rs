@@ -10,7 +10,7 @@ use tonic::transport::Channel;
 const PERIOD: Duration = Duration::from_millis(10);
 
 /// Which of the members leads, as each of them says of itself; asked until one does.
-pub async fn leader(endpoints: &[String], limit: Duration) -> Result<usize, String> {
+pub(crate) async fn leader(endpoints: &[String], limit: Duration) -> Result<usize, String> {
     let begin = Instant::now();
     while begin.elapsed() < limit {
         for (index, url) in endpoints.iter().enumerate() {
@@ -28,13 +28,13 @@ pub async fn leader(endpoints: &[String], limit: Duration) -> Result<usize, Stri
 }
 
 /// Connections to the survivors, opened before anything is killed.
-pub struct Probe {
+pub(crate) struct Probe {
     channels: Vec<Channel>,
 }
 
 impl Probe {
     /// Connects to all of them.
-    pub async fn connect(endpoints: &[String]) -> Result<Probe, String> {
+    pub(crate) async fn connect(endpoints: &[String]) -> Result<Probe, String> {
         let mut channels = Vec::new();
         for url in endpoints {
             channels.push(open(url).await?);
@@ -43,7 +43,7 @@ impl Probe {
     }
 
     /// The time from `begin` until a put that was sent later succeeded on any survivor.
-    pub async fn first_success(&self, begin: Instant, limit: Duration) -> Option<Duration> {
+    pub(crate) async fn first_success(&self, begin: Instant, limit: Duration) -> Option<Duration> {
         let (sender, mut first) = tokio::sync::mpsc::channel::<Duration>(1);
         let mut number = 0_u64;
         while begin.elapsed() < limit {

@@ -19,7 +19,7 @@ const REQUEST_BYTES: usize = (3 << 20) / 2 - 8192;
 const OPERATIONS: usize = 128;
 
 /// Puts of one client beside `clients` greedy ones.
-pub async fn put_beside(options: &Options) -> Result<(Sample, Duration), Status> {
+pub(crate) async fn put_beside(options: &Options) -> Result<(Sample, Duration), Status> {
     let endpoints = options.endpoints.iter().cycle().take(options.clients).cloned().collect();
     let rounds = Arc::new(AtomicU64::new(0));
     let counted = rounds.clone();

@@ -76,7 +76,7 @@ struct Measured {
 }
 
 /// Runs the load on three members of etcd, then on as many of detcd.
-pub async fn run(options: &CompareOptions) -> Result<(), String> {
+pub(crate) async fn run(options: &CompareOptions) -> Result<(), String> {
     let Some(etcd) = &options.etcd else {
         return measure(options, &options.detcd).await.map(drop);
     };

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// A quota that no measurement reaches.
-pub const QUOTA: [&str; 1] = ["--quota-backend-bytes=68719476736"];
+pub(crate) const QUOTA: [&str; 1] = ["--quota-backend-bytes=68719476736"];
 const RESTART_MAX: Duration = Duration::from_secs(120);
 const JOIN_MAX: Duration = Duration::from_secs(1200);
 const LIST_KEYS: u64 = 30_000;
@@ -36,7 +36,7 @@ const LOOP_COMPACTION: Duration = Duration::from_secs(10);
 type Figures = BTreeMap<&'static str, f64>;
 
 /// Measures both binaries and prints the table.
-pub async fn run(options: &CompareOptions) -> Result<(), String> {
+pub(crate) async fn run(options: &CompareOptions) -> Result<(), String> {
     let mut columns = Vec::new();
     for binary in [options.etcd.as_ref(), Some(&options.detcd)] {
         let mut figures = Figures::new();

@@ -9,15 +9,15 @@ use std::path::PathBuf;
 #[derive(Parser)]
 #[command(name = "load", bin_name = "cargo bench --profile dist --bench load --")]
 #[command(args_conflicts_with_subcommands = true, args_override_self = true)]
-pub struct Cli {
+pub(crate) struct Cli {
     #[command(subcommand)]
-    pub comparison: Option<Comparison>,
+    pub(crate) comparison: Option<Comparison>,
     #[command(flatten)]
-    pub workload: Option<Options>,
+    pub(crate) workload: Option<Options>,
 }
 
 #[derive(Subcommand)]
-pub enum Comparison {
+pub(crate) enum Comparison {
     /// Runs groups of workloads on members of etcd and of detcd in turn.
     #[command(mut_arg("etcd", |arg| arg.required(true)))]
     Compare(CompareOptions),
@@ -30,7 +30,7 @@ pub enum Comparison {
 
 /// What the clients of a workload do over and over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Kind {
+pub(crate) enum Kind {
     Put,
     Range,
     RangePrefix,
@@ -52,97 +52,97 @@ pub enum Kind {
 }
 
 #[derive(Clone, Debug, Parser)]
-pub struct Options {
+pub(crate) struct Options {
     #[arg(value_name = "WORKLOAD")]
-    pub kind: Kind,
+    pub(crate) kind: Kind,
     /// Client addresses.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379", action = ArgAction::Set)]
-    pub endpoints: Vec<String>,
+    pub(crate) endpoints: Vec<String>,
     /// Connections, spread over the endpoints.
     #[arg(long, default_value_t = 1)]
-    pub conns: usize,
+    pub(crate) conns: usize,
     /// Clients, spread over the connections.
     #[arg(long, default_value_t = 1, default_value_if("kind", "put-laggard", "0"))]
-    pub clients: usize,
+    pub(crate) clients: usize,
     /// Operations.
     #[arg(long, default_value_t = 10_000)]
-    pub total: u64,
+    pub(crate) total: u64,
     /// Keys in use.
     #[arg(long, default_value_t = 10_000)]
-    pub keyspace: u64,
+    pub(crate) keyspace: u64,
     /// Bytes of a value.
     #[arg(long, default_value_t = 256)]
-    pub val_size: usize,
+    pub(crate) val_size: usize,
     /// Keys a page of range-prefix.
     #[arg(long, default_value_t = 1000)]
-    pub page: u64,
+    pub(crate) page: u64,
     /// Operations a second over all clients; 0 for no limit.
     #[arg(long, default_value_t = 0)]
-    pub rate: u64,
+    pub(crate) rate: u64,
     /// The order of keys; put defaults to sequential.
     #[arg(long = "order", value_name = "sequential|random", action = ArgAction::Set)]
     #[arg(value_parser = is("sequential"), default_value = "random")]
     #[arg(default_value_if("kind", "put", "sequential"))]
-    pub sequential: bool,
+    pub(crate) sequential: bool,
     /// Linearizable or serializable reads.
     #[arg(long = "consistency", value_name = "l|s", action = ArgAction::Set)]
     #[arg(value_parser = is("s"), default_value = "l")]
-    pub serializable: bool,
+    pub(crate) serializable: bool,
     /// Threads of the load generator.
     #[arg(long, default_value_t = 1)]
-    pub threads: usize,
+    pub(crate) threads: usize,
     /// Report the CPU time and memory of these processes.
     #[arg(long, value_delimiter = ',')]
-    pub server_pids: Vec<u32>,
+    pub(crate) server_pids: Vec<u32>,
     /// Give up after this time.
     #[arg(long, default_value_t = 300)]
-    pub limit_seconds: u64,
+    pub(crate) limit_seconds: u64,
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct CompareOptions {
+pub(crate) struct CompareOptions {
     /// The baseline: etcd, or another detcd. Without it, only detcd is measured.
     #[arg(long)]
-    pub etcd: Option<PathBuf>,
+    pub(crate) etcd: Option<PathBuf>,
     /// The detcd to measure.
     #[arg(long, default_value = env!("CARGO_BIN_EXE_detcd"))]
-    pub detcd: PathBuf,
+    pub(crate) detcd: PathBuf,
     /// Members of each cluster.
     #[arg(long, default_value_t = 3)]
-    pub members: usize,
+    pub(crate) members: usize,
     /// compare: how often each cluster is started anew.
     #[arg(long, default_value_t = 3)]
-    pub rounds: usize,
+    pub(crate) rounds: usize,
     /// Only these groups; operate has keys and loop.
     #[arg(long, value_delimiter = ',')]
-    pub groups: Vec<String>,
+    pub(crate) groups: Vec<String>,
     /// Divide every total by this number.
     #[arg(long, default_value_t = 1)]
-    pub shrink: u64,
+    pub(crate) shrink: u64,
     /// compare: leaders killed a round, and as many frozen.
     #[arg(long, default_value_t = 1)]
-    pub failovers: usize,
+    pub(crate) failovers: usize,
     /// Threads of the load generator.
     #[arg(long, default_value_t = 1)]
-    pub threads: usize,
+    pub(crate) threads: usize,
     /// compare: how much security is on.
     #[arg(long = "secure", default_value = "none")]
-    pub security: Security,
+    pub(crate) security: Security,
     /// kubernetes: nodes, which renew a lease every 10 s.
     #[arg(long, default_value_t = 1000)]
-    pub nodes: u64,
+    pub(crate) nodes: u64,
     /// kubernetes: pods a second; each is written five times within 10 s.
     #[arg(long, default_value_t = 10)]
-    pub pods: u64,
+    pub(crate) pods: u64,
     /// kubernetes: how long it runs.
     #[arg(long, default_value_t = 60)]
-    pub seconds: u64,
+    pub(crate) seconds: u64,
     /// operate: keys in the database.
     #[arg(long, default_value_t = 1_000_000)]
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// operate: bytes of a value.
     #[arg(long, default_value_t = 256)]
-    pub val_size: usize,
+    pub(crate) val_size: usize,
 }
 
 fn is(word: &'static str) -> impl TypedValueParser<Value = bool> {
@@ -151,12 +151,12 @@ fn is(word: &'static str) -> impl TypedValueParser<Value = bool> {
 
 impl Options {
     /// Parses a workload and its flags, separated by spaces.
-    pub fn of(line: &str) -> Options {
+    pub(crate) fn of(line: &str) -> Options {
         Options::parse_from(["load"].into_iter().chain(line.split(' '))).completed()
     }
 
     /// Gives each endpoint a scheme, and each connection a client.
-    pub fn completed(mut self) -> Options {
+    pub(crate) fn completed(mut self) -> Options {
         assert!(self.conns > 0 && self.keyspace > 0 && self.threads > 0, "{self:?}");
         for endpoint in self.endpoints.iter_mut().filter(|endpoint| !endpoint.contains("://")) {
             endpoint.insert_str(0, "http://");

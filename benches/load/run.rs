@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Does the workload within its time limit.
-pub async fn run(name: &str, options: &Options) -> Result<Report, String> {
+pub(crate) async fn run(name: &str, options: &Options) -> Result<Report, String> {
     let channels = workload::connect(options).await?;
     usage::reset_peak_rss(&options.server_pids);
     let before = Figures::take(&options.server_pids);

@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 
 /// How much of the security of a cluster is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Security {
+pub(crate) enum Security {
     None,
     /// TLS on all ports, with certificates of clients and members.
     Tls,
@@ -25,14 +25,14 @@ pub enum Security {
 static CONFIG: OnceLock<Config> = OnceLock::new();
 
 /// Opens a connection to a member with TLS.
-pub async fn channel(url: &str) -> Result<Channel, String> {
+pub(crate) async fn channel(url: &str) -> Result<Channel, String> {
     let config = CONFIG.get().ok_or("no certificates: only `compare --secure tls` makes them")?;
     let opened = async { Connector::new(url, config)?.channel(config).await };
     opened.await.map_err(|error| format!("{url}: {error}"))
 }
 
 /// Makes certificates, which all clients use from now on.
-pub fn prepare() -> Result<Certificates, String> {
+pub(crate) fn prepare() -> Result<Certificates, String> {
     let certificates = Certificates::new().map_err(|error| error.to_string())?;
     let config = Config {
         cacert: certificates.ca(),
@@ -48,7 +48,7 @@ pub fn prepare() -> Result<Certificates, String> {
 }
 
 /// Starts a cluster, with TLS if there are certificates, and with users if these are wanted.
-pub async fn start(
+pub(crate) async fn start(
     binary: &Path,
     members: usize,
     certificates: Option<&Certificates>,

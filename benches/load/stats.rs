@@ -6,47 +6,47 @@ use std::time::Duration;
 
 /// What one client saw: latencies in microseconds, and its failures by text.
 #[derive(Debug, Default)]
-pub struct Sample {
-    pub latencies_us: Vec<u32>,
-    pub errors: BTreeMap<String, u64>,
+pub(crate) struct Sample {
+    pub(crate) latencies_us: Vec<u32>,
+    pub(crate) errors: BTreeMap<String, u64>,
 }
 
 /// The result of one run.
 #[derive(Clone, Debug)]
-pub struct Report {
-    pub name: String,
-    pub operations: u64,
-    pub elapsed: Duration,
+pub(crate) struct Report {
+    pub(crate) name: String,
+    pub(crate) operations: u64,
+    pub(crate) elapsed: Duration,
     /// p50, p90, p99, p99.9 and the largest, in milliseconds; not a number if nothing succeeded.
-    pub percentiles_ms: [f64; 5],
-    pub errors: BTreeMap<String, u64>,
+    pub(crate) percentiles_ms: [f64; 5],
+    pub(crate) errors: BTreeMap<String, u64>,
     /// Zero where no server process was named.
-    pub server_cpu_seconds: f64,
+    pub(crate) server_cpu_seconds: f64,
     /// The part of the busiest thread of one server. No server can do more than it allows.
-    pub busiest_thread_seconds: f64,
+    pub(crate) busiest_thread_seconds: f64,
     /// The part of the thread that runs consensus in detcd. More cores do not share it.
-    pub first_thread_seconds: f64,
-    pub server_peak_mib: f64,
-    pub server_mib: f64,
-    pub client_cpu_seconds: f64,
+    pub(crate) first_thread_seconds: f64,
+    pub(crate) server_peak_mib: f64,
+    pub(crate) server_mib: f64,
+    pub(crate) client_cpu_seconds: f64,
     /// Cores that neither the servers nor this client kept busy.
-    pub other_cores: f64,
+    pub(crate) other_cores: f64,
 }
 
 impl Sample {
     /// Notes one success.
-    pub fn success(&mut self, latency: Duration) {
+    pub(crate) fn success(&mut self, latency: Duration) {
         self.latencies_us.push(u32::try_from(latency.as_micros()).unwrap_or(u32::MAX));
     }
 
     /// Notes one failure.
-    pub fn failure(&mut self, status: &tonic::Status) {
+    pub(crate) fn failure(&mut self, status: &tonic::Status) {
         let text = format!("{:?}: {}", status.code(), status.message());
         *self.errors.entry(text).or_default() += 1;
     }
 
     /// The p99 of each of `parts` equal parts of the run, in order. It shows when a run was slow.
-    pub fn p99_over_time_ms(&self, parts: usize) -> Vec<f64> {
+    pub(crate) fn p99_over_time_ms(&self, parts: usize) -> Vec<f64> {
         let p99 = |part: &[u32]| {
             let mut sorted = part.to_vec();
             sorted.sort_unstable();
@@ -56,7 +56,7 @@ impl Sample {
     }
 
     /// Adds what another client saw.
-    pub fn merge(&mut self, other: Sample) {
+    pub(crate) fn merge(&mut self, other: Sample) {
         self.latencies_us.extend_from_slice(&other.latencies_us);
         for (text, count) in other.errors {
             *self.errors.entry(text).or_default() += count;
@@ -66,7 +66,7 @@ impl Sample {
 
 impl Report {
     /// Sums up; the figures of processes are filled in by the caller.
-    pub fn new(name: String, mut sample: Sample, elapsed: Duration) -> Report {
+    pub(crate) fn new(name: String, mut sample: Sample, elapsed: Duration) -> Report {
         sample.latencies_us.sort_unstable();
         let at = |part| percentile_ms(&sample.latencies_us, part);
         Report {
@@ -86,22 +86,22 @@ impl Report {
     }
 
     /// Successful operations a second.
-    pub fn per_second(&self) -> f64 {
+    pub(crate) fn per_second(&self) -> f64 {
         self.operations as f64 / self.elapsed.as_secs_f64()
     }
 
     /// CPU seconds of all servers for 10,000 operations.
-    pub fn server_cpu_per_10k(&self) -> f64 {
+    pub(crate) fn server_cpu_per_10k(&self) -> f64 {
         self.server_cpu_seconds * 10_000.0 / self.operations as f64
     }
 
     /// The same for the busiest thread of one server.
-    pub fn busiest_thread_per_10k(&self) -> f64 {
+    pub(crate) fn busiest_thread_per_10k(&self) -> f64 {
         self.busiest_thread_seconds * 10_000.0 / self.operations as f64
     }
 
     /// The same for the thread that runs consensus.
-    pub fn first_thread_per_10k(&self) -> f64 {
+    pub(crate) fn first_thread_per_10k(&self) -> f64 {
         self.first_thread_seconds * 10_000.0 / self.operations as f64
     }
 }
@@ -135,7 +135,7 @@ fn percentile_ms(sorted_us: &[u32], part: f64) -> f64 {
 }
 
 /// The middle value, or the mean of the two in the middle; not a number if there is none.
-pub fn median(mut values: Vec<f64>) -> f64 {
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.retain(|value| value.is_finite());
     values.sort_by(f64::total_cmp);
     let half = values.len() / 2;

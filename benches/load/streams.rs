@@ -40,7 +40,10 @@ impl SendTimes {
 
 /// One stream a connection with `clients` watchers each, all on one prefix; puts from a
 /// connection aside. An operation is one event at one watcher, its latency counts from the put.
-pub async fn watch(options: &Options, channels: &[Channel]) -> Result<(Sample, Duration), Status> {
+pub(crate) async fn watch(
+    options: &Options,
+    channels: &[Channel],
+) -> Result<(Sample, Duration), Status> {
     let puts = options.total;
     let times = Arc::new(SendTimes {
         begin: Instant::now(),
@@ -147,7 +150,7 @@ async fn receive(
 }
 
 /// A lease and a keep-alive stream a client, one request in flight each.
-pub async fn keepalive(
+pub(crate) async fn keepalive(
     options: &Options,
     channels: &[Channel],
 ) -> Result<(Sample, Duration), Status> {

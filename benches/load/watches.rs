@@ -25,7 +25,7 @@ const TTL_SECS: i64 = 30;
 type Watching = (mpsc::UnboundedSender<pb::WatchRequest>, Streaming<pb::WatchResponse>);
 
 /// `clients` watches on distinct prefixes, all on one stream, each told of its share of the puts.
-pub async fn put_watched(
+pub(crate) async fn put_watched(
     options: &Options,
     channels: &[Channel],
 ) -> Result<(Sample, Duration), Status> {
@@ -55,7 +55,7 @@ pub async fn put_watched(
 }
 
 /// Puts beside `clients` watchers that begin `keyspace` revisions ago.
-pub async fn put_laggard(options: &Options) -> Result<(Sample, Duration), Status> {
+pub(crate) async fn put_laggard(options: &Options) -> Result<(Sample, Duration), Status> {
     let (first, newest) = make_history(options).await?;
     let endpoints = options.endpoints.clone();
     let laggards: Vec<_> = endpoints.into_iter().cycle().take(options.clients).collect();
@@ -65,7 +65,7 @@ pub async fn put_laggard(options: &Options) -> Result<(Sample, Duration), Status
 
 /// Puts beside others, one at each of these endpoints. The others have a thread of their own: the
 /// decoding of their responses must not count as time of the puts.
-pub async fn puts_beside<F: Future<Output = Result<(), Status>>>(
+pub(crate) async fn puts_beside<F: Future<Output = Result<(), Status>>>(
     options: &Options,
     endpoints: Vec<String>,
     other: impl Fn(String) -> F + Send + 'static,
@@ -108,7 +108,7 @@ async fn catch_up(endpoint: &str, first: i64, newest: i64) -> Result<(), Status>
 }
 
 /// `clients` leases that are renewed at once and then fall due, and puts until all are gone.
-pub async fn lease_due(
+pub(crate) async fn lease_due(
     options: &Options,
     channels: &[Channel],
 ) -> Result<(Sample, Duration), Status> {

@@ -18,13 +18,13 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
 /// What a client does over and over.
-pub trait Operation: Send + 'static {
+pub(crate) trait Operation: Send + 'static {
     /// Does the operation of this number.
     fn call(&mut self, number: u64) -> impl Future<Output = Result<(), Status>> + Send;
 }
 
 /// Numbers for the operations of all clients, and the times at which they are due.
-pub struct Tickets {
+pub(crate) struct Tickets {
     next: AtomicU64,
     total: u64,
     rate: u64,
@@ -33,13 +33,13 @@ pub struct Tickets {
 
 impl Tickets {
     /// Hands out `total` numbers, `rate` a second or as fast as they are asked for.
-    pub fn new(total: u64, rate: u64) -> Tickets {
+    pub(crate) fn new(total: u64, rate: u64) -> Tickets {
         Tickets { next: AtomicU64::new(0), total, rate, begin: Instant::now() }
     }
 
     /// The next number and the time its latency counts from: the time it was due at, so that an
     /// operation that waited for a free client counts its wait.
-    pub async fn take(&self) -> Option<(u64, Instant)> {
+    pub(crate) async fn take(&self) -> Option<(u64, Instant)> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         if number >= self.total {
             return None;
@@ -58,7 +58,7 @@ impl Tickets {
 }
 
 /// Opens the connections, spread over the endpoints in turn.
-pub async fn connect(options: &Options) -> Result<Vec<Channel>, String> {
+pub(crate) async fn connect(options: &Options) -> Result<Vec<Channel>, String> {
     let mut channels = Vec::new();
     for index in 0..options.conns {
         let url = &options.endpoints[index % options.endpoints.len()];
@@ -68,7 +68,7 @@ pub async fn connect(options: &Options) -> Result<Vec<Channel>, String> {
 }
 
 /// Opens one connection.
-pub async fn open(url: &str) -> Result<Channel, String> {
+pub(crate) async fn open(url: &str) -> Result<Channel, String> {
     if url.starts_with("https:") {
         return secure::channel(url).await;
     }
@@ -80,12 +80,12 @@ pub async fn open(url: &str) -> Result<Channel, String> {
 }
 
 /// A client of the KV service that takes responses of any size.
-pub fn kv(channel: &Channel) -> KvClient<Channel> {
+pub(crate) fn kv(channel: &Channel) -> KvClient<Channel> {
     KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX)
 }
 
 /// Runs one of the closed loops to its end.
-pub async fn run(options: &Options, channels: &[Channel]) -> Sample {
+pub(crate) async fn run(options: &Options, channels: &[Channel]) -> Sample {
     let size = options.val_size;
     let channel = |client: usize| channels[client % channels.len()].clone();
     match options.kind {
@@ -166,7 +166,7 @@ async fn closed_loop<O: Operation>(options: &Options, make: impl Fn(usize) -> O)
 
 /// Which key belongs to which operation.
 #[derive(Clone)]
-pub struct Keys {
+pub(crate) struct Keys {
     space: u64,
     sequential: bool,
 }
@@ -194,7 +194,7 @@ fn mix(number: u64) -> u64 {
 }
 
 /// The key of this number.
-pub fn key(number: u64) -> prost::bytes::Bytes {
+pub(crate) fn key(number: u64) -> prost::bytes::Bytes {
     format!("/load/{number:010}").into()
 }
 
@@ -203,7 +203,7 @@ const NOISE_BYTES: usize = 32 << 20;
 
 /// A value that does not compress, and differs from those before: otherwise detcd's files would be
 /// smaller than those of any real data. Costs nothing, because it is lent from one buffer.
-pub fn value(size: usize) -> prost::bytes::Bytes {
+pub(crate) fn value(size: usize) -> prost::bytes::Bytes {
     static NOISE: LazyLock<prost::bytes::Bytes> = LazyLock::new(|| {
         let words = (0..NOISE_BYTES as u64 / 8).flat_map(|word| mix(word).to_le_bytes());
         words.collect::<Vec<u8>>().into()

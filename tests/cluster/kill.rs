@@ -93,7 +93,7 @@ async fn kv_once(url: &str, key: &str) -> Option<i64> {
 }
 
 /// All keys of all writers that one member has.
-pub async fn everything(url: &str) -> BTreeMap<String, i64> {
+pub(crate) async fn everything(url: &str) -> BTreeMap<String, i64> {
     let mut request = get_request("w/", false);
     request.range_end = "w0".into();
     request.keys_only = true;

@@ -79,7 +79,7 @@ fn members_of(url: &str) -> ClusterClient<tonic::transport::Channel> {
 
 /// Adds a member. Repeats the request while the cluster refuses it because a member has been
 /// connected for too short a time.
-pub async fn add(url: &str, peer_url: &str, is_learner: bool) -> u64 {
+pub(crate) async fn add(url: &str, peer_url: &str, is_learner: bool) -> u64 {
     let begin = Instant::now();
     loop {
         let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_string()], is_learner };

@@ -82,7 +82,7 @@ const NOT_HERE: [&str; 52] = [
 ];
 
 /// The response to an HTTP request.
-pub fn get(url: &str, path: &str) -> String {
+pub(crate) fn get(url: &str, path: &str) -> String {
     let host = url.strip_prefix("http://").expect("a plain address");
     let mut stream = TcpStream::connect(host).expect("a listener");
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");

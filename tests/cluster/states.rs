@@ -28,7 +28,7 @@ async fn state(url: &str) -> String {
 }
 
 /// Waits until `/status` at `url` names this state.
-pub async fn wait_state(url: &str, wanted: &str) {
+pub(crate) async fn wait_state(url: &str, wanted: &str) {
     let begin = Instant::now();
     while state(url).await != wanted {
         assert!(begin.elapsed() < LIMIT, "{url} is {:?}, not {wanted}", state(url).await);

@@ -20,7 +20,7 @@ type Transcripts = Vec<(&'static str, String)>;
 
 /// etcdctl runs the scripts in `testdata/` on both servers. Then `detcdctl` runs them on detcd, and
 /// must print the same.
-pub fn etcdctl() -> Outcome {
+pub(crate) fn etcdctl() -> Outcome {
     let etcdctl = tool("DETCD_ETCDCTL")?;
     let (addresses, mut expected) = on_both(|cluster| scripts(&etcdctl, cluster))?;
     let cluster = Cluster::start_like(&settings::server(), &addresses).map_err(text)?;
@@ -38,7 +38,7 @@ pub fn etcdctl() -> Outcome {
 }
 
 /// Runs the clients in `python/`.
-pub fn python() -> Outcome {
+pub(crate) fn python() -> Outcome {
     let (python, client) = (tool("DETCD_PYTHON")?, Path::new("tests/compat/python/client.py"));
     on_both(|cluster| parts(&[&python, client], cluster))?;
     // These clients need TLS and a password, on a member of their own.
@@ -57,7 +57,7 @@ pub fn python() -> Outcome {
 }
 
 /// Runs the client in `go/` or `rust/`.
-pub fn binary() -> Outcome {
+pub(crate) fn binary() -> Outcome {
     let client = tool("DETCD_CLIENT")?;
     on_both(|cluster| {
         let mut all = parts(&[&client], cluster)?;

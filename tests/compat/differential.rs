@@ -14,7 +14,7 @@ const DIFFERENCES_MAX: usize = 5;
 const TEXT_MAX: usize = 1500;
 
 /// Compares the responses to requests, and then watches of the history that they have made.
-pub async fn run() -> Outcome {
+pub(crate) async fn run() -> Outcome {
     let mut etcd = Side::start("etcd", &tool("DETCD_ETCD")?).await?;
     let mut other = Side::start("detcd", &settings::server()).await?;
     let (seed, rounds) = (value("DETCD_SEED", 1), value("DETCD_WATCH_ROUNDS", 5));
@@ -23,7 +23,7 @@ pub async fn run() -> Outcome {
 }
 
 /// Compares users, roles and permissions with responses that were recorded from etcd.
-pub async fn users() -> Outcome {
+pub(crate) async fn users() -> Outcome {
     let side = Side::start("detcd", &settings::server()).await?;
     no_faults(users::compare(&side, Path::new("tests/compat/testdata/users.txt")).await? as u64)
 }

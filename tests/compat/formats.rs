@@ -22,7 +22,7 @@ const GROUPS: [&str; 9] =
 /// For each command, in the order of the script, the formats whose outputs differ.
 type Outcome = Vec<(String, BTreeSet<&'static str>)>;
 
-pub fn run() -> Result<(), String> {
+pub(crate) fn run() -> Result<(), String> {
     let (etcd, etcdctl) = (tool("DETCD_ETCD")?, tool("DETCD_ETCDCTL")?);
     let outcome = compare(&etcd, &etcdctl, value("DETCD_VERBOSE", false))?;
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);

@@ -14,7 +14,7 @@ use rand::{Rng, SeedableRng};
 
 /// One request, for either server.
 #[derive(Clone, Debug)]
-pub enum Call {
+pub(crate) enum Call {
     Range(RangeRequest),
     Put(PutRequest),
     DeleteRange(DeleteRangeRequest),
@@ -46,20 +46,20 @@ const KEYS: [&[u8]; 12] = [
 const OPS_MAX: usize = 128;
 
 /// Generates calls. It gets the store's revision from the responses.
-pub struct Generator {
+pub(crate) struct Generator {
     rng: StdRng,
-    pub revision: i64,
+    pub(crate) revision: i64,
     leases: bool,
 }
 
 impl Generator {
     /// Generates the same calls for the same seed, if the servers give the same responses.
-    pub fn new(seed: u64, leases: bool) -> Generator {
+    pub(crate) fn new(seed: u64, leases: bool) -> Generator {
         Generator { rng: StdRng::seed_from_u64(seed), revision: 1, leases }
     }
 
     /// The next call.
-    pub fn call(&mut self) -> Call {
+    pub(crate) fn call(&mut self) -> Call {
         match self.rng.random_range(0..1000) {
             0..300 => Call::Range(self.range(true)),
             300..520 => Call::Put(self.put()),
@@ -82,7 +82,7 @@ impl Generator {
     }
 
     /// Puts an invalid enum number into a call, if the call has an enum.
-    pub fn with_unknown_enum(&mut self, call: Call) -> Option<Call> {
+    pub(crate) fn with_unknown_enum(&mut self, call: Call) -> Option<Call> {
         let unknown = [5, 9, -1, i32::MAX, i32::MIN][self.rng.random_range(0..5)];
         match call {
             Call::Range(mut range) => {
@@ -108,7 +108,7 @@ impl Generator {
     }
 
     /// A call that writes: a put, a delete or a transaction. Used to build a history.
-    pub fn write(&mut self) -> Call {
+    pub(crate) fn write(&mut self) -> Call {
         match self.rng.random_range(0..10) {
             0..6 => Call::Put(self.put()),
             6..8 => Call::DeleteRange(self.delete_range(true)),
@@ -117,17 +117,17 @@ impl Generator {
     }
 
     /// Returns true with a probability of `percent`.
-    pub fn chance(&mut self, percent: u32) -> bool {
+    pub(crate) fn chance(&mut self, percent: u32) -> bool {
         self.rng.random_range(0..100) < percent
     }
 
     /// A number below `bound`.
-    pub fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
         self.rng.random_range(0..bound)
     }
 
     /// A random key, rarely the empty one.
-    pub fn key(&mut self) -> Bytes {
+    pub(crate) fn key(&mut self) -> Bytes {
         if self.chance(2) {
             return Bytes::new();
         }
@@ -135,7 +135,7 @@ impl Generator {
     }
 
     /// A random end for a range that begins with this key: of every valid kind, and empty ranges.
-    pub fn range_end(&mut self, key: &[u8]) -> Bytes {
+    pub(crate) fn range_end(&mut self, key: &[u8]) -> Bytes {
         match self.rng.random_range(0..10) {
             0..4 => Bytes::new(),
             4 => Bytes::from_static(b"\0"),
@@ -147,7 +147,7 @@ impl Generator {
     }
 
     /// A random revision near the existing ones, most often 0.
-    pub fn some_revision(&mut self) -> i64 {
+    pub(crate) fn some_revision(&mut self) -> i64 {
         match self.rng.random_range(0..10) {
             0..6 => 0,
             6 => self.rng.random_range(-3..=self.revision + 3),

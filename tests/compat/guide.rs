@@ -138,7 +138,7 @@ const RESTORED: Step = (
 );
 
 /// Runs all steps with `detcdctl` under the name `etcdctl`.
-pub fn with_detcdctl() -> Outcome {
+pub(crate) fn with_detcdctl() -> Outcome {
     let dir = scratch_dir("etcdctl").map_err(text)?;
     std::os::unix::fs::symlink(process::binary("detcdctl"), dir.join("etcdctl")).map_err(text)?;
     run(&dir.join("etcdctl"))?;
@@ -234,7 +234,7 @@ fn start(cluster: &mut Cluster, indexes: &[usize]) -> Outcome<()> {
 }
 
 /// Runs all steps.
-pub fn run(etcdctl: &Path) -> Outcome {
+pub(crate) fn run(etcdctl: &Path) -> Outcome {
     let detcd = Path::new(env!("CARGO_BIN_EXE_detcd"));
     let dir = scratch_dir("guide").map_err(text)?;
     let shell = Shell { etcdctl, dir };

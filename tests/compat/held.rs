@@ -13,7 +13,7 @@ use tonic::transport::Endpoint;
 const READY_MAX: Duration = Duration::from_secs(30);
 
 /// Runs the part `held` of a client program. None if the program does not have this part.
-pub fn run(binary: &Path, cluster: &mut Cluster) -> Result<Option<String>, String> {
+pub(crate) fn run(binary: &Path, cluster: &mut Cluster) -> Result<Option<String>, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", binary.display());
     let mut command = Command::new(binary);
     command.args(["held", &cluster.endpoints().join(",")]);

@@ -35,7 +35,7 @@ struct Facts {
     compacted: String,
 }
 
-pub async fn run() -> Outcome {
+pub(crate) async fn run() -> Outcome {
     let (etcd, etcdctl) = (&*tool("DETCD_ETCD")?, &*tool("DETCD_ETCDCTL")?);
     let detcd = Path::new(env!("CARGO_BIN_EXE_detcd"));
     let detcdutl = Path::new(process::binary("detcdutl"));

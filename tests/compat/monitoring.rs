@@ -140,7 +140,7 @@ fn ctl(cluster: &Cluster, words: &[&str]) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-pub fn run(binary: &Path) -> Result<(), String> {
+pub(crate) fn run(binary: &Path) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
     let checked = Command::new(binary.with_file_name("promtool"))
         .args(["test", "rules", "packaging/prometheus/alerts_test.yaml"])

@@ -9,7 +9,7 @@ use process::scratch_dir;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-pub const PAGES: [&str; 7] =
+pub(crate) const PAGES: [&str; 7] =
     ["first-cluster", "secure", "backups", "members", "upgrades", "diagnose", "migration"];
 /// This line is printed between the outputs of two blocks.
 const MARK: &str = "=== next block ===";
@@ -21,7 +21,7 @@ struct Step {
     expected: Vec<String>,
 }
 
-pub fn check(page: &str) -> Result<(), String> {
+pub(crate) fn check(page: &str) -> Result<(), String> {
     let binaries = [tool("DETCD_ETCD")?, tool("DETCD_ETCDCTL")?];
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/{page}.md"));
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;

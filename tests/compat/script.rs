@@ -31,13 +31,13 @@ struct Background {
 
 /// The program that runs the commands.
 #[derive(Clone, Copy)]
-pub struct Client<'a> {
-    pub etcdctl: &'a Path,
-    pub endpoints: &'a str,
+pub(crate) struct Client<'a> {
+    pub(crate) etcdctl: &'a Path,
+    pub(crate) endpoints: &'a str,
     /// The form of its output; commands that do not have it use `simple`.
-    pub format: &'a str,
+    pub(crate) format: &'a str,
     /// Where the commands run.
-    pub dir: &'a Path,
+    pub(crate) dir: &'a Path,
 }
 
 /// Whether a command can print its response in this form. etcdctl does the work all the same, and
@@ -60,7 +60,7 @@ struct Run<'a> {
 }
 
 /// Runs a script. Returns its transcript.
-pub fn run(path: &Path, client: Client<'_>, run: &str) -> Result<String, String> {
+pub(crate) fn run(path: &Path, client: Client<'_>, run: &str) -> Result<String, String> {
     let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
     let text = text.replace("RUN", run);
     let lines: Vec<&str> =

@@ -12,9 +12,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Response as Answered, Status};
 
 /// A running server, with clients that are connected to it.
-pub struct Side {
-    pub name: String,
-    pub channel: Channel,
+pub(crate) struct Side {
+    pub(crate) name: String,
+    pub(crate) channel: Channel,
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
     /// Its drop ends the process.
@@ -23,16 +23,16 @@ pub struct Side {
 
 /// A response as text, with the revision in its header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply {
-    pub revision: i64,
+pub(crate) struct Reply {
+    pub(crate) revision: i64,
     /// The status code, or "Ok".
-    pub code: String,
-    pub text: String,
+    pub(crate) code: String,
+    pub(crate) text: String,
 }
 
 impl Side {
     /// Starts one member with fresh data.
-    pub async fn start(name: &str, binary: &Path) -> Result<Side, String> {
+    pub(crate) async fn start(name: &str, binary: &Path) -> Result<Side, String> {
         let cluster = Cluster::start(binary, 1, &[]).map_err(|error| error.to_string())?;
         let url = cluster.endpoints().remove(0);
         let endpoint = Endpoint::from_shared(url).map_err(|error| error.to_string())?;
@@ -43,7 +43,7 @@ impl Side {
     }
 
     /// Sends one call and waits for its response.
-    pub async fn send(&mut self, call: &Call) -> Reply {
+    pub(crate) async fn send(&mut self, call: &Call) -> Reply {
         match call.clone() {
             Call::Range(request) => to_response(self.kv.range(request).await),
             Call::Put(request) => to_response(self.kv.put(request).await),
@@ -78,7 +78,7 @@ impl Side {
 }
 
 /// Responses that have a header.
-pub trait Headed: Debug {
+pub(crate) trait Headed: Debug {
     fn header(&mut self) -> &mut Option<pb::ResponseHeader>;
 
     /// Clears the parts that may differ below the first header.
@@ -116,7 +116,7 @@ impl Headed for pb::TxnResponse {
 }
 
 /// Removes ids and term, which differ between clusters. Returns the revision.
-pub fn clear(response: &mut impl Headed) -> Option<i64> {
+pub(crate) fn clear(response: &mut impl Headed) -> Option<i64> {
     response.clear_inner();
     let header = response.header().as_mut()?;
     header.cluster_id = 0;

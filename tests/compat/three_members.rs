@@ -15,7 +15,7 @@ const LONG_TIMEOUT: &str = "--election-timeout=10000";
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// Runs all steps. `dir` takes the backup.
-pub fn run(etcd: &Path, etcdctl: &Path, dir: &Path) -> Outcome<()> {
+pub(crate) fn run(etcd: &Path, etcdctl: &Path, dir: &Path) -> Outcome<()> {
     let mut cluster = Cluster::start(etcd, 3, &[])?;
     ctl(&cluster, 0, &["put", "key", "saved"])?;
     let file = dir.join("three.db");

@@ -25,7 +25,7 @@ const WRITES: usize = 50;
 const PREFIX: &str = "load/";
 const NEW: &str = env!("CARGO_BIN_EXE_detcd");
 
-pub fn run(old: &Path) -> Outcome {
+pub(crate) fn run(old: &Path) -> Outcome {
     let runtime = runtime();
     let mut cluster = Cluster::start(old, 3, &[]).map_err(text)?;
     let urls = cluster.endpoints();

@@ -334,7 +334,7 @@ async fn record(side: &Side) -> Result<Vec<String>, String> {
 
 /// Compares the responses of a server with those in a file, which are from a real etcd. Returns the
 /// number of differences. `REWRITE=1` writes the file.
-pub async fn compare(side: &Side, file: &Path) -> Result<usize, String> {
+pub(crate) async fn compare(side: &Side, file: &Path) -> Result<usize, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", file.display());
     let found = record(side).await?;
     if std::env::var_os("REWRITE").is_some() {

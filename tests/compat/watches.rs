@@ -40,7 +40,7 @@ struct Seen {
 }
 
 /// Runs rounds of watches. Returns the number of differences.
-pub async fn rounds(seed: u64, rounds: u64, etcd: &mut Side, other: &mut Side) -> usize {
+pub(crate) async fn rounds(seed: u64, rounds: u64, etcd: &mut Side, other: &mut Side) -> usize {
     let mut differences = 0;
     let mut events = 0;
     let mut done = 0;

@@ -1,7 +1,7 @@
 //! Shows a protobuf message of an unknown type as text: numbers of fields with their values.
 
 /// The fields of a message, or the bytes as text if they are no message.
-pub fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     message(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned())
 }
 

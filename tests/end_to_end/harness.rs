@@ -21,7 +21,7 @@ use tonic::codegen::http;
 
 /// The calls that can be made. `MemberAdd` is missing: with a second voter that never starts,
 /// nothing more would be committed.
-pub const CALLS: [&str; 24] = [
+pub(crate) const CALLS: [&str; 24] = [
     "/etcdserverpb.KV/Put",
     "/etcdserverpb.KV/Txn",
     "/etcdserverpb.KV/DeleteRange",
@@ -62,7 +62,7 @@ const TURNS: usize = 20;
 
 /// A machine with one member. Its clock runs only while a test waits.
 #[derive(Clone, Default)]
-pub struct Machine {
+pub(crate) struct Machine {
     clock: ManualClock,
     disk: MemDisk,
 }
@@ -92,12 +92,12 @@ impl Machine {
     }
 
     /// Does some work that must end within the limit `SOON`.
-    pub async fn soon<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
+    pub(crate) async fn soon<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
         self.within(SOON, work).await.unwrap_or_else(|| panic!("not within {SOON:?}: {what}"))
     }
 
     /// Starts the member with the data in a directory, and waits until it has applied its log.
-    pub async fn start(&self, dir: &str) -> Server {
+    pub(crate) async fn start(&self, dir: &str) -> Server {
         let config = ServerConfig {
             data_dir: dir.into(),
             election_ms: 100,
@@ -121,14 +121,14 @@ impl Machine {
         server
     }
 
-    pub async fn stop(&self, server: Server) {
+    pub(crate) async fn stop(&self, server: Server) {
         self.soon("a stop", async { server.stop() }).await;
         // Its tasks end when they run next, and release the lock of the directory.
         self.within(STEP, std::future::pending::<()>()).await;
     }
 
     /// Makes one call with any bytes as its message. None if no response comes in time.
-    pub async fn call(
+    pub(crate) async fn call(
         &self,
         server: &Server,
         path: &str,
@@ -159,7 +159,7 @@ impl Machine {
 
     /// Checks that the member's state is the same after a start from the log, after a start from a
     /// checkpoint, and after the restore of a backup.
-    pub async fn check_every_recovery(&self, server: Server, dir: &str) {
+    pub(crate) async fn check_every_recovery(&self, server: Server, dir: &str) {
         let before = state_of(&server);
         self.stop(server).await;
         let server = self.start(dir).await;
@@ -243,7 +243,7 @@ fn hash_at(server: &Server, index: u64) -> Option<u64> {
 
 /// Reads any bytes as a list of calls. Each has its number, the length of its message in two bytes,
 /// and the message.
-pub fn calls(mut bytes: &[u8]) -> Vec<(&'static str, &[u8])> {
+pub(crate) fn calls(mut bytes: &[u8]) -> Vec<(&'static str, &[u8])> {
     let mut calls = Vec::new();
     while let [number, low, high, rest @ ..] = bytes
         && calls.len() < CALLS_MAX
@@ -258,7 +258,7 @@ pub fn calls(mut bytes: &[u8]) -> Vec<(&'static str, &[u8])> {
 
 /// Makes all calls of an input one after the other, and then checks the state in all its stored
 /// forms.
-pub async fn end_to_end(bytes: &[u8]) {
+pub(crate) async fn end_to_end(bytes: &[u8]) {
     let machine = Machine::default();
     let server = machine.start("/data").await;
     for (path, message) in calls(bytes) {

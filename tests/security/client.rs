@@ -14,16 +14,16 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 /// Each step takes less time, unless it hangs.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
-pub const PASSWORD: &str = "hunter2";
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const PASSWORD: &str = "hunter2";
 
 /// Bytes as JSON has them.
-pub fn b(text: &str) -> String {
+pub(crate) fn b(text: &str) -> String {
     base64::engine::general_purpose::STANDARD.encode(text)
 }
 
 /// Repeats a check until it holds.
-pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let begin = Instant::now();
     while !holds().await {
         assert!(begin.elapsed() < TIMEOUT, "it never happened that {what}");
@@ -32,19 +32,19 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 #[derive(Clone)]
-pub struct Client {
+pub(crate) struct Client {
     channel: Channel,
-    pub token: Option<String>,
+    pub(crate) token: Option<String>,
     /// All RPCs of the client port.
-    pub methods: Vec<MethodDescriptor>,
+    pub(crate) methods: Vec<MethodDescriptor>,
 }
 
 /// The responses of one call.
-pub struct Responses(MethodDescriptor, Streaming<Bytes>);
+pub(crate) struct Responses(MethodDescriptor, Streaming<Bytes>);
 
 impl Responses {
     /// The next response, or the text of the error. `Null` at the end.
-    pub async fn next(&mut self) -> Result<Value, String> {
+    pub(crate) async fn next(&mut self) -> Result<Value, String> {
         let next = tokio::time::timeout(TIMEOUT, self.1.message()).await.expect("no hang");
         let Some(bytes) = next.map_err(text)? else { return Ok(Value::Null) };
         let message = DynamicMessage::decode(self.0.output(), bytes).expect("a response");
@@ -62,7 +62,7 @@ fn text(status: Status) -> String {
 }
 
 impl Client {
-    pub fn new(url: &str) -> Client {
+    pub(crate) fn new(url: &str) -> Client {
         let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("descriptors");
         let services = pool.services().filter(|service| service.name() != "Peer");
         let methods = services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
@@ -70,18 +70,18 @@ impl Client {
         Client { channel, token: None, methods }
     }
 
-    pub fn with_token(&self, token: &str) -> Client {
+    pub(crate) fn with_token(&self, token: &str) -> Client {
         Client { token: Some(token.to_string()), ..self.clone() }
     }
 
     /// Begins a call. Of two RPCs with this name, such as `Watch`, etcd's is taken.
-    pub async fn open(&self, name: &str, request: Value) -> Result<Responses, String> {
+    pub(crate) async fn open(&self, name: &str, request: Value) -> Result<Responses, String> {
         let method = self.methods.iter().find(|method| method.name() == name).expect(name);
         let message = DynamicMessage::deserialize(method.input(), request).expect("a request");
         self.send(method, &message).await
     }
 
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         method: &MethodDescriptor,
         message: &DynamicMessage,
@@ -102,20 +102,20 @@ impl Client {
     }
 
     /// The first response of a call.
-    pub async fn call(&self, name: &str, request: Value) -> Result<Value, String> {
+    pub(crate) async fn call(&self, name: &str, request: Value) -> Result<Value, String> {
         self.open(name, request).await?.next().await
     }
 
     /// A call that must succeed.
-    pub async fn ok(&self, name: &str, request: Value) -> Value {
+    pub(crate) async fn ok(&self, name: &str, request: Value) -> Value {
         self.call(name, request).await.unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 
-    pub async fn put(&self, key: &str, value: &str) {
+    pub(crate) async fn put(&self, key: &str, value: &str) {
         self.ok("Put", json!({"key": b(key), "value": b(value)})).await;
     }
 
-    pub async fn sign_in(&self, name: &str) -> Client {
+    pub(crate) async fn sign_in(&self, name: &str) -> Client {
         let anonymous = Client { token: None, ..self.clone() };
         let signed =
             anonymous.ok("Authenticate", json!({"name": name, "password": PASSWORD})).await;
@@ -123,19 +123,19 @@ impl Client {
     }
 
     /// Adds a user, with a role that exists or is `root`.
-    pub async fn add_user(&self, name: &str, role: &str) {
+    pub(crate) async fn add_user(&self, name: &str, role: &str) {
         self.ok("UserAdd", json!({"name": name, "password": PASSWORD})).await;
         self.ok("UserGrantRole", json!({"user": name, "role": role})).await;
     }
 
     /// Gives the role `own` a permission for the keys below `/own/`.
-    pub async fn grant_own(&self, kind: &str) {
+    pub(crate) async fn grant_own(&self, kind: &str) {
         let perm = json!({"permType": kind, "key": b("/own/"), "rangeEnd": b("/own0")});
         self.ok("RoleGrantPermission", json!({"name": "own", "perm": perm})).await;
     }
 
     /// Turns authentication on, with `root`, and `ann` who has the role `own`. Returns root.
-    pub async fn enable(&self) -> Client {
+    pub(crate) async fn enable(&self) -> Client {
         self.ok("RoleAdd", json!({"name": "own"})).await;
         self.grant_own("READWRITE").await;
         self.add_user("root", "root").await;

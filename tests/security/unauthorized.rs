@@ -25,7 +25,7 @@ const OF_USERS: [&str; 8] = [
 ];
 
 /// The RPCs that need a right, from the descriptors: a new one is tested without a line here.
-pub fn guarded(client: &Client) -> impl Iterator<Item = &MethodDescriptor> {
+pub(crate) fn guarded(client: &Client) -> impl Iterator<Item = &MethodDescriptor> {
     let is_public = |method: &&MethodDescriptor| {
         PUBLIC.contains(&method.name()) || method.parent_service().name() == "Health"
     };
@@ -33,17 +33,17 @@ pub fn guarded(client: &Client) -> impl Iterator<Item = &MethodDescriptor> {
 }
 
 /// Draws requests whose fields name things that only one of two servers has.
-pub struct Generator {
+pub(crate) struct Generator {
     rng: StdRng,
     member: u64,
 }
 
 impl Generator {
-    pub fn new(member: u64) -> Generator {
+    pub(crate) fn new(member: u64) -> Generator {
         Generator { rng: StdRng::seed_from_u64(40), member }
     }
 
-    pub fn message(&mut self, kind: &MessageDescriptor) -> DynamicMessage {
+    pub(crate) fn message(&mut self, kind: &MessageDescriptor) -> DynamicMessage {
         let mut message = DynamicMessage::new(kind.clone());
         for field in kind.fields() {
             // A stream sends nothing else, and a transaction without operations needs no right.

@@ -20,32 +20,32 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 
 /// Each step takes less time, unless it hangs.
-pub const LIMIT: Duration = Duration::from_secs(20);
+pub(crate) const LIMIT: Duration = Duration::from_secs(20);
 
-pub struct Ca(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct Ca(CertifiedIssuer<'static, KeyPair>);
 
 /// A certificate and its key, in PEM.
-pub struct Pair {
-    pub cert: String,
-    pub key: String,
+pub(crate) struct Pair {
+    pub(crate) cert: String,
+    pub(crate) key: String,
 }
 
 impl Pair {
     /// Writes both into a directory and returns their paths.
-    pub fn write(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+    pub(crate) fn write(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
         let (cert, key) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
         std::fs::write(&key, &self.key).expect("written");
         std::fs::write(&cert, &self.cert).expect("written");
         (cert, key)
     }
 
-    pub fn der(&self) -> CertificateDer<'static> {
+    pub(crate) fn der(&self) -> CertificateDer<'static> {
         CertificateDer::from_pem_slice(self.cert.as_bytes()).expect("a certificate")
     }
 }
 
 impl Ca {
-    pub fn new(name: &str) -> Ca {
+    pub(crate) fn new(name: &str) -> Ca {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -54,18 +54,18 @@ impl Ca {
         Ca(CertifiedIssuer::self_signed(params, key).expect("a certificate"))
     }
 
-    pub fn pem(&self) -> String {
+    pub(crate) fn pem(&self) -> String {
         self.0.pem()
     }
 
     /// A certificate for this machine, with a SPIFFE id.
-    pub fn sign(&self, serial: u64, name: &str) -> Pair {
+    pub(crate) fn sign(&self, serial: u64, name: &str) -> Pair {
         let host = SanType::DnsName("localhost".try_into().expect("ASCII"));
         self.sign_for(serial, name, &[SanType::IpAddress(IpAddr::from([127, 0, 0, 1])), host])
     }
 
     /// A certificate for these hosts.
-    pub fn sign_for(&self, serial: u64, name: &str, hosts: &[SanType]) -> Pair {
+    pub(crate) fn sign_for(&self, serial: u64, name: &str, hosts: &[SanType]) -> Pair {
         let mut params = CertificateParams::default();
         params.serial_number = Some(SerialNumber::from(serial));
         params.distinguished_name.push(DnType::CommonName, name);
@@ -79,7 +79,7 @@ impl Ca {
     }
 
     /// A list of revoked certificates, in the binary form.
-    pub fn revoke(&self, serials: &[u64]) -> Vec<u8> {
+    pub(crate) fn revoke(&self, serials: &[u64]) -> Vec<u8> {
         let day = date_time_ymd(2020, 1, 1);
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
@@ -101,14 +101,14 @@ impl Ca {
 
 /// A client that trusts one CA, and may have a certificate.
 #[derive(Clone)]
-pub struct Client(pub ClientConfig);
+pub(crate) struct Client(pub ClientConfig);
 
 impl Client {
-    pub fn new(ca: &Ca, own: Option<&Pair>) -> Client {
+    pub(crate) fn new(ca: &Ca, own: Option<&Pair>) -> Client {
         Client::of_versions(ca, own, tokio_rustls::rustls::ALL_VERSIONS)
     }
 
-    pub fn of_versions(
+    pub(crate) fn of_versions(
         ca: &Ca,
         own: Option<&Pair>,
         versions: &[&'static SupportedProtocolVersion],
@@ -130,14 +130,14 @@ impl Client {
     }
 
     /// Makes a handshake. With TLS 1.3, a refusal of the client shows with the first response only.
-    pub async fn connect(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn connect(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect(address).await?;
         let name = ServerName::from(IpAddr::from([127, 0, 0, 1]));
         TlsConnector::from(Arc::new(self.0.clone())).connect(name, stream).await
     }
 
     /// Sends these bytes. Returns what the server responds until it closes the connection.
-    pub async fn exchange(&self, address: &str, bytes: &[u8]) -> io::Result<Vec<u8>> {
+    pub(crate) async fn exchange(&self, address: &str, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let exchange = async {
             let mut stream = self.connect(address).await?;
             stream.write_all(bytes).await?;
@@ -149,7 +149,7 @@ impl Client {
     }
 
     /// Whether this client is served.
-    pub async fn is_served(&self, address: &str) -> bool {
+    pub(crate) async fn is_served(&self, address: &str) -> bool {
         let request = b"GET /version HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
         let response = self.exchange(address, request).await.unwrap_or_default();
         response.starts_with(b"HTTP/1.1 200")

@@ -5,22 +5,22 @@ use rcgen::{KeyPair, PublicKeyData, SigningKey};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-pub const SERVER_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 1];
-pub const CLIENT_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 2];
-pub const ANY_USAGE: &[u8] = &[85, 29, 37, 0];
+pub(crate) const SERVER_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 1];
+pub(crate) const CLIENT_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 2];
+pub(crate) const ANY_USAGE: &[u8] = &[85, 29, 37, 0];
 /// The tags of alternative names.
-pub const EMAIL: u8 = 0x81;
-pub const DNS: u8 = 0x82;
-pub const URI: u8 = 0x86;
-pub const IP: u8 = 0x87;
-pub const DIRECTORY: u8 = 0xa4;
-pub const SEQUENCE: u8 = 0x30;
+pub(crate) const EMAIL: u8 = 0x81;
+pub(crate) const DNS: u8 = 0x82;
+pub(crate) const URI: u8 = 0x86;
+pub(crate) const IP: u8 = 0x87;
+pub(crate) const DIRECTORY: u8 = 0xa4;
+pub(crate) const SEQUENCE: u8 = 0x30;
 const UTF8: u8 = 12;
 const ECDSA_SHA256: &[u8] = &[42, 134, 72, 206, 61, 4, 3, 2];
 
 static SERIALS: AtomicU32 = AtomicU32::new(0x0100_0000);
 
-pub fn der(tag: u8, contents: &[u8]) -> Vec<u8> {
+pub(crate) fn der(tag: u8, contents: &[u8]) -> Vec<u8> {
     let length = match u16::try_from(contents.len()).expect("it is short").to_be_bytes() {
         [0, short @ 0..128] => vec![short],
         [0, low] => vec![0x81, low],
@@ -30,7 +30,7 @@ pub fn der(tag: u8, contents: &[u8]) -> Vec<u8> {
 }
 
 /// A distinguished name that has only a common name.
-pub fn distinguished(name: &str) -> Vec<u8> {
+pub(crate) fn distinguished(name: &str) -> Vec<u8> {
     encoded(UTF8, name)
 }
 
@@ -41,10 +41,10 @@ fn encoded(tag: u8, name: &str) -> Vec<u8> {
 
 /// A certificate that is not signed yet.
 #[derive(Clone)]
-pub struct Subject {
-    pub name: String,
-    pub key: Rc<KeyPair>,
-    pub serial: u32,
+pub(crate) struct Subject {
+    pub(crate) name: String,
+    pub(crate) key: Rc<KeyPair>,
+    pub(crate) serial: u32,
     version: u8,
     /// The type of string that its name is written as.
     name_tag: u8,
@@ -55,7 +55,7 @@ pub struct Subject {
 
 impl Subject {
     /// Version 3, valid from 2001 to 2049, without extensions, and with a name of its own.
-    pub fn new() -> Subject {
+    pub(crate) fn new() -> Subject {
         let serial = SERIALS.fetch_add(1, Ordering::Relaxed);
         let (name, key) = (
             format!("n{serial:x}"),
@@ -72,24 +72,24 @@ impl Subject {
         }
     }
 
-    pub fn version_1(self) -> Subject {
+    pub(crate) fn version_1(self) -> Subject {
         Subject { version: 1, ..self }
     }
 
-    pub fn called(self, name_tag: u8, name: &str) -> Subject {
+    pub(crate) fn called(self, name_tag: u8, name: &str) -> Subject {
         Subject { name_tag, name: name.to_string(), ..self }
     }
 
-    pub fn expired(self) -> Subject {
+    pub(crate) fn expired(self) -> Subject {
         Subject { years: (1, 2), ..self }
     }
 
-    pub fn not_yet_valid(self) -> Subject {
+    pub(crate) fn not_yet_valid(self) -> Subject {
         Subject { years: (48, 49), ..self }
     }
 
     /// Adds the extension 2.5.29.`id`, whose value is a sequence unless it is the key usage.
-    pub fn with(mut self, id: u8, is_critical: bool, contents: &[u8]) -> Subject {
+    pub(crate) fn with(mut self, id: u8, is_critical: bool, contents: &[u8]) -> Subject {
         let critical = if is_critical { der(1, &[255]) } else { Vec::new() };
         let value = der(if id == 15 { 3 } else { SEQUENCE }, contents);
         self.extensions
@@ -97,41 +97,41 @@ impl Subject {
         self
     }
 
-    pub fn ca(self) -> Subject {
+    pub(crate) fn ca(self) -> Subject {
         self.with(19, true, &der(1, &[255]))
     }
 
-    pub fn ca_of_depth(self, depth: u8) -> Subject {
+    pub(crate) fn ca_of_depth(self, depth: u8) -> Subject {
         self.with(19, true, &[der(1, &[255]), der(2, &[depth])].concat())
     }
 
-    pub fn no_ca(self) -> Subject {
+    pub(crate) fn no_ca(self) -> Subject {
         self.with(19, true, &[])
     }
 
     /// The key usage `digitalSignature` alone.
-    pub fn only_signing(self) -> Subject {
+    pub(crate) fn only_signing(self) -> Subject {
         self.with(15, true, &[7, 0x80])
     }
 
-    pub fn usage(self, usage: &[u8]) -> Subject {
+    pub(crate) fn usage(self, usage: &[u8]) -> Subject {
         self.with(37, false, &der(6, usage))
     }
 
-    pub fn named(self, tag: u8, name: &[u8]) -> Subject {
+    pub(crate) fn named(self, tag: u8, name: &[u8]) -> Subject {
         self.with(17, false, &der(tag, name))
     }
 
-    pub fn permits(self, tag: u8, base: &[u8]) -> Subject {
+    pub(crate) fn permits(self, tag: u8, base: &[u8]) -> Subject {
         self.with(30, true, &der(0xa0, &der(SEQUENCE, &der(tag, base))))
     }
 
-    pub fn excludes(self, tag: u8, base: &[u8]) -> Subject {
+    pub(crate) fn excludes(self, tag: u8, base: &[u8]) -> Subject {
         self.with(30, true, &der(0xa1, &der(SEQUENCE, &der(tag, base))))
     }
 
     /// The certificate in PEM.
-    pub fn signed_by(&self, issuer: &Subject) -> String {
+    pub(crate) fn signed_by(&self, issuer: &Subject) -> String {
         let algorithm = der(SEQUENCE, &der(6, ECDSA_SHA256));
         let time = |year: u8| der(0x17, format!("{year:02}0101000000Z").as_bytes());
         let mut fields = Vec::new();

@@ -8,7 +8,7 @@ use std::io::{ErrorKind, Write};
 /// What a shell reports for a Go tool, which SIGPIPE ends.
 const BROKEN_PIPE: i32 = 128 + 13;
 
-pub fn write(mut stream: impl Write, bytes: &[u8]) {
+pub(crate) fn write(mut stream: impl Write, bytes: &[u8]) {
     match stream.write_all(bytes).and_then(|()| stream.flush()) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(BROKEN_PIPE),

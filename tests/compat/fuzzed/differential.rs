@@ -97,7 +97,7 @@ struct Verdict {
 }
 
 /// Compares all responses. Returns the number of different kinds of differences.
-pub async fn run(options: &Options, etcd: &Path) -> Result<u64, String> {
+pub(crate) async fn run(options: &Options, etcd: &Path) -> Result<u64, String> {
     let (drawer, begin) = (Generator::new(options.seed), Instant::now());
     let (mut theirs, mut ours) = (Side::start(etcd).await?, Side::start(&options.binary).await?);
     let (mut kinds, mut meant) = (BTreeMap::<String, u64>::new(), BTreeMap::<&str, u64>::new());

@@ -12,28 +12,28 @@ use std::time::Duration;
 
 /// The format of a request.
 #[derive(Clone)]
-pub enum Form {
+pub(crate) enum Form {
     Grpc(Vec<Bytes>),
     Json { path: String, body: Bytes },
 }
 
 /// One request, with the times after which it is cancelled and sent again.
 #[derive(Clone)]
-pub struct Fuzzed {
-    pub number: u64,
-    pub method: MethodDescriptor,
-    pub form: Form,
+pub(crate) struct Fuzzed {
+    pub(crate) number: u64,
+    pub(crate) method: MethodDescriptor,
+    pub(crate) form: Form,
     /// The time limit for each attempt; None waits for the response.
-    pub timeouts: Vec<Option<Duration>>,
+    pub(crate) timeouts: Vec<Option<Duration>>,
     /// Whether the client keeps its side of the stream open.
-    pub open: bool,
+    pub(crate) open: bool,
     may_wait: bool,
     text: String,
 }
 
 impl Fuzzed {
     /// The name of the call with its request in JSON, shortened if it is long.
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let form = if matches!(self.form, Form::Grpc(_)) { "gRPC" } else { "JSON" };
         let name = format!("{}/{}", self.method.parent_service().full_name(), self.method.name());
         let mut text: String = self.text.chars().take(700).collect();
@@ -45,24 +45,24 @@ impl Fuzzed {
 
     /// Whether the call may correctly take forever: for a lock that is held, or a watch without
     /// events.
-    pub fn may_wait(&self) -> bool {
+    pub(crate) fn may_wait(&self) -> bool {
         self.may_wait
     }
 }
 
 /// Generates requests for all calls.
-pub struct Generator {
+pub(crate) struct Generator {
     seed: u64,
     fuzzer: fuzzed::Fuzzer,
 }
 
 impl Generator {
-    pub fn new(seed: u64) -> Generator {
+    pub(crate) fn new(seed: u64) -> Generator {
         Generator { seed, fuzzer: fuzzed::Fuzzer::new(seed) }
     }
 
     /// The request with this number.
-    pub fn draw(&self, number: u64, known: &Known) -> Fuzzed {
+    pub(crate) fn draw(&self, number: u64, known: &Known) -> Fuzzed {
         let drawn = self.fuzzer.draw(number, known);
         let mut rng = StdRng::seed_from_u64(self.seed ^ number.rotate_left(32));
         let mut chance = |percent: u32| rng.random_range(0..100) < percent;

@@ -9,7 +9,7 @@ use rand::seq::IndexedRandom;
 mod paths;
 
 /// A message in JSON, with the field names of the protocol.
-pub fn text(message: &DynamicMessage) -> String {
+pub(crate) fn text(message: &DynamicMessage) -> String {
     let options = SerializeOptions::new().use_proto_field_name(true);
     let mut text = Vec::new();
     let mut writer = serde_json::Serializer::new(&mut text);
@@ -18,7 +18,7 @@ pub fn text(message: &DynamicMessage) -> String {
 }
 
 /// The path of a call. None if the gateway does not have it.
-pub fn path(method: &MethodDescriptor) -> Option<String> {
+pub(crate) fn path(method: &MethodDescriptor) -> Option<String> {
     let service = method.parent_service();
     let call = (service.full_name(), method.name());
     let found = paths::PATHS.iter().find(|(_, service, name)| (*service, *name) == call);
@@ -28,7 +28,7 @@ pub fn path(method: &MethodDescriptor) -> Option<String> {
 }
 
 /// An invalid request, or one that is barely valid.
-pub fn broken(text: &str, rng: &mut StdRng) -> String {
+pub(crate) fn broken(text: &str, rng: &mut StdRng) -> String {
     let deep = "[".repeat(5000);
     let objects = "{\"success\":[{\"request_txn\":".repeat(200);
     let texts = [

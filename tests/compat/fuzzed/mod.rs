@@ -16,36 +16,36 @@ use crate::{Outcome, no_faults, runtime};
 use std::path::PathBuf;
 
 /// The settings of a test.
-pub struct Options {
+pub(crate) struct Options {
     /// The server under test: detcd, or another one to check the test itself.
-    pub binary: PathBuf,
-    pub requests: u64,
+    pub(crate) binary: PathBuf,
+    pub(crate) requests: u64,
     /// The number of the first request.
-    pub from: u64,
-    pub members: usize,
-    pub seed: u64,
+    pub(crate) from: u64,
+    pub(crate) members: usize,
+    pub(crate) seed: u64,
     /// The number of fuzzed requests that run at the same time.
-    pub at_once: usize,
+    pub(crate) at_once: usize,
     /// How long the ordinary clients run alone first, in seconds.
-    pub alone_s: u64,
+    pub(crate) alone_s: u64,
     /// The highest allowed time for a response to `/version`.
-    pub version_ms_max: u64,
+    pub(crate) version_ms_max: u64,
     /// The highest allowed memory of one member.
-    pub memory_mib_max: u64,
+    pub(crate) memory_mib_max: u64,
     /// The names of calls that are not made, separated by commas.
-    pub without: String,
+    pub(crate) without: String,
     /// Whether each request is printed.
-    pub print: bool,
+    pub(crate) print: bool,
 }
 
 /// Sends many requests at once. No member may end, the leader must not change, and the ordinary
 /// clients must see no error and lose nothing.
-pub fn storm() -> Outcome {
+pub(crate) fn storm() -> Outcome {
     no_faults(storm::run(&Options::read())?)
 }
 
 /// Sends the requests one after the other to etcd and detcd. Codes and texts must be equal.
-pub fn errors() -> Outcome {
+pub(crate) fn errors() -> Outcome {
     no_faults(runtime().block_on(differential::run(&Options::read(), &tool("DETCD_ETCD")?))?)
 }
 

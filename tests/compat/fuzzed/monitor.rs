@@ -16,14 +16,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The status that all members report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterStatus {
-    pub members: Vec<u64>,
-    pub leader: u64,
-    pub term: u64,
+pub(crate) struct ClusterStatus {
+    pub(crate) members: Vec<u64>,
+    pub(crate) leader: u64,
+    pub(crate) term: u64,
 }
 
 /// Asks each member for the leader and the term. Fails if they differ.
-pub async fn cluster_status(urls: &[String]) -> Result<ClusterStatus, String> {
+pub(crate) async fn cluster_status(urls: &[String]) -> Result<ClusterStatus, String> {
     let mut before = ClusterStatus { members: Vec::new(), leader: 0, term: 0 };
     for url in urls {
         let endpoint = Endpoint::from_shared(url.clone()).expect("an address of a member");
@@ -42,10 +42,10 @@ pub async fn cluster_status(urls: &[String]) -> Result<ClusterStatus, String> {
 }
 
 /// The hash of all versions up to a revision, with that revision and the compact revision.
-pub type Hash = (u32, i64, i64);
+pub(crate) type Hash = (u32, i64, i64);
 
 /// Waits until all members have the same hash over all their data.
-pub async fn same_hash(urls: &[String]) -> Result<Hash, String> {
+pub(crate) async fn same_hash(urls: &[String]) -> Result<Hash, String> {
     let begin = Instant::now();
     loop {
         let mut hashes = Vec::new();
@@ -68,7 +68,7 @@ pub async fn same_hash(urls: &[String]) -> Result<Hash, String> {
 }
 
 /// Requests `/version` from all members until `stop` is set. Returns the times in microseconds.
-pub fn probe(urls: &[String], stop: &AtomicBool) -> Vec<u64> {
+pub(crate) fn probe(urls: &[String], stop: &AtomicBool) -> Vec<u64> {
     let mut streams: Vec<Option<TcpStream>> = urls.iter().map(|_| None).collect();
     let mut times = Vec::new();
     while !stop.load(Ordering::Relaxed) {

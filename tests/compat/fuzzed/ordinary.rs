@@ -35,9 +35,9 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 const PRINTED_MAX: u64 = 3;
 
 /// The results of the ordinary clients, in two phases: without the fuzzed clients, and with them.
-pub struct Observations {
-    pub phase: AtomicUsize,
-    pub stop: AtomicBool,
+pub(crate) struct Observations {
+    pub(crate) phase: AtomicUsize,
+    pub(crate) stop: AtomicBool,
     latencies: Mutex<BTreeMap<(&'static str, usize), Vec<u32>>>,
     /// The number of faults of each kind.
     faults: Mutex<BTreeMap<String, u64>>,
@@ -51,7 +51,7 @@ pub struct Observations {
 }
 
 impl Observations {
-    pub fn new() -> Observations {
+    pub(crate) fn new() -> Observations {
         let numbers = || (0..KEYS).map(|_| AtomicI64::new(-1)).collect();
         Observations {
             phase: AtomicUsize::new(0),
@@ -65,7 +65,7 @@ impl Observations {
         }
     }
 
-    pub fn fault(&self, text: String) {
+    pub(crate) fn fault(&self, text: String) {
         let kind: String = text.chars().filter(|letter| !letter.is_ascii_digit()).collect();
         let mut faults = self.faults.lock().expect("no panic here");
         let count = faults.entry(kind).or_default();
@@ -75,7 +75,7 @@ impl Observations {
         }
     }
 
-    pub fn faults(&self) -> u64 {
+    pub(crate) fn faults(&self) -> u64 {
         self.faults.lock().expect("no panic here").values().sum()
     }
 
@@ -106,7 +106,7 @@ impl Observations {
     }
 
     /// Prints the times of the calls, and what was done.
-    pub fn print(&self) {
+    pub(crate) fn print(&self) {
         let latencies = self.latencies.lock().expect("no panic here");
         for ((kind, phase), values) in latencies.iter() {
             let mut values = values.clone();
@@ -127,7 +127,7 @@ impl Observations {
 }
 
 /// Runs the ordinary clients until `stop` is set, and then checks that their data is there.
-pub async fn run(urls: &[String], observations: &Observations, known: &Known) {
+pub(crate) async fn run(urls: &[String], observations: &Observations, known: &Known) {
     let channels: Vec<Channel> =
         (0..urls.len() + 6).map(|n| channel(&urls[n % urls.len()])).collect();
     let at = |n: usize| channels[n % channels.len()].clone();
@@ -339,7 +339,7 @@ async fn catch_up(observations: &Observations) {
 }
 
 /// Checks that everything that was acknowledged is there.
-pub async fn check(url: &str, observations: &Observations) {
+pub(crate) async fn check(url: &str, observations: &Observations) {
     let mut kv = KvClient::new(channel(url));
     for (writer, keys) in observations.acknowledged.iter().enumerate() {
         for (number, acknowledged) in keys.iter().enumerate() {

@@ -39,7 +39,7 @@ struct Storm<'a> {
 }
 
 /// Runs the whole test. Returns the number of faults.
-pub fn run(options: &Options) -> Result<u64, String> {
+pub(crate) fn run(options: &Options) -> Result<u64, String> {
     let failed = |error: std::io::Error| error.to_string();
     let checkpoints = ["--snapshot-count=2000"];
     let cluster = Cluster::start(&options.binary, options.members, &checkpoints);

@@ -16,15 +16,15 @@ const MESSAGES_MAX: usize = 10_000;
 
 /// The response of a server, as a code, a text and bytes.
 #[derive(Clone, Debug)]
-pub struct Reply {
-    pub code: Code,
-    pub text: String,
+pub(crate) struct Reply {
+    pub(crate) code: Code,
+    pub(crate) text: String,
     /// The first message of the response, in the same format as the request.
-    pub message: Bytes,
+    pub(crate) message: Bytes,
 }
 
 /// A client of one member with a connection for each form.
-pub struct Wire {
+pub(crate) struct Wire {
     address: String,
     channel: Channel,
     http: Option<BufReader<TcpStream>>,
@@ -32,7 +32,7 @@ pub struct Wire {
 
 impl Wire {
     /// A client of the member at this address, `http://HOST:PORT`.
-    pub fn new(url: &str) -> Wire {
+    pub(crate) fn new(url: &str) -> Wire {
         let endpoint = Endpoint::from_shared(url.to_string()).expect("an address of a member");
         let channel = endpoint.connect_timeout(Duration::from_secs(5)).connect_lazy();
         Wire { address: url.replace("http://", ""), channel, http: None }
@@ -40,7 +40,7 @@ impl Wire {
 
     /// Sends a request and waits for the end of its response, or for the first message of a call
     /// that never ends. Dropping the future cancels the call.
-    pub async fn send(&mut self, fuzzed: &Fuzzed) -> Reply {
+    pub(crate) async fn send(&mut self, fuzzed: &Fuzzed) -> Reply {
         match &fuzzed.form {
             Form::Grpc(messages) => self.grpc(fuzzed, messages.clone()).await,
             Form::Json { path, body } => match self.json(path, body, fuzzed.may_wait()).await {

@@ -23,14 +23,14 @@ const PACE: Duration = Duration::from_millis(25);
 const PACE_FAILED: Duration = Duration::from_millis(250);
 
 /// The history of the clients of one cluster. All times are relative to its start.
-pub struct Observations {
+pub(crate) struct Observations {
     begin: Instant,
     stop: AtomicBool,
     history: Mutex<History>,
 }
 
 impl Observations {
-    pub fn new() -> Observations {
+    pub(crate) fn new() -> Observations {
         Observations {
             begin: Instant::now(),
             stop: AtomicBool::new(false),
@@ -38,22 +38,22 @@ impl Observations {
         }
     }
 
-    pub fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.begin.elapsed()
     }
 
     /// Tells the clients to end after their present calls.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    pub fn history(&self) -> History {
+    pub(crate) fn history(&self) -> History {
         self.history.lock().expect("no panic here").clone()
     }
 
     /// The longest time between `from` and `to` in which none of these members acknowledged a
     /// write.
-    pub fn longest_gap(&self, members: &[usize], from: Duration, to: Duration) -> Duration {
+    pub(crate) fn longest_gap(&self, members: &[usize], from: Duration, to: Duration) -> Duration {
         let (from, to) = (from.as_nanos() as u64, to.as_nanos() as u64);
         let history = self.history.lock().expect("no panic here");
         let wrote = |o: &&Operation| match &o.outcome {
@@ -76,7 +76,7 @@ impl Observations {
 }
 
 /// Runs the clients of all members until `stop` is called.
-pub fn run(urls: &[String], seed: u64, observations: &Observations) {
+pub(crate) fn run(urls: &[String], seed: u64, observations: &Observations) {
     let clients = (0..PER_MEMBER * urls.len()).map(|number| {
         let member = number % urls.len();
         let reads_only = number / urls.len() == PER_MEMBER - 1;

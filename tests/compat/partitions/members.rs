@@ -16,15 +16,15 @@ const READY_MAX: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(20);
 
-pub struct Members {
+pub(crate) struct Members {
     cluster: Cluster,
-    pub urls: Vec<String>,
+    pub(crate) urls: Vec<String>,
     ids: Vec<u64>,
 }
 
 impl Members {
     /// Starts members with empty stores.
-    pub async fn start(binary: &Path, count: usize) -> Result<Members, String> {
+    pub(crate) async fn start(binary: &Path, count: usize) -> Result<Members, String> {
         let failed = |error: std::io::Error| error.to_string();
         let mut cluster = Cluster::prepare(binary, count, &FLAGS).map_err(failed)?;
         for (index, member) in cluster.members.iter_mut().enumerate() {
@@ -43,7 +43,7 @@ impl Members {
     }
 
     /// Waits until one of these members knows a leader. Returns the leader's number.
-    pub async fn find_leader(&self, asked: &[usize]) -> Result<usize, String> {
+    pub(crate) async fn find_leader(&self, asked: &[usize]) -> Result<usize, String> {
         let begin = Instant::now();
         while begin.elapsed() < RESPONSE_TIMEOUT {
             for member in asked {
@@ -58,7 +58,7 @@ impl Members {
     }
 
     /// Waits until all members have the same hash over all their data.
-    pub async fn same_hash(&self) -> Result<(), String> {
+    pub(crate) async fn same_hash(&self) -> Result<(), String> {
         let begin = Instant::now();
         loop {
             let mut hashes = Vec::new();
@@ -79,7 +79,7 @@ impl Members {
     }
 
     /// Whether all processes still run.
-    pub fn check_running(&mut self) -> Result<(), String> {
+    pub(crate) fn check_running(&mut self) -> Result<(), String> {
         match self.cluster.find_ended().map_err(|error| error.to_string())? {
             Some(member) => Err(format!("member {member} ended")),
             None => Ok(()),

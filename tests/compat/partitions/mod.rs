@@ -21,19 +21,19 @@ use partition::Partition;
 use std::process::ExitCode;
 
 /// The variable that names the partition to a process that runs in its own namespaces.
-pub const INSIDE: &str = "DETCD_INSIDE_PARTITION";
+pub(crate) const INSIDE: &str = "DETCD_INSIDE_PARTITION";
 
-pub fn names() -> [&'static str; 6] {
+pub(crate) fn names() -> [&'static str; 6] {
     Partition::ALL.map(Partition::name)
 }
 
 /// Tests one partition, in a copy of this process that calls `run_inside`.
-pub fn run(name: &str) -> Outcome {
+pub(crate) fn run(name: &str) -> Outcome {
     let status = network::in_namespaces()?.env(INSIDE, name).status().map_err(crate::text)?;
     status.success().then_some(()).ok_or(format!("{status}; see the output above"))
 }
 
-pub fn run_inside(name: &str) -> ExitCode {
+pub(crate) fn run_inside(name: &str) -> ExitCode {
     let partition = Partition::ALL.into_iter().find(|partition| partition.name() == name);
     let faults = network::build().and_then(|()| round::run(partition.expect("it has this name")));
     let faults = faults.unwrap_or_else(|error| vec![error]);

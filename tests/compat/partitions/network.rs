@@ -5,21 +5,21 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 
 /// The highest number of members.
-pub const MEMBERS_MAX: usize = 5;
+pub(crate) const MEMBERS_MAX: usize = 5;
 /// The clients' number, after those of the members. They are in the namespace of the bridge.
-pub const CLIENTS: usize = MEMBERS_MAX;
+pub(crate) const CLIENTS: usize = MEMBERS_MAX;
 
 /// The environment variable that names the directory for test data.
 const SCRATCH: &str = "DETCD_TEST_DIR";
 
 /// A cut link from the first member to the second: the second loses all packets from the first.
-pub type Cut = (usize, usize);
+pub(crate) type Cut = (usize, usize);
 
 /// The command that starts this binary in a new network namespace and a new mount namespace.
 ///
 /// Everything that `build` creates exists only there. The kernel removes it when the last process
 /// in the namespaces ends, for whatever reason.
-pub fn in_namespaces() -> Result<Command, String> {
+pub(crate) fn in_namespaces() -> Result<Command, String> {
     let unshare = |word: &str| {
         let mut command = Command::new("unshare");
         command.args(["--mount", "--net", word]);
@@ -45,7 +45,7 @@ pub fn in_namespaces() -> Result<Command, String> {
 }
 
 /// Creates the namespaces and links inside of the namespaces from `in_namespaces`.
-pub fn build() -> Result<(), String> {
+pub(crate) fn build() -> Result<(), String> {
     // `ip netns` keeps the names of namespaces in /run. Mount a new one, so that the system's own
     // /run does not change.
     run("mount -t tmpfs tmpfs /run", &[])?;
@@ -67,19 +67,19 @@ pub fn build() -> Result<(), String> {
 }
 
 /// The address of a member or of the clients.
-pub fn address(position: usize) -> Ipv4Addr {
+pub(crate) fn address(position: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, position as u8 + 1)
 }
 
 /// The command that starts a program in a member's namespace. The program ends together with the
 /// thread that started it.
-pub fn launcher(member: usize) -> Vec<String> {
+pub(crate) fn launcher(member: usize) -> Vec<String> {
     let command = format!("nsenter --net=/run/netns/m{member} setpriv --pdeathsig KILL");
     command.split(' ').map(str::to_string).collect()
 }
 
 /// Cuts these links, and heals all others.
-pub fn cut(cuts: &[Cut]) -> Result<(), String> {
+pub(crate) fn cut(cuts: &[Cut]) -> Result<(), String> {
     for receiver in 0..=CLIENTS {
         let lost = cuts.iter().filter(|(_, to)| *to == receiver);
         let lost: Vec<u32> = lost.map(|(from, _)| address(*from).into()).collect();

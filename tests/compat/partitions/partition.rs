@@ -3,7 +3,7 @@
 use super::network::{CLIENTS, Cut};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Partition {
+pub(crate) enum Partition {
     /// The leader and the other members lose each other's packets.
     LeaderAlone,
     /// The leader loses the packets of the other members, but they get the leader's.
@@ -19,7 +19,7 @@ pub enum Partition {
 }
 
 impl Partition {
-    pub const ALL: [Partition; 6] = [
+    pub(crate) const ALL: [Partition; 6] = [
         Partition::LeaderAlone,
         Partition::LeaderDeaf,
         Partition::LeaderMute,
@@ -28,7 +28,7 @@ impl Partition {
         Partition::ClientsCutOff,
     ];
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Partition::LeaderAlone => "leader-alone",
             Partition::LeaderDeaf => "leader-deaf",
@@ -40,12 +40,12 @@ impl Partition {
     }
 
     /// The size of the cluster.
-    pub fn members(self) -> usize {
+    pub(crate) fn members(self) -> usize {
         if self == Partition::Bridge { 5 } else { 3 }
     }
 
     /// The links that are cut.
-    pub fn cuts(self, leader: usize) -> Vec<Cut> {
+    pub(crate) fn cuts(self, leader: usize) -> Vec<Cut> {
         let others = self.others(leader);
         let deaf = others.iter().map(|other| (*other, leader));
         let mute = others.iter().map(|other| (leader, *other));
@@ -63,7 +63,7 @@ impl Partition {
     }
 
     /// A quorum whose members reach each other and the clients.
-    pub fn connected(self, leader: usize) -> Vec<usize> {
+    pub(crate) fn connected(self, leader: usize) -> Vec<usize> {
         let others = self.others(leader);
         match self {
             Partition::Bridge => vec![leader, others[0], others[1]],

@@ -20,7 +20,7 @@ const WRITABLE_MAX: Duration = Duration::from_secs(4);
 const LOOK: Duration = Duration::from_millis(20);
 
 /// Runs a partition as often as requested. Returns its faults.
-pub fn run(partition: Partition) -> Result<Vec<String>, String> {
+pub(crate) fn run(partition: Partition) -> Result<Vec<String>, String> {
     let (server, seed) = (settings::server(), value("DETCD_SEED", 1));
     network::cut(&[])?;
     let mut members = runtime().block_on(Members::start(&server, partition.members()))?;

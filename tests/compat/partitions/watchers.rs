@@ -15,7 +15,10 @@ use tonic::transport::Endpoint;
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The changes that each member reports, up to its present revision.
-pub fn all_changes(urls: &[String], observations: &Observations) -> Result<Vec<Stream>, String> {
+pub(crate) fn all_changes(
+    urls: &[String],
+    observations: &Observations,
+) -> Result<Vec<Stream>, String> {
     let streams = urls.iter().enumerate().map(|(member, url)| {
         let changes = runtime().block_on(changes(member, url, observations));
         changes.map_err(|status| format!("the changes of member {member}: {status}"))

@@ -1,7 +1,7 @@
 //! `snapshot status`, `snapshot restore` and `hashkv`: commands for the files of backups, which
 //! `detcdctl` and `detcdutl` both have.
 
-pub mod table;
+pub(crate) mod table;
 
 use clap::{Args, Subcommand};
 use detcd_config::settings::parse_cluster;
@@ -13,15 +13,15 @@ use std::sync::Arc;
 use table::{size, table};
 
 #[derive(Args)]
-pub struct WriteOut {
+pub(crate) struct WriteOut {
     /// How to print.
     #[arg(short, long, global = true, default_value = "simple")]
     #[arg(value_parser = ["simple", "fields", "json", "table"])]
-    pub write_out: String,
+    pub(crate) write_out: String,
 }
 
 #[derive(Subcommand)]
-pub enum Snapshot {
+pub(crate) enum Snapshot {
     /// Prints the hash, revision, keys and size of a backup.
     Status {
         /// The backup.
@@ -32,7 +32,7 @@ pub enum Snapshot {
 
 /// Prints the hash of a backup's keys, as `etcdctl endpoint hashkv` does.
 #[derive(Args)]
-pub struct Hashkv {
+pub(crate) struct Hashkv {
     /// The backup.
     file: PathBuf,
     /// The revision up to which keys count; 0 for the last.
@@ -42,7 +42,7 @@ pub struct Hashkv {
 
 /// Makes a member's data directory from a backup of detcd or of etcd 3.4 or later.
 #[derive(Args)]
-pub struct Restore {
+pub(crate) struct Restore {
     /// The backup.
     file: PathBuf,
     /// The name of this member.
@@ -76,7 +76,7 @@ pub struct Restore {
     initial_memory_map_size: Option<String>,
 }
 
-pub async fn snapshot(args: Snapshot, format: &str) -> Result<(), String> {
+pub(crate) async fn snapshot(args: Snapshot, format: &str) -> Result<(), String> {
     match args {
         Snapshot::Status { file } => print_status(&file, format),
         Snapshot::Restore(args) => restore_member(args).await,
@@ -104,7 +104,7 @@ fn print_status(file: &Path, format: &str) -> Result<(), String> {
     Ok(())
 }
 
-pub fn print_hash(args: &Hashkv, format: &str) -> Result<(), String> {
+pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<(), String> {
     let backup = BackupFile::open(&RealDisk::default(), &args.file, true)?;
     let revision = args.rev;
     let hashed = backup.store()?.hash_kv(revision);

@@ -4,7 +4,7 @@
 //! characters, which scripts that look for `|` do not find.
 
 /// A table with its head in capitals and its cells to the right.
-pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let chars = |cell: &String| cell.chars().count();
     let widths: Vec<usize> = (0..head.len())
         .map(|column| {
@@ -32,7 +32,7 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
 }
 
 /// A size in powers of a thousand, as etcdctl prints it: `82 MB`, `2.1 GB`.
-pub fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");

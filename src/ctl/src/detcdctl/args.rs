@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 /// Applies these rules to a derived command and to all its subcommands.
-pub fn go_style(command: Command) -> Command {
+pub(crate) fn go_style(command: Command) -> Command {
     command.args_override_self(true).mut_args(go_flag).mut_subcommands(|inner| {
         // As in etcdctl, a command such as `lease list` ignores positional arguments.
         let ignore_words = |leaf: Command| match leaf.get_positionals().count() {
@@ -49,23 +49,23 @@ fn parse_bool(text: &str) -> std::result::Result<bool, String> {
 }
 
 /// The parser of keys and values, which need not be UTF-8.
-pub fn bytes() -> impl TypedValueParser<Value = Bytes> {
+pub(crate) fn bytes() -> impl TypedValueParser<Value = Bytes> {
     OsStringValueParser::new().map(|word| Bytes::from(word.into_vec()))
 }
 
-pub fn lossy(word: &[u8]) -> String {
+pub(crate) fn lossy(word: &[u8]) -> String {
     String::from_utf8_lossy(word).into_owned()
 }
 
 /// Checks the number of positional arguments. clap does not, because etcdctl has a text for each
 /// command and the exit code 128.
-pub fn exactly<T, const N: usize>(words: Vec<T>, error: &str) -> Result<[T; N]> {
+pub(crate) fn exactly<T, const N: usize>(words: Vec<T>, error: &str) -> Result<[T; N]> {
     words.try_into().map_err(|_| Failure::misuse(error))
 }
 
 /// The command line with the names of the command first. etcdctl accepts the options of a command
 /// even before its name: `--consistency s get KEY`.
-pub fn command_first(command: &Command) -> Vec<OsString> {
+pub(crate) fn command_first(command: &Command) -> Vec<OsString> {
     let mut words = std::env::args_os();
     let program = words.next().unwrap_or_default();
     [vec![program], reordered(command, words.collect())].concat()
@@ -97,13 +97,13 @@ fn reordered(command: &Command, words: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// Parses a line of another input as if it was a command line.
-pub fn parse_words<P: Parser>(words: Vec<Vec<u8>>) -> clap::error::Result<P> {
+pub(crate) fn parse_words<P: Parser>(words: Vec<Vec<u8>>) -> clap::error::Result<P> {
     let command = go_style(P::command()).no_binary_name(true);
     P::from_arg_matches(&command.try_get_matches_from(words.into_iter().map(OsString::from_vec))?)
 }
 
 /// Parses a number in hexadecimal; errors are worded as in Go.
-pub fn parse_hex(text: &str, go_function: &str) -> std::result::Result<u64, String> {
+pub(crate) fn parse_hex(text: &str, go_function: &str) -> std::result::Result<u64, String> {
     let wrong = || format!("{go_function}: parsing {text:?}: invalid syntax");
     if text.starts_with('+') {
         return Err(wrong());
@@ -112,7 +112,7 @@ pub fn parse_hex(text: &str, go_function: &str) -> std::result::Result<u64, Stri
 }
 
 /// Parses a decimal number; errors are worded as in Go.
-pub fn parse_decimal(text: &str) -> std::result::Result<i64, String> {
+pub(crate) fn parse_decimal(text: &str) -> std::result::Result<i64, String> {
     text.parse().map_err(|_| format!("strconv.ParseInt: parsing {text:?}: invalid syntax"))
 }
 

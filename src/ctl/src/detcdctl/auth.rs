@@ -24,7 +24,7 @@ const MISSING: [Format; 2] = [Format::Table, Format::Fields];
 
 /// Authentication: whether clients must log in.
 #[derive(Subcommand)]
-pub enum Auth {
+pub(crate) enum Auth {
     /// Turns authentication on; needs a user named root.
     Enable {
         #[arg(hide = true)]
@@ -44,7 +44,7 @@ pub enum Auth {
 
 /// Users, and the roles that they have.
 #[derive(Subcommand)]
-pub enum User {
+pub(crate) enum User {
     /// Adds a user; asks for a password that is missing.
     Add(AddUser),
     /// Deletes a user.
@@ -86,7 +86,7 @@ pub enum User {
 }
 
 #[derive(Args)]
-pub struct AddUser {
+pub(crate) struct AddUser {
     #[arg(value_name = "NAME[:PASSWORD]")]
     words: Vec<String>,
     /// The password.
@@ -102,7 +102,7 @@ pub struct AddUser {
 
 /// Roles, and what they permit.
 #[derive(Subcommand)]
-pub enum Role {
+pub(crate) enum Role {
     /// Adds a role.
     Add {
         #[arg(value_name = "ROLE")]
@@ -131,7 +131,7 @@ pub enum Role {
 }
 
 #[derive(Args)]
-pub struct Keys {
+pub(crate) struct Keys {
     #[arg(value_name = "ROLE KEY [END]", value_parser = bytes())]
     words: Vec<Bytes>,
     /// All keys that begin with KEY.
@@ -153,7 +153,7 @@ fn done<M: Message>(
     options.output.print(name, response, || text + "\n", |fields| fields.header(header.as_ref()));
 }
 
-pub async fn authentication(args: Auth, options: &Options) -> Result<()> {
+pub(crate) async fn authentication(args: Auth, options: &Options) -> Result<()> {
     let connect = async |name: &str, words: Vec<String>, missing: &[Format]| {
         let [] = exactly(words, &format!("auth {name} command does not accept any arguments"))?;
         options.output.refuse(missing)?;
@@ -192,7 +192,7 @@ pub async fn authentication(args: Auth, options: &Options) -> Result<()> {
 }
 
 /// Asks for a new password, twice on a terminal.
-pub fn new_password(user: &str, from_terminal: bool) -> Result<String> {
+pub(crate) fn new_password(user: &str, from_terminal: bool) -> Result<String> {
     if !from_terminal {
         let mut line = String::new();
         std::io::stdin().lock().read_line(&mut line)?;
@@ -244,7 +244,7 @@ async fn add_user(args: AddUser, options: &Options) -> Result<()> {
     Ok(())
 }
 
-pub async fn user(args: User, options: &Options) -> Result<()> {
+pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
     let only_reads = matches!(args, User::Get { .. } | User::List { .. });
     options.output.refuse(if only_reads { &MISSING } else { &MISSING[..1] })?;
     match args {
@@ -346,7 +346,7 @@ fn permitted(args: &Keys, words: &[Bytes]) -> Result<(Bytes, Bytes)> {
     Ok((key, end))
 }
 
-pub async fn role(args: Role, options: &Options) -> Result<()> {
+pub(crate) async fn role(args: Role, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     match args {
         Role::Add { words } => {

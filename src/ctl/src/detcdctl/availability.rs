@@ -16,7 +16,7 @@ const START_THEM: &str = "Start the members that have stopped, on their own data
                           they run, check the network between their peer URLs, and their logs.";
 
 /// Reports on the leader, on members that serve no clients, and on those that can't be reached.
-pub fn diagnose(seen: &[Seen], report: &mut Report) {
+pub(crate) fn diagnose(seen: &[Seen], report: &mut Report) {
     let has_named_the_silent = leader(seen, report);
     seen.iter().for_each(|one| state(one, report));
     let is_blind = seen.iter().all(|one| one.responses.is_err());

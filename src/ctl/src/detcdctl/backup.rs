@@ -23,7 +23,7 @@ const SUFFIX: &str = ".db";
     after_help = "A backup counts when it can be restored and has the hash of the member's own \
                   data."
 )]
-pub struct Backup {
+pub(crate) struct Backup {
     #[arg(value_name = "DIRECTORY")]
     words: Vec<String>,
     /// Keep so many backups; 0 for all.
@@ -34,7 +34,7 @@ pub struct Backup {
     every: String,
 }
 
-pub async fn backup(args: Backup, options: &Options) -> Result<()> {
+pub(crate) async fn backup(args: Backup, options: &Options) -> Result<()> {
     let [dir] = exactly(args.words, "backup takes one directory")?.map(PathBuf::from);
     let keep = usize::try_from(args.keep).unwrap_or(0);
     let every = match args.every.as_str() {

@@ -24,7 +24,7 @@ const CLIENTS_OF_A_CONNECTION: usize = 10;
 
 /// Whether a cluster bears some load.
 #[derive(Subcommand)]
-pub enum Check {
+pub(crate) enum Check {
     /// Writes for a minute: 150 (s), 1000 (m), 8000 (l) or 15000 (xl) times a second.
     #[command(mut_arg("prefix", |arg| arg.default_value("/etcdctl-check-perf/")))]
     Perf(Load),
@@ -34,7 +34,7 @@ pub enum Check {
 }
 
 #[derive(Args)]
-pub struct Load {
+pub(crate) struct Load {
     /// s, m, l or xl.
     #[arg(long, default_value = "s")]
     load: String,
@@ -57,7 +57,7 @@ fn load(args: &Load) -> Result<usize> {
     found.ok_or_else(|| Failure::new(BAD_FEATURE, format!("unknown load option {load}")))
 }
 
-pub async fn check(command: Check, options: &Options) -> Result<()> {
+pub(crate) async fn check(command: Check, options: &Options) -> Result<()> {
     let (Check::Perf(args) | Check::Datascale(args)) = &command;
     let load = load(args)?;
     let mut client = options.connect().await?;

@@ -19,7 +19,7 @@ const MISSING: [Format; 2] = [Format::Table, Format::Fields];
 
 /// The members of the cluster.
 #[derive(Subcommand)]
-pub enum Members {
+pub(crate) enum Members {
     /// Lists the members.
     List {
         /// l: the latest list; s: what this member has.
@@ -59,14 +59,14 @@ pub enum Members {
 
 /// Makes another member the leader.
 #[derive(Args)]
-pub struct MoveLeader {
+pub(crate) struct MoveLeader {
     #[arg(value_name = "ID")]
     words: Vec<String>,
 }
 
 /// Prepares the cluster for an older version.
 #[derive(Subcommand)]
-pub enum Downgrade {
+pub(crate) enum Downgrade {
     /// Checks whether the cluster can go back to a version.
     Validate {
         #[arg(value_name = "VERSION")]
@@ -95,7 +95,7 @@ fn split_urls(urls: &str) -> Result<Vec<String>> {
     }
 }
 
-pub async fn member(args: Members, options: &Options) -> Result<()> {
+pub(crate) async fn member(args: Members, options: &Options) -> Result<()> {
     if !matches!(args, Members::List { .. }) {
         options.output.refuse(&MISSING)?;
     }
@@ -265,7 +265,7 @@ fn row(member: &Member) -> Vec<String> {
     ]
 }
 
-pub async fn move_leader(args: MoveLeader, options: &Options) -> Result<()> {
+pub(crate) async fn move_leader(args: MoveLeader, options: &Options) -> Result<()> {
     options.output.refuse(&MISSING)?;
     let [target] = exactly(args.words, "move-leader command needs 1 argument")?;
     let target_id = parse_hex(&target, "strconv.ParseUint").map_err(Failure::misuse)?;
@@ -285,7 +285,7 @@ pub async fn move_leader(args: MoveLeader, options: &Options) -> Result<()> {
     Err(Failure::misuse(format!("no leader endpoint given at [{endpoints}]")))
 }
 
-pub async fn downgrade(args: Downgrade, options: &Options) -> Result<()> {
+pub(crate) async fn downgrade(args: Downgrade, options: &Options) -> Result<()> {
     options.output.refuse(&MISSING)?;
     let target = |words: Vec<String>| match &words[..] {
         [] => Err(Failure::misuse("TARGET_VERSION not provided")),

@@ -2,7 +2,7 @@
 
 /// What stands between this program and a member. None of these says anything about its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ConnectFailure {
+pub(crate) enum ConnectFailure {
     Refused,
     /// No connection, or no response in time.
     Silence,
@@ -46,19 +46,19 @@ const SIGNS: [(&str, ConnectFailure); 18] = [
 
 impl ConnectFailure {
     /// The failure that the text of an error shows.
-    pub fn of(error: &str) -> ConnectFailure {
+    pub(crate) fn of(error: &str) -> ConnectFailure {
         let found = SIGNS.iter().find(|(sign, _)| error.contains(sign));
         found.map_or(ConnectFailure::Silence, |(_, failure)| *failure)
     }
 
     /// Whether a member that is down would look like this.
-    pub fn may_be_down(self) -> bool {
+    pub(crate) fn may_be_down(self) -> bool {
         use ConnectFailure::{NotStarted, Refused, Silence, UnknownHost};
         [Refused, Silence, UnknownHost, NotStarted].contains(&self)
     }
 
     /// What to try, and the page of the documentation about it.
-    pub fn advice(self) -> (&'static str, &'static str) {
+    pub(crate) fn advice(self) -> (&'static str, &'static str) {
         let (diagnose, tls, users) = ("docs/diagnose.md", "docs/tls.md", "docs/users.md");
         match self {
             ConnectFailure::Refused => (

@@ -33,7 +33,7 @@ const MEASUREMENTS_MIN: f64 = 200.0;
 
 /// All that is wrong, the worst first. `needs_login` tells whether authentication is on, and `now`
 /// is the Unix time.
-pub fn diagnose(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Vec<Finding> {
+pub(crate) fn diagnose(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Vec<Finding> {
     let mut report = Report::default();
     errors(seen, &mut report);
     availability::diagnose(seen, &mut report);

@@ -20,12 +20,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[command(
     after_help = "Exits with 1 if something needs help now, and with 2 if it can't see the cluster."
 )]
-pub struct Doctor {
+pub(crate) struct Doctor {
     #[arg(hide = true)]
     words: Vec<String>,
 }
 
-pub async fn doctor(args: Doctor, options: &Options) -> Result<()> {
+pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "doctor takes no arguments: name the members with --endpoints")?;
     let forms = [Format::Table, Format::Fields, Format::Protobuf];
     options.output.refuse(&forms)?;

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 /// The state of single members.
 #[derive(Args)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     /// Ask all members of the cluster.
     #[arg(long, global = true)]
     cluster: bool,
@@ -43,7 +43,7 @@ enum Query {
 
 /// Asks members to give unused space back (detcd has none).
 #[derive(Args)]
-pub struct Defrag {
+pub(crate) struct Defrag {
     #[arg(hide = true)]
     words: Vec<String>,
     /// Ask all members of the cluster.
@@ -53,7 +53,7 @@ pub struct Defrag {
 
 /// Alarms: no space, or corrupt data.
 #[derive(Subcommand)]
-pub enum Alarm {
+pub(crate) enum Alarm {
     /// Lists the alarms that are raised.
     List {
         #[arg(hide = true)]
@@ -79,7 +79,7 @@ async fn addresses(cluster: bool, options: &Options) -> Result<Vec<String>> {
     Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
-pub async fn endpoint(args: Endpoint, options: &Options) -> Result<()> {
+pub(crate) async fn endpoint(args: Endpoint, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Protobuf])?;
     let addresses = addresses(args.cluster, options).await?;
     match args.query {
@@ -331,7 +331,7 @@ async fn hash(revision: i64, addresses: &[String], options: &Options) -> Result<
     failure.map_or(Ok(()), Err)
 }
 
-pub async fn defrag(args: Defrag, options: &Options) -> Result<()> {
+pub(crate) async fn defrag(args: Defrag, options: &Options) -> Result<()> {
     let mut failed = false;
     for address in addresses(args.cluster, options).await? {
         let begin = Instant::now();
@@ -353,7 +353,7 @@ fn list_alarms() -> AlarmRequest {
     AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() }
 }
 
-pub async fn alarm(args: Alarm, options: &Options) -> Result<()> {
+pub(crate) async fn alarm(args: Alarm, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let (name, words) = match args {
         Alarm::List { words } => ("list", words),

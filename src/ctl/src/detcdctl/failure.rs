@@ -6,47 +6,50 @@ use std::time::Duration;
 use tonic::Status;
 
 /// The exit codes of etcdctl.
-pub const ERROR: u8 = 1;
-pub const BAD_CONNECTION: u8 = 2;
-pub const BAD_INPUT: u8 = 3;
-pub const BAD_FEATURE: u8 = 4;
-pub const INTERRUPTED: u8 = 5;
-pub const BAD_ARGUMENTS: u8 = 128;
+pub(crate) const ERROR: u8 = 1;
+pub(crate) const BAD_CONNECTION: u8 = 2;
+pub(crate) const BAD_INPUT: u8 = 3;
+pub(crate) const BAD_FEATURE: u8 = 4;
+pub(crate) const INTERRUPTED: u8 = 5;
+pub(crate) const BAD_ARGUMENTS: u8 = 128;
 
 #[derive(Clone, Debug)]
-pub struct Failure {
-    pub code: u8,
-    pub text: String,
+pub(crate) struct Failure {
+    pub(crate) code: u8,
+    pub(crate) text: String,
 }
 
-pub type Result<T> = std::result::Result<T, Failure>;
+pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
 impl Failure {
-    pub fn new(code: u8, text: impl Into<String>) -> Failure {
+    pub(crate) fn new(code: u8, text: impl Into<String>) -> Failure {
         Failure { code, text: text.into() }
     }
 
     /// The command line has too few or too many words, or words that do not fit together.
-    pub fn misuse(text: impl Into<String>) -> Failure {
+    pub(crate) fn misuse(text: impl Into<String>) -> Failure {
         Failure::new(BAD_ARGUMENTS, text)
     }
 
-    pub fn of(error: impl Display) -> Failure {
+    pub(crate) fn of(error: impl Display) -> Failure {
         Failure::new(ERROR, error.to_string())
     }
 
     /// Puts the text into a sentence, in which `{}` stands for it.
-    pub fn within(self, sentence: &str) -> Failure {
+    pub(crate) fn within(self, sentence: &str) -> Failure {
         Failure { text: sentence.replace("{}", &self.text), ..self }
     }
 
-    pub fn with_code(self, code: u8) -> Failure {
+    pub(crate) fn with_code(self, code: u8) -> Failure {
         Failure { code, ..self }
     }
 }
 
 /// Fails with etcdctl's text if the work takes longer than `limit`.
-pub async fn with_timeout<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(crate) async fn with_timeout<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
     tokio::time::timeout(limit, work).await.map_err(|_| Error::Timeout)?
 }
 

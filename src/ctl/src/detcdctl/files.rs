@@ -32,7 +32,7 @@ enum Command {
 }
 
 /// Runs as `etcdutl`.
-pub async fn run(name: String) -> Result<()> {
+pub(crate) async fn run(name: String) -> Result<()> {
     let cli =
         Cli::from_arg_matches(&Cli::command().name(name).get_matches()).map_err(Failure::of)?;
     let format = &cli.format.write_out;
@@ -46,7 +46,7 @@ pub async fn run(name: String) -> Result<()> {
 }
 
 /// Prints the version as this tool of etcd does.
-pub fn print_version(tool: &str) {
+pub(crate) fn print_version(tool: &str) {
     let api = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(api, _)| api);
     println!("{tool} version: {ETCD_VERSION}\nAPI version: {api}");
 }

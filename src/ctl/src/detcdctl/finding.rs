@@ -1,7 +1,7 @@
 //! The things that `doctor` reports.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
+pub(crate) enum Severity {
     /// Requests fail, or data is in danger.
     Broken,
     /// The cluster could not be examined. It may be healthy.
@@ -14,19 +14,19 @@ pub enum Severity {
 
 /// Something that is wrong.
 #[derive(Clone, Debug)]
-pub struct Finding {
-    pub severity: Severity,
-    pub what: String,
-    pub remedy: &'static str,
+pub(crate) struct Finding {
+    pub(crate) severity: Severity,
+    pub(crate) what: String,
+    pub(crate) remedy: &'static str,
     /// The page of the documentation about it.
-    pub page: &'static str,
+    pub(crate) page: &'static str,
 }
 
 #[derive(Default)]
-pub struct Report(pub Vec<Finding>);
+pub(crate) struct Report(pub Vec<Finding>);
 
 impl Report {
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         severity: Severity,
         page: &'static str,

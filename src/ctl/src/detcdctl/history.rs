@@ -18,7 +18,7 @@ const TEXT_BYTES_MIN: usize = 4;
 /// Prints the versions of a key, with what changed.
 #[derive(Args)]
 #[command(after_help = "Versions before the last compaction are gone.")]
-pub struct History {
+pub(crate) struct History {
     #[arg(value_name = "KEY", value_parser = bytes())]
     words: Vec<Bytes>,
     /// Only the last changes; 0 for all.
@@ -26,7 +26,7 @@ pub struct History {
     limit: i64,
 }
 
-pub async fn history(args: History, options: &Options) -> Result<()> {
+pub(crate) async fn history(args: History, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let [key] = exactly(args.words, "history takes one key")?;
     let client = options.connect().await?;

@@ -20,7 +20,7 @@ const CONFIRM_DELAY: Duration = Duration::from_secs(2);
 
 /// Prints a key, or the keys from KEY up to END.
 #[derive(Args)]
-pub struct Get {
+pub(crate) struct Get {
     #[arg(value_name = "KEY [END]", value_parser = bytes())]
     words: Vec<Bytes>,
     /// All keys that begin with KEY.
@@ -73,7 +73,7 @@ pub struct Get {
 /// Writes a key; reads the value from the input if it is not given.
 #[derive(Args)]
 #[command(after_help = "A value that begins with a dash comes after two dashes: put KEY -- -1")]
-pub struct Put {
+pub(crate) struct Put {
     #[arg(value_name = "KEY [VALUE]", value_parser = bytes())]
     words: Vec<Bytes>,
     /// Delete the key when this lease ends (id in hexadecimal).
@@ -92,7 +92,7 @@ pub struct Put {
 
 /// Deletes a key, or the keys from KEY up to END.
 #[derive(Args)]
-pub struct Del {
+pub(crate) struct Del {
     #[arg(value_name = "KEY [END]", value_parser = bytes())]
     words: Vec<Bytes>,
     /// All keys that begin with KEY.
@@ -111,7 +111,7 @@ pub struct Del {
 
 /// Discards all versions of keys before a revision.
 #[derive(Args)]
-pub struct Compaction {
+pub(crate) struct Compaction {
     #[arg(value_name = "REVISION")]
     words: Vec<String>,
     /// Wait until they are removed.
@@ -120,7 +120,7 @@ pub struct Compaction {
 }
 
 /// The end of the range of all keys that begin with `prefix`.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
+pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < 0xff {
@@ -132,7 +132,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 }
 
 /// The range of all keys that begin with `prefix`, as (key, end). An empty prefix means all keys.
-pub fn below(prefix: &Bytes) -> (Bytes, Bytes) {
+pub(crate) fn below(prefix: &Bytes) -> (Bytes, Bytes) {
     let all = || Bytes::from_static(b"\0");
     if prefix.is_empty() { (all(), all()) } else { (prefix.clone(), prefix_end(prefix)) }
 }
@@ -153,7 +153,7 @@ fn range(words: &[Bytes], prefix: bool, from_key: bool) -> Result<(Bytes, Bytes)
     })
 }
 
-pub fn is_serializable(consistency: &str) -> Result<bool> {
+pub(crate) fn is_serializable(consistency: &str) -> Result<bool> {
     match consistency {
         "s" => Ok(true),
         "l" => Ok(false),
@@ -162,13 +162,13 @@ pub fn is_serializable(consistency: &str) -> Result<bool> {
 }
 
 /// Refuses two flags if both are set.
-pub fn exclude(are_set: bool, one: &str, other: &str) -> Result<()> {
+pub(crate) fn exclude(are_set: bool, one: &str, other: &str) -> Result<()> {
     let text = format!("`--{one}` and `--{other}` cannot be set at the same time, choose one");
     if are_set { Err(Failure::misuse(text)) } else { Ok(()) }
 }
 
 /// The request of `get`.
-pub fn range_request(args: &Get) -> Result<RangeRequest> {
+pub(crate) fn range_request(args: &Get) -> Result<RangeRequest> {
     if args.words.is_empty() {
         return Err(Failure::misuse(
             "get command needs one argument as key and an optional argument as range_end",
@@ -225,7 +225,7 @@ pub fn range_request(args: &Get) -> Result<RangeRequest> {
     })
 }
 
-pub async fn get(args: Get, options: &Options) -> Result<()> {
+pub(crate) async fn get(args: Get, options: &Options) -> Result<()> {
     let (request, output) = (range_request(&args)?, options.output);
     if request.count_only && output.format != Format::Fields {
         return Err(Failure::misuse("--count-only is only for `--write-out=fields`"));
@@ -244,7 +244,7 @@ pub async fn get(args: Get, options: &Options) -> Result<()> {
     Ok(())
 }
 
-pub fn print_range(output: Output, response: &RangeResponse, values_only: bool) {
+pub(crate) fn print_range(output: Output, response: &RangeResponse, values_only: bool) {
     let simple = || {
         let mut texts = Texts { values_only, ..Texts::new(output) };
         texts.range(response);
@@ -269,7 +269,7 @@ async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeRes
 }
 
 /// The request of `put`. Only outside of a transaction the value may come from the input.
-pub fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest> {
+pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest> {
     let missing = "put command needs 1 argument and input from stdin or 2 arguments";
     let mut words = args.words;
     if words.is_empty() {
@@ -308,7 +308,7 @@ pub fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest> {
     })
 }
 
-pub async fn put(args: Put, options: &Options) -> Result<()> {
+pub(crate) async fn put(args: Put, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = put_request(args, true)?;
     let response = options.call(request).await?;
@@ -318,7 +318,7 @@ pub async fn put(args: Put, options: &Options) -> Result<()> {
 }
 
 /// The request of `del`.
-pub fn delete_request(args: &Del) -> Result<DeleteRangeRequest> {
+pub(crate) fn delete_request(args: &Del) -> Result<DeleteRangeRequest> {
     if args.words.is_empty() || args.words.len() > 2 {
         return Err(Failure::misuse(
             "del command needs one argument as key and an optional argument as range_end",
@@ -329,7 +329,7 @@ pub fn delete_request(args: &Del) -> Result<DeleteRangeRequest> {
     Ok(DeleteRangeRequest { key, range_end, prev_kv: args.prev_kv })
 }
 
-pub async fn del(args: Del, options: &Options) -> Result<()> {
+pub(crate) async fn del(args: Del, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = delete_request(&args)?;
     if let [from, to] = &args.words[..]
@@ -349,7 +349,7 @@ pub async fn del(args: Del, options: &Options) -> Result<()> {
     Ok(())
 }
 
-pub async fn compaction(args: Compaction, options: &Options) -> Result<()> {
+pub(crate) async fn compaction(args: Compaction, options: &Options) -> Result<()> {
     let [revision] = exactly(args.words, "compaction command needs 1 argument")?;
     let revision = parse_decimal(&revision).map_err(|text| Failure::new(ERROR, text))?;
     let request = CompactionRequest { revision, physical: args.physical };

@@ -14,7 +14,7 @@ const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
 /// Keys that are deleted when nobody renews their lease.
 #[derive(Subcommand)]
-pub enum Lease {
+pub(crate) enum Lease {
     /// Makes a lease that ends after so many seconds.
     Grant {
         #[arg(value_name = "SECONDS")]
@@ -66,7 +66,7 @@ fn flat(header: Option<&ResponseHeader>, fields: &[(&str, String)]) -> String {
     format!("{{{header}{separator}{}\n", &fields[1..])
 }
 
-pub async fn run(args: Lease, options: &Options) -> Result<()> {
+pub(crate) async fn run(args: Lease, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     match args {
         Lease::Grant { words } => grant(words, options).await,

@@ -27,7 +27,7 @@ const ELECTION_TTL: i64 = 60;
 #[command(
     after_help = "Arguments that begin with a dash come after two dashes: lock NAME -- ls -l"
 )]
-pub struct Lock {
+pub(crate) struct Lock {
     #[arg(value_name = "NAME [PROGRAM [ARGUMENT]...]", value_parser = bytes())]
     words: Vec<Bytes>,
     /// Seconds for which the lock stays if this process dies.
@@ -37,7 +37,7 @@ pub struct Lock {
 
 /// Takes part in an election, or prints who leads.
 #[derive(Args)]
-pub struct Elect {
+pub(crate) struct Elect {
     #[arg(value_name = "NAME [VALUE]", value_parser = bytes())]
     words: Vec<Bytes>,
     /// Print each leader, without taking part.
@@ -108,7 +108,7 @@ async fn show(client: &mut Client, key: &Bytes, lost: &str, output: Output) -> R
     Ok(())
 }
 
-pub async fn lock(args: Lock, options: &Options) -> Result<()> {
+pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
     let mut words = args.words.into_iter();
     let Some(name) = words.next() else {
         let text = "lock takes a lock name argument and an optional command to execute";
@@ -166,7 +166,7 @@ async fn run(program: &[String], key: &Bytes, revision: i64) -> Result<()> {
     Err(Failure::new(u8::try_from(status.code().unwrap_or(1)).unwrap_or(ERROR), text))
 }
 
-pub async fn elect(args: Elect, options: &Options) -> Result<()> {
+pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
     let (words, listens) = (args.words, args.listen);
     let refusal = match words.len() {
         1 if !listens => "no proposal argument but -l not set",

@@ -3,19 +3,21 @@
 use detcd_client::Connector;
 use std::error::Error;
 
-pub struct Metrics {
+pub(crate) struct Metrics {
     text: String,
     /// The member's clock, in whole seconds as HTTP writes it.
-    pub date: Option<String>,
+    pub(crate) date: Option<String>,
 }
 
 impl Metrics {
     #[cfg(test)]
-    pub fn parse(text: &str) -> Metrics {
+    pub(crate) fn parse(text: &str) -> Metrics {
         Metrics { text: text.to_string(), date: None }
     }
 
-    pub async fn read(connector: &Connector) -> Result<Metrics, Box<dyn Error + Send + Sync>> {
+    pub(crate) async fn read(
+        connector: &Connector,
+    ) -> Result<Metrics, Box<dyn Error + Send + Sync>> {
         let response = connector.get("/metrics", usize::MAX).await?;
         let date = response.headers().get("date").and_then(|date| date.to_str().ok());
         let date = date.map(str::to_string);
@@ -35,23 +37,23 @@ impl Metrics {
     }
 
     /// The value of a metric, or the sum if it has several.
-    pub fn value(&self, name: &str) -> Option<f64> {
+    pub(crate) fn value(&self, name: &str) -> Option<f64> {
         self.values(name).map(|(_, value)| value).reduce(|sum, value| sum + value)
     }
 
     /// Whether the member has applied an alarm of this kind, such as `CORRUPT`.
-    pub fn has_alarm(&self, kind: &str) -> bool {
+    pub(crate) fn has_alarm(&self, kind: &str) -> bool {
         let label = format!("alarm_type=\"{kind}\"");
         let mut alarms = self.values("etcd_debugging_server_alarms");
         alarms.any(|(labels, value)| labels.contains(&label) && value > 0.0)
     }
 
     /// The lowest value of a metric that has several.
-    pub fn lowest(&self, name: &str) -> Option<f64> {
+    pub(crate) fn lowest(&self, name: &str) -> Option<f64> {
         self.values(name).map(|(_, value)| value).reduce(f64::min)
     }
 
-    pub fn histogram(&self, name: &str) -> Histogram {
+    pub(crate) fn histogram(&self, name: &str) -> Histogram {
         let buckets = format!("{name}_bucket");
         let mut steps: Vec<(f64, f64)> = Vec::new();
         for (labels, count) in self.values(&buckets) {
@@ -69,22 +71,22 @@ impl Metrics {
 
 /// For each bound, ascending, the number of measurements up to it. All labels are added up.
 #[derive(Clone, Debug, Default)]
-pub struct Histogram(Vec<(f64, f64)>);
+pub(crate) struct Histogram(Vec<(f64, f64)>);
 
 impl Histogram {
     /// The measurements after an earlier look.
-    pub fn since(&self, earlier: &Histogram) -> Histogram {
+    pub(crate) fn since(&self, earlier: &Histogram) -> Histogram {
         let before = |at: usize| earlier.0.get(at).map_or(0.0, |(_, count)| *count);
         let steps = self.0.iter().enumerate();
         Histogram(steps.map(|(at, (bound, count))| (*bound, count - before(at))).collect())
     }
 
-    pub fn count(&self) -> f64 {
+    pub(crate) fn count(&self) -> f64 {
         self.0.last().map_or(0.0, |(_, count)| *count)
     }
 
     /// The bound below which a share of all measurements are.
-    pub fn quantile(&self, share: f64) -> Option<f64> {
+    pub(crate) fn quantile(&self, share: f64) -> Option<f64> {
         let all = self.count();
         let found = self.0.iter().find(|(_, count)| *count >= all * share);
         found.filter(|_| all > 0.0).map(|(bound, _)| *bound)

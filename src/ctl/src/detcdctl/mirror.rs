@@ -23,7 +23,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(30);
 
 /// Copies keys to another cluster until it is stopped, and prints how many.
 #[derive(Args)]
-pub struct MakeMirror {
+pub(crate) struct MakeMirror {
     #[arg(value_name = "DESTINATION")]
     words: Vec<String>,
     /// Only keys that begin with this.
@@ -70,7 +70,7 @@ struct Mirror {
     copied: Arc<AtomicU64>,
 }
 
-pub async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
+pub(crate) async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
     let [address] = exactly(args.words, "make-mirror takes one destination argument")?;
     let (prefix, to) = (&args.prefix, &args.dest_prefix);
     exclude(args.no_dest_prefix && !to.is_empty(), "dest-prefix", "no-dest-prefix")?;

@@ -95,7 +95,7 @@ const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL
 
 /// The flags, to be accepted before and after the name of any command. Their values stay texts
 /// until `Options::read`, so that an invalid one does not stop a command that needs none.
-pub fn args() -> Vec<Arg> {
+pub(crate) fn args() -> Vec<Arg> {
     let unchecked = |arg: &Arg| {
         arg.clone().global(true).action(ArgAction::Append).value_parser(value_parser!(String))
     };
@@ -104,28 +104,28 @@ pub fn args() -> Vec<Arg> {
 
 /// The value of each option.
 #[derive(Clone)]
-pub struct Options {
-    pub client: Config,
-    pub output: Output,
+pub(crate) struct Options {
+    pub(crate) client: Config,
+    pub(crate) output: Output,
     /// Whether the command timeout was given, so that it holds for long commands too.
-    pub limits_long_commands: bool,
+    pub(crate) limits_long_commands: bool,
 }
 
 impl Options {
-    pub async fn connect(&self) -> Result<Client> {
+    pub(crate) async fn connect(&self) -> Result<Client> {
         Ok(Client::connect(self.client.clone()).await?)
     }
 
-    pub async fn connect_to(&self, endpoint: &str) -> Result<Client> {
+    pub(crate) async fn connect_to(&self, endpoint: &str) -> Result<Client> {
         Ok(Client::connect(self.client.with_endpoint(endpoint)).await?)
     }
 
     /// Connects, and sends one request.
-    pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response> {
+    pub(crate) async fn call<R: Rpc>(&self, request: R) -> Result<R::Response> {
         Ok(self.connect().await?.call(request).await?)
     }
 
-    pub fn read(matches: &ArgMatches) -> Result<Options> {
+    pub(crate) fn read(matches: &ArgMatches) -> Result<Options> {
         let flags = parse(matches)?;
         if flags.debug {
             for id in args().iter().map(|arg| arg.get_id().as_str()) {
@@ -202,12 +202,12 @@ fn texts(matches: &ArgMatches, id: &str) -> Vec<String> {
     }
 }
 
-pub fn last_text(matches: &ArgMatches, id: &str) -> String {
+pub(crate) fn last_text(matches: &ArgMatches, id: &str) -> String {
     texts(matches, id).pop().unwrap_or_default()
 }
 
 /// Splits `NAME:PASSWORD`, and asks for a password that is missing.
-pub fn split_user(user: String, password: String, prompt: &str) -> Result<(String, String)> {
+pub(crate) fn split_user(user: String, password: String, prompt: &str) -> Result<(String, String)> {
     if user.is_empty() || !password.is_empty() {
         return Ok((user, password));
     }

@@ -17,7 +17,11 @@ enum Port {
 
 /// Tries each peer URL as this client. `is_guarded` is whether clients have to prove who they are:
 /// otherwise the peer ports give them nothing more.
-pub async fn open_to_clients(seen: &[Seen], options: &Options, is_guarded: bool) -> Vec<Finding> {
+pub(crate) async fn open_to_clients(
+    seen: &[Seen],
+    options: &Options,
+    is_guarded: bool,
+) -> Vec<Finding> {
     let members = seen.iter().filter_map(|one| one.member.as_ref());
     let urls: Vec<&String> = members.flat_map(|member| &member.peer_ur_ls).collect();
     let tried = urls.into_iter().filter(|_| is_guarded).map(async |url| {

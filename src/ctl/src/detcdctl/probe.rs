@@ -17,35 +17,35 @@ use tokio::time::timeout;
 const CLOCK_RESPONSE_MAX: Duration = Duration::from_secs(1);
 
 /// One member as it was seen, or an endpoint at which none was found.
-pub struct Seen {
-    pub address: String,
+pub(crate) struct Seen {
+    pub(crate) address: String,
     /// From the list of members; unknown if no member could be asked for it.
-    pub member: Option<Member>,
+    pub(crate) member: Option<Member>,
     /// Its responses by gRPC, or the reason why there are none.
-    pub responses: std::result::Result<Responses, Unreached>,
+    pub(crate) responses: std::result::Result<Responses, Unreached>,
     /// These two need no login and no leader, so they may be there without the responses.
-    pub page: Option<StatusPage>,
-    pub metrics: Option<Metrics>,
+    pub(crate) page: Option<StatusPage>,
+    pub(crate) metrics: Option<Metrics>,
     /// How far the member's clock is ahead of the clock here, in seconds.
-    pub clock_ahead: Option<f64>,
+    pub(crate) clock_ahead: Option<f64>,
 }
 
-pub struct Responses {
-    pub status: StatusResponse,
-    pub members: Vec<Member>,
-    pub is_secure: bool,
+pub(crate) struct Responses {
+    pub(crate) status: StatusResponse,
+    pub(crate) members: Vec<Member>,
+    pub(crate) is_secure: bool,
 }
 
 /// Why a member gave no responses.
 #[derive(Debug)]
-pub struct Unreached {
-    pub failure: ConnectFailure,
-    pub text: String,
+pub(crate) struct Unreached {
+    pub(crate) failure: ConnectFailure,
+    pub(crate) text: String,
 }
 
 impl Seen {
     /// An address about which nothing is known.
-    pub fn unreached(address: &str, failure: ConnectFailure, text: &str) -> Seen {
+    pub(crate) fn unreached(address: &str, failure: ConnectFailure, text: &str) -> Seen {
         Seen {
             address: address.to_string(),
             member: None,
@@ -56,14 +56,14 @@ impl Seen {
         }
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         let listed = self.member.iter().map(|member| &member.name);
         let mut names = listed.chain(self.page.iter().map(|page| &page.name));
         names.find(|name| !name.is_empty()).unwrap_or(&self.address)
     }
 
     /// 0 if it is unknown.
-    pub fn id(&self) -> u64 {
+    pub(crate) fn id(&self) -> u64 {
         self.member.as_ref().map(|member| member.id).or(self.own_id()).unwrap_or(0)
     }
 
@@ -73,23 +73,23 @@ impl Seen {
         header.map(|header| header.member_id).or_else(|| id(&self.page.as_ref()?.member_id))
     }
 
-    pub fn cluster_id(&self) -> Option<u64> {
+    pub(crate) fn cluster_id(&self) -> Option<u64> {
         let header = self.responses.as_ref().ok().and_then(|responses| responses.status.header);
         header.map(|header| header.cluster_id).or_else(|| id(&self.page.as_ref()?.cluster_id))
     }
 
     /// Whether a member has responded in any way.
-    pub fn responds(&self) -> bool {
+    pub(crate) fn responds(&self) -> bool {
         self.page.is_some() || self.has_leader().is_some()
     }
 
     /// Whether it has said why it takes no calls.
-    pub fn is_excused(&self) -> bool {
+    pub(crate) fn is_excused(&self) -> bool {
         self.page.as_ref().is_some_and(|page| page.refusal().is_some())
     }
 
     /// What the member itself says; `None` if it says nothing, or is in no position to know.
-    pub fn has_leader(&self) -> Option<bool> {
+    pub(crate) fn has_leader(&self) -> Option<bool> {
         match (&self.responses, &self.page) {
             (Ok(responses), _) => Some(responses.status.leader != 0),
             (Err(_), Some(page)) => {
@@ -106,7 +106,7 @@ impl Seen {
 ///
 /// # Errors
 /// When the options are wrong.
-pub async fn look(options: &Options) -> Result<Vec<Seen>> {
+pub(crate) async fn look(options: &Options) -> Result<Vec<Seen>> {
     let given = Connector::all(&options.client)?;
     let mut seen = join_all(given.iter().map(|connector| ask(connector, options))).await;
     // A member that is cut off may have an old list.

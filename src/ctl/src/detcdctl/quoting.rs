@@ -1,7 +1,7 @@
 //! Texts in double quotes as Go writes and reads them, and lines that are split into words.
 
 /// Puts a text in double quotes, like `%q` in Go.
-pub fn quote(bytes: &[u8]) -> String {
+pub(crate) fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::from("\"");
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
@@ -31,7 +31,7 @@ pub fn quote(bytes: &[u8]) -> String {
 }
 
 /// Reads a text in double quotes at the start of `line`. Returns its bytes and what follows.
-pub fn unquote(line: &str) -> Option<(Vec<u8>, &str)> {
+pub(crate) fn unquote(line: &str) -> Option<(Vec<u8>, &str)> {
     let mut rest = line.strip_prefix('"')?;
     let mut bytes = Vec::new();
     loop {
@@ -80,7 +80,7 @@ fn escape<'a>(rest: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
 }
 
 /// Splits a line into words. Single quotes keep everything as it is; double quotes are those of Go.
-pub fn split(line: &str) -> Result<Vec<Vec<u8>>, String> {
+pub(crate) fn split(line: &str) -> Result<Vec<Vec<u8>>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {

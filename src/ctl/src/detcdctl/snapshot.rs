@@ -20,7 +20,7 @@ const SECTOR_BYTES: u64 = 512;
 
 /// Makes backups, and restores them.
 #[derive(Subcommand)]
-pub enum Snapshot {
+pub(crate) enum Snapshot {
     /// Writes a backup of one member to a file.
     Save {
         #[arg(value_name = "FILE")]
@@ -30,7 +30,7 @@ pub enum Snapshot {
     File(backups::Snapshot),
 }
 
-pub async fn save(words: Vec<String>, options: &Options) -> Result<()> {
+pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
     let [path] = exactly(words, "snapshot save expects one argument <filename>")?;
     if options.client.endpoints.len() != 1 {
         let endpoints = options.client.endpoints.join(" ");
@@ -62,7 +62,7 @@ pub async fn save(words: Vec<String>, options: &Options) -> Result<()> {
 }
 
 /// Writes a backup of the member to a file. Returns the version of its format.
-pub async fn write(client: &Client, part: &Path) -> Result<String> {
+pub(crate) async fn write(client: &Client, part: &Path) -> Result<String> {
     let named = |error: std::io::Error| Failure::of(format!("{}: {error}", part.display()));
     let mut pieces = MaintenanceClient::new(client.channel())
         .max_decoding_message_size(i32::MAX as usize)

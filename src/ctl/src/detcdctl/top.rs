@@ -29,7 +29,7 @@ const PARTS: usize = 3;
     after_help = "To see the busiest keys it watches all of them, so it needs permission to \
                   read them."
 )]
-pub struct Top {
+pub(crate) struct Top {
     #[arg(hide = true)]
     words: Vec<String>,
     /// Seconds between two samples.
@@ -75,7 +75,7 @@ impl Counted {
 /// Changes of keys since the last look, by the beginning of their names.
 type Changes = Arc<Mutex<BTreeMap<Vec<u8>, u64>>>;
 
-pub async fn top(args: Top, options: &Options) -> Result<()> {
+pub(crate) async fn top(args: Top, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "top takes no arguments: name the members with --endpoints")?;
     let forms = [Format::Json, Format::Table, Format::Fields, Format::Protobuf];
     options.output.refuse(&forms)?;

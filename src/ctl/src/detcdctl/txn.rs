@@ -37,7 +37,7 @@ The operations: get, put, del, with the options that these commands have.";
 /// Runs several operations at once, depending on comparisons.
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
-pub struct Txn {
+pub(crate) struct Txn {
     #[arg(hide = true)]
     words: Vec<String>,
     /// Say which part comes next.
@@ -53,7 +53,7 @@ enum Operation {
     Del(keys::Del),
 }
 
-pub async fn txn(args: Txn, options: &Options) -> Result<()> {
+pub(crate) async fn txn(args: Txn, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "txn command does not accept argument")?;
     options.output.refuse_table()?;
     let request = read(&mut std::io::stdin().lock(), args.interactive)?;
@@ -110,7 +110,7 @@ fn wrong(text: impl Into<String>) -> Failure {
 }
 
 /// Reads a comparison such as `mod("key") > "5"`.
-pub fn comparison(line: &str) -> Result<Compare> {
+pub(crate) fn comparison(line: &str) -> Result<Compare> {
     let malformed = || wrong(format!("malformed comparison: {line}"));
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
     let (key, rest) = unquote(rest).ok_or_else(malformed)?;

@@ -21,7 +21,7 @@ const MORE_PARTS: usize = 4;
 /// Prints how much space keys take, by the parts of their names.
 #[derive(Args)]
 #[command(after_help = "It reads all values, at a single revision and from a single member.")]
-pub struct Du {
+pub(crate) struct Du {
     #[arg(value_name = "[PREFIX]", value_parser = bytes())]
     words: Vec<Bytes>,
     /// Parts of a name to tell apart, after what all keys share.
@@ -67,7 +67,7 @@ fn shown(all: &Shares, prefix: usize, depth: usize) -> Shares {
     summed(differing.map_or(depth + MORE_PARTS, |parts| parts + depth - 1))
 }
 
-pub async fn usage(args: Du, options: &Options) -> Result<()> {
+pub(crate) async fn usage(args: Du, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let prefix = match &args.words[..] {
         [] => Bytes::new(),

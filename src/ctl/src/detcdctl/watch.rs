@@ -22,7 +22,7 @@ use tonic::Code;
 
 /// Prints changes of a key, or of the keys from KEY up to END.
 #[derive(Parser)]
-pub struct Watch {
+pub(crate) struct Watch {
     #[arg(value_name = "KEY [END]", value_parser = bytes())]
     words: Vec<Bytes>,
     /// Run this for each change; the variables ETCD_WATCH_... describe it.
@@ -89,7 +89,7 @@ fn wanted(args: Watch, key: Option<&str>, end: Option<&str>) -> Result<Wanted> {
     Ok(Wanted { create, program: args.program.unwrap_or_default() })
 }
 
-pub async fn watch(args: Watch, options: &Options) -> Result<()> {
+pub(crate) async fn watch(args: Watch, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
     let (key, end) = (variable("ETCDCTL_WATCH_KEY"), variable("ETCDCTL_WATCH_RANGE_END"));

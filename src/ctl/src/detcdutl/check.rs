@@ -11,7 +11,7 @@ use detcd_net::tls::{check_files, shares_ca};
 /// Checks the settings of a server, and lists what they leave open to unauthenticated clients.
 #[derive(Args)]
 #[command(after_help = "Example: detcdutl check --config-file /etc/detcd/detcd.yaml")]
-pub struct Check {
+pub(crate) struct Check {
     /// The flags of the server; its variables (ETCD_...) count too.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     flags: Vec<String>,
@@ -19,7 +19,7 @@ pub struct Check {
 
 /// # Errors
 /// When the server would not start, or when something is open.
-pub fn check(args: &Check) -> Result<(), String> {
+pub(crate) fn check(args: &Check) -> Result<(), String> {
     let read = |path: &str| {
         std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))
     };

@@ -15,7 +15,7 @@ use std::fmt;
 const TEXT_BYTES: usize = 64;
 
 /// A value that can be shown as text or as JSON.
-pub enum Shown {
+pub(crate) enum Shown {
     Bytes(Vec<u8>),
     Text(String),
     Number(i128),
@@ -35,7 +35,7 @@ impl Shown {
         }
     }
 
-    pub fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         match self {
             Shown::Bytes(bytes) => Value::String(BASE64_STANDARD.encode(bytes)),
             Shown::Text(text) => Value::String(text.clone()),
@@ -131,7 +131,7 @@ fn fields<const N: usize>(all: [(&'static str, Shown); N]) -> Shown {
 
 /// A request. For authentication requests only the name is shown, because they contain password
 /// hashes.
-pub fn request(op: &Op) -> Shown {
+pub(crate) fn request(op: &Op) -> Shown {
     let one = |name, shown| Shown::Fields(vec![(name, shown)]);
     match op {
         Op::Put(put) => one("put", put_fields(put)),
@@ -188,7 +188,7 @@ pub fn request(op: &Op) -> Shown {
 }
 
 /// A membership change.
-pub fn conf_change(change: &ConfChange) -> Shown {
+pub(crate) fn conf_change(change: &ConfChange) -> Shown {
     let member = change.member.as_ref().map_or(Shown::List(Vec::new()), member);
     fields([("kind", change.kind().as_str_name().into()), ("member", member)])
 }

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 /// The members may run. Times are UTC, written as in the members' logs. The recordings of some
 /// members are enough, because each one also tells what its member saw of the others.
 #[derive(Args)]
-pub struct Timeline {
+pub(crate) struct Timeline {
     /// Data directories, copies of their flight directories, or files of those.
     #[arg(value_name = "DIR|FILE", required = true)]
     recordings: Vec<PathBuf>,
@@ -26,7 +26,7 @@ pub struct Timeline {
 ///
 /// # Errors
 /// The file that can't be read or written, with the reason.
-pub fn tell(args: &Timeline) -> Result<(), String> {
+pub(crate) fn tell(args: &Timeline) -> Result<(), String> {
     let recordings = read(&RealDisk::default(), &args.recordings)?;
     let cast = Cast::of(&recordings);
     let timeline = fold(&merge(&recordings, &cast, &find_faults(&recordings, &cast)));

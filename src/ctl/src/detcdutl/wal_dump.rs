@@ -15,7 +15,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 use std::path::PathBuf;
 
 #[derive(Subcommand)]
-pub enum Wal {
+pub(crate) enum Wal {
     Dump(Dump),
 }
 
@@ -25,7 +25,7 @@ pub enum Wal {
 /// verify. Under a member that runs the end may look torn.
 #[derive(Args)]
 #[command(group = ArgGroup::new("dir").args(["data_dir", "wal_dir"]).required(true))]
-pub struct Dump {
+pub(crate) struct Dump {
     /// The member's data directory; its log is found wherever it is.
     #[arg(long)]
     data_dir: Option<PathBuf>,
@@ -44,7 +44,7 @@ pub struct Dump {
 ///
 /// # Errors
 /// The file and the offset of the first corruption.
-pub fn dump(args: &Dump, format: &str) -> Result<(), String> {
+pub(crate) fn dump(args: &Dump, format: &str) -> Result<(), String> {
     let dir = wal_dir(args)?;
     let (start, end) = (args.start_index, args.end_index);
     let mut printer = Printer {

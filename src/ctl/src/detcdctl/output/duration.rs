@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A duration as Go prints it: `2.09ms`, `1m0.5s`.
-pub fn duration(duration: Duration) -> String {
+pub(crate) fn duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     let fraction = |nanos: u128, unit: u128| {
         let text = format!("{}.{:02$}", nanos / unit, nanos % unit, unit.ilog10() as usize);

@@ -8,39 +8,39 @@ use detcd_proto::etcdserverpb::{
 use detcd_proto::mvccpb::KeyValue;
 use std::fmt::{Display, Write};
 
-pub struct Fields {
-    pub text: String,
+pub(crate) struct Fields {
+    pub(crate) text: String,
     hex: bool,
 }
 
 impl Fields {
-    pub fn new(hex: bool) -> Fields {
+    pub(crate) fn new(hex: bool) -> Fields {
         Fields { text: String::new(), hex }
     }
 
-    pub fn line(&mut self, name: &str, value: impl Display) {
+    pub(crate) fn line(&mut self, name: &str, value: impl Display) {
         writeln!(self.text, "\"{name}\" : {value}").expect("a string takes all");
     }
 
-    pub fn quoted(&mut self, name: &str, value: &[u8]) {
+    pub(crate) fn quoted(&mut self, name: &str, value: &[u8]) {
         self.line(name, quote(value));
     }
 
     /// The id of a member or a cluster.
-    pub fn id(&mut self, name: &str, id: u64) {
+    pub(crate) fn id(&mut self, name: &str, id: u64) {
         if self.hex { self.line(name, format_args!("{id:x}")) } else { self.line(name, id) }
     }
 
-    pub fn lease(&mut self, name: &str, id: i64) {
+    pub(crate) fn lease(&mut self, name: &str, id: i64) {
         if self.hex { self.line(name, format_args!("{id:016x}")) } else { self.line(name, id) }
     }
 
     /// An empty line ends an element of a list.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.text.push('\n');
     }
 
-    pub fn header(&mut self, header: Option<&ResponseHeader>) {
+    pub(crate) fn header(&mut self, header: Option<&ResponseHeader>) {
         let header = header.copied().unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
@@ -52,7 +52,7 @@ impl Fields {
     }
 
     /// A version of a key; `prefix` begins the names of its fields.
-    pub fn key_value(&mut self, prefix: &str, kv: &KeyValue) {
+    pub(crate) fn key_value(&mut self, prefix: &str, kv: &KeyValue) {
         self.quoted(&format!("{prefix}Key"), &kv.key);
         self.line(&format!("{prefix}CreateRevision"), kv.create_revision);
         self.line(&format!("{prefix}ModRevision"), kv.mod_revision);
@@ -64,25 +64,25 @@ impl Fields {
 
 /// Responses that are also parts of a transaction's response.
 impl Fields {
-    pub fn range(&mut self, response: &RangeResponse) {
+    pub(crate) fn range(&mut self, response: &RangeResponse) {
         self.header(response.header.as_ref());
         response.kvs.iter().for_each(|kv| self.key_value("", kv));
         self.line("More", response.more);
         self.line("Count", response.count);
     }
 
-    pub fn put(&mut self, response: &PutResponse) {
+    pub(crate) fn put(&mut self, response: &PutResponse) {
         self.header(response.header.as_ref());
         response.prev_kv.iter().for_each(|kv| self.key_value("Prev", kv));
     }
 
-    pub fn deletion(&mut self, response: &DeleteRangeResponse) {
+    pub(crate) fn deletion(&mut self, response: &DeleteRangeResponse) {
         self.header(response.header.as_ref());
         self.line("Deleted", response.deleted);
         response.prev_kvs.iter().for_each(|kv| self.key_value("Prev", kv));
     }
 
-    pub fn transaction(&mut self, response: &TxnResponse) {
+    pub(crate) fn transaction(&mut self, response: &TxnResponse) {
         self.header(response.header.as_ref());
         self.line("Succeeded", response.succeeded);
         for op in &response.responses {

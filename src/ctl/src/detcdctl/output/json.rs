@@ -9,7 +9,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 
 /// A message of the package `etcdserverpb`.
-pub fn message<M: Message>(name: &str, message: &M) -> String {
+pub(crate) fn message<M: Message>(name: &str, message: &M) -> String {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("the descriptors were made by the build");
     let kind = pool.get_message_by_name(&format!("etcdserverpb.{name}"));
     let kind = kind.expect("the name is that of a message");
@@ -20,28 +20,28 @@ pub fn message<M: Message>(name: &str, message: &M) -> String {
 }
 
 /// A text in quotes. Go also escapes what could end a script in a web page.
-pub fn string(text: &str) -> String {
+pub(crate) fn string(text: &str) -> String {
     let quoted = serde_json::Value::from(text).to_string();
     quoted.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")
 }
 
-pub fn base64(bytes: &[u8]) -> String {
+pub(crate) fn base64(bytes: &[u8]) -> String {
     format!("\"{}\"", BASE64.encode(bytes))
 }
 
 /// The fields of a header, without braces: responses about leases have them beside their own.
-pub fn header_fields(header: Option<&ResponseHeader>) -> String {
+pub(crate) fn header_fields(header: Option<&ResponseHeader>) -> String {
     let text = message("ResponseHeader", &header.copied().unwrap_or_default());
     text[1..text.len() - 1].to_string()
 }
 
 /// Joins the fields of an object.
-pub fn object(fields: &[(&str, String)]) -> String {
+pub(crate) fn object(fields: &[(&str, String)]) -> String {
     let fields: Vec<_> = fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
     format!("{{{}}}", fields.join(","))
 }
 
-pub fn list(elements: impl Iterator<Item = String>) -> String {
+pub(crate) fn list(elements: impl Iterator<Item = String>) -> String {
     format!("[{}]", elements.collect::<Vec<_>>().join(","))
 }
 

@@ -1,10 +1,10 @@
 //! Prints responses in each form that etcdctl has: `simple` for people, `fields`, `json`,
 //! `protobuf` (the message as it came) and, for a few commands, `table`.
 
-pub mod duration;
-pub mod fields;
-pub mod json;
-pub mod simple;
+pub(crate) mod duration;
+pub(crate) mod fields;
+pub(crate) mod json;
+pub(crate) mod simple;
 
 use crate::failure::{BAD_FEATURE, Failure, Result};
 use fields::Fields;
@@ -12,7 +12,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     Simple,
     Fields,
     Json,
@@ -21,7 +21,7 @@ pub enum Format {
 }
 
 impl Format {
-    pub fn parse(name: &str) -> Result<Format> {
+    pub(crate) fn parse(name: &str) -> Result<Format> {
         match name {
             "simple" => Ok(Format::Simple),
             "fields" => Ok(Format::Fields),
@@ -45,15 +45,15 @@ impl Format {
 
 /// The form of the output.
 #[derive(Clone, Copy, Debug)]
-pub struct Output {
-    pub format: Format,
-    pub hex: bool,
+pub(crate) struct Output {
+    pub(crate) format: Format,
+    pub(crate) hex: bool,
 }
 
 impl Output {
     /// Refuses a form that a command does not have. This comes before the request: etcdctl carries
     /// it out first, and then fails.
-    pub fn refuse(self, formats: &[Format]) -> Result<()> {
+    pub(crate) fn refuse(self, formats: &[Format]) -> Result<()> {
         if formats.contains(&self.format) {
             let text = format!("{} not supported as output format", self.format.name());
             return Err(Failure::new(BAD_FEATURE, text));
@@ -62,13 +62,13 @@ impl Output {
     }
 
     /// Refuses a table, which only lists of members and endpoints have.
-    pub fn refuse_table(self) -> Result<()> {
+    pub(crate) fn refuse_table(self) -> Result<()> {
         self.refuse(&[Format::Table])
     }
 
     /// Prints a response of the server. `name` is that of its message in the package
     /// `etcdserverpb`.
-    pub fn print<M: Message, S: Into<Vec<u8>>>(
+    pub(crate) fn print<M: Message, S: Into<Vec<u8>>>(
         self,
         name: &str,
         response: &M,
@@ -90,13 +90,13 @@ impl Output {
 }
 
 /// A progress bar on the standard error, if that is a terminal. Dropping it removes it.
-pub fn progress_bar(unit: &'static str) -> ProgressBar {
+pub(crate) fn progress_bar(unit: &'static str) -> ProgressBar {
     let style = ProgressStyle::with_template("[{bar:40}] {percent:>3}%  {pos} of {len} {msg}");
     let style = style.expect("the template is valid").progress_chars("= ");
     ProgressBar::no_length().with_style(style).with_message(unit)
 }
 
 /// Writes any bytes to the standard output.
-pub fn print(bytes: &[u8]) {
+pub(crate) fn print(bytes: &[u8]) {
     crate::stdio::write(std::io::stdout(), bytes);
 }

@@ -7,25 +7,25 @@ use detcd_proto::mvccpb::KeyValue;
 use std::fmt::Write;
 
 /// Writes keys and values as they are, or as `\x61` with `--hex`. They may be any bytes.
-pub struct Texts {
-    pub bytes: Vec<u8>,
-    pub hex: bool,
-    pub values_only: bool,
+pub(crate) struct Texts {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) hex: bool,
+    pub(crate) values_only: bool,
 }
 
 impl Texts {
-    pub fn new(output: Output) -> Texts {
+    pub(crate) fn new(output: Output) -> Texts {
         Texts { bytes: Vec::new(), hex: output.hex, values_only: false }
     }
 
     /// The text that `write` makes of a response.
-    pub fn of<M>(output: Output, write: fn(&mut Texts, &M), response: &M) -> Vec<u8> {
+    pub(crate) fn of<M>(output: Output, write: fn(&mut Texts, &M), response: &M) -> Vec<u8> {
         let mut texts = Texts::new(output);
         write(&mut texts, response);
         texts.bytes
     }
 
-    pub fn line(&mut self, text: &[u8]) {
+    pub(crate) fn line(&mut self, text: &[u8]) {
         self.bytes.extend_from_slice(text);
         self.bytes.push(b'\n');
     }
@@ -39,28 +39,28 @@ impl Texts {
         self.line(shown.as_bytes());
     }
 
-    pub fn key_value(&mut self, kv: &KeyValue) {
+    pub(crate) fn key_value(&mut self, kv: &KeyValue) {
         if !self.values_only {
             self.shown(&kv.key);
         }
         self.shown(&kv.value);
     }
 
-    pub fn range(&mut self, response: &RangeResponse) {
+    pub(crate) fn range(&mut self, response: &RangeResponse) {
         response.kvs.iter().for_each(|kv| self.key_value(kv));
     }
 
-    pub fn put(&mut self, response: &PutResponse) {
+    pub(crate) fn put(&mut self, response: &PutResponse) {
         self.line(b"OK");
         response.prev_kv.iter().for_each(|kv| self.key_value(kv));
     }
 
-    pub fn deletion(&mut self, response: &DeleteRangeResponse) {
+    pub(crate) fn deletion(&mut self, response: &DeleteRangeResponse) {
         self.line(response.deleted.to_string().as_bytes());
         response.prev_kvs.iter().for_each(|kv| self.key_value(kv));
     }
 
-    pub fn transaction(&mut self, response: &TxnResponse) {
+    pub(crate) fn transaction(&mut self, response: &TxnResponse) {
         self.line(if response.succeeded { b"SUCCESS" } else { b"FAILURE" });
         for op in &response.responses {
             self.line(b"");
