@@ -21,6 +21,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_build::configure()
         .file_descriptor_set_path(&path)
         .skip_protoc_run()
+        // It would name paths that do not exist here, and cargo would rebuild every time.
+        .emit_rerun_if_changed(false)
         .bytes(["."])
         .compile_protos(&PROTOS, &[ROOT])?;
     Ok(())
