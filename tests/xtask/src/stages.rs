@@ -39,7 +39,7 @@ pub(crate) const CI: &[Stage] = &[
     stage("differential", 20, |sh| against_etcd(sh, "differential::")),
     stage("chains", 20, |sh| {
         tools::etcd(sh)?;
-        Ok(cmd!(sh, "cargo test --test tls chains_are_judged").run()?)
+        Ok(cmd!(sh, "cargo test --test tls chains_are_checked").run()?)
     }),
     stage("formats", 20, |sh| against_etcd(sh, "formats")),
     stage("migration", 20, |sh| against_etcd(sh, "migration::")),
@@ -106,11 +106,10 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     }),
     stage("own-service", 45, |sh| {
         cmd!(sh, "cargo simulated lock-holder").run()?;
-        let careless = cmd!(sh, "cargo simulated lock-holder careless").run();
-        Ok(careless
-            .err()
-            .map(drop)
-            .ok_or("the simulator misses the bug of the careless service")?)
+        match cmd!(sh, "cargo simulated lock-holder careless").run() {
+            Ok(()) => Err("the simulator misses the bug of the careless service".into()),
+            Err(_) => Ok(()),
+        }
     }),
     // The whole sweep of `cargo test`, of which the stage `tests` runs a part.
     stage("sweep", 90, |sh| Ok(cmd!(sh, "cargo test --test simulation").run()?)),
