@@ -232,14 +232,9 @@ fn screen(
         let lag = newest.saturating_sub(status.raft_applied_index);
         let used = status.db_size as f64 * 100.0 / status.db_size_quota.max(1) as f64;
         let bytes = size(u64::try_from(status.db_size).unwrap_or(0));
-        write!(text, "{name:<14}{role:<9}{lag:>7}").expect(STRING);
-        text.push_str(&rates(
-            before.get(&one.id()),
-            now.get(&one.id()),
-            one.metrics.as_ref(),
-            &format!("{bytes} {used:>3.0}%"),
-        ));
-        text.push('\n');
+        let (id, size_text) = (one.id(), format!("{bytes} {used:>3.0}%"));
+        let rates = rates(before.get(&id), now.get(&id), one.metrics.as_ref(), &size_text);
+        writeln!(text, "{name:<14}{role:<9}{lag:>7}{rates}").expect(STRING);
     }
     busiest(&mut text, changed, refusal, &paint);
     text
