@@ -11,7 +11,7 @@ use detcd_proto::etcdserverpb::compare;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::v3electionpb::{LeaderKey, ProclaimRequest, ResignRequest};
 use detcd_proto::v3lockpb::UnlockRequest;
-use detcd_server::{Caller, Event, Server};
+use detcd_server::{Caller, Server};
 use detcd_state::apply::request;
 use detcd_state::apply::request::Op;
 use detcd_state::auth::Identity;
@@ -91,11 +91,7 @@ fn what_could_not_be_applied_is_refused() {
 /// Puts an entry into the log that clients can no longer send.
 async fn log(server: &Server, op: Op) {
     let (id, data) = (1, request::encode(1, &Identity::Anonymous, op));
-    let inbox = server.handle().internals.inbox.clone();
-    assert!(
-        inbox.send(Event::Propose { id, data, again: true }).await.is_ok(),
-        "the member is at work"
-    );
+    assert!(server.handle().internals.propose_unchecked(id, data).await, "the member runs");
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use crate::data_files::table::DataFileTable;
 use crate::member::{
-    Budgets, Checkpointing, Event, Lifecycle, PendingTable, Quarantine, RaftStatus, Removal,
-    Repairs, Settings, State, Watchers, Writer,
+    Budgets, Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Removal, Repairs, Settings,
+    State, Watchers, Writer,
 };
 use crate::metrics::Metrics;
 use crate::service::{
@@ -71,10 +71,11 @@ pub struct Handle {
 pub struct Internals {
     /// Corrupts the memory of the member, in the simulator.
     pub repairs: Writer<Repairs>,
-    pub status: Arc<RaftStatus>,
-    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) status: Arc<RaftStatus>,
+    #[cfg(all(test, feature = "shuttle"))]
+    pub(crate) quarantine: Arc<crate::member::Quarantine>,
     /// The inbox of the consensus task.
-    pub inbox: mpsc::Sender<Event>,
+    pub(crate) inbox: mpsc::Sender<Event>,
     /// The requests that wait for their outcome.
     pub pending: Arc<PendingTable>,
     /// The watchers of this member.
@@ -84,10 +85,10 @@ pub struct Internals {
     pub checkpoints: Arc<Checkpointing>,
     /// The open data files, and the corruption found in them.
     pub files: Arc<DataFileTable>,
-    pub peers: Arc<Peers>,
-    pub keep_alives: Arc<KeepAlives>,
-    pub abandoned: Arc<Abandoned>,
-    pub backups: Arc<Backups>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) keep_alives: Arc<KeepAlives>,
+    pub(crate) abandoned: Arc<Abandoned>,
+    pub(crate) backups: Arc<Backups>,
 }
 
 /// Current queue lengths. Without any requests, all are 0 except `log_entries`.
@@ -122,6 +123,16 @@ pub struct Load {
 }
 
 impl Internals {
+    /// Queues a tick for the consensus task, unless its inbox is full.
+    pub fn queue_tick(&self) {
+        let _full = self.inbox.try_send(Event::Tick);
+    }
+
+    /// Proposes an encoded request without any check. False if the member has stopped.
+    pub async fn propose_unchecked(&self, id: u64, data: bytes::Bytes) -> bool {
+        self.inbox.send(Event::Propose { id, data, again: true }).await.is_ok()
+    }
+
     /// The current queue lengths of this member.
     pub fn load(&self) -> Load {
         let (pending_requests, pending_bytes) = {

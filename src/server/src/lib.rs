@@ -57,6 +57,5 @@ pub use service::{Caller, LockService, MaintenanceService, WatchService, WatchSe
 pub use api::{cluster::ClusterApi, election::ElectionApi, interceptor::Interceptor, kv::KvApi};
 pub use api::{lease::LeaseApi, lock::LockApi, maintenance::MaintenanceApi};
 pub use handle::{Internals, Load};
-pub use member::Event;
 pub use metrics::NAMES as METRIC_NAMES;
 pub use service::queue_prefix;

@@ -22,17 +22,17 @@ use tonic::{Request, Response, Status, Streaming};
 /// Serves the other members.
 #[derive(Clone)]
 pub struct PeerService {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub inbox: mpsc::Sender<Event>,
-    pub files: Arc<DataFileTable>,
-    pub peers: Arc<Peers>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) files: Arc<DataFileTable>,
+    pub(crate) peers: Arc<Peers>,
     pub(crate) lease_driver: Arc<LeaseDriver>,
-    pub cluster: Arc<ClusterService>,
+    pub(crate) cluster: Arc<ClusterService>,
     pub(crate) snapshots: Arc<Snapshots>,
     /// Limits the log lines about refused peers.
     pub(crate) refusals: Arc<RateLimiter>,

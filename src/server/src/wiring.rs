@@ -232,9 +232,9 @@ impl Handles {
         let peer_service = wire!(PeerService from self: clock, settings, metrics, state, status,
             lifecycle, inbox, files, peers, lease_driver; cluster: cluster.clone(), snapshots,
             refusals);
-        let internals = Arc::new(wire!(Internals from self: repairs, status, quarantine, inbox,
-            pending, watchers, removal, checkpoints, files, peers, keep_alives, abandoned,
-            backups));
+        let internals = Arc::new(wire!(Internals from self: repairs, status, inbox, pending,
+            watchers, removal, checkpoints, files, peers, keep_alives, abandoned, backups;
+            #[cfg(all(test, feature = "shuttle"))] quarantine: self.quarantine.clone()));
         let handle = wire!(Handle from self: clock, settings, metrics, state, status, lifecycle,
             consensus, budgets; kv, lease, watch, cluster, maintenance, auth, lock, election,
             internals);

@@ -11,7 +11,7 @@ use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::FREEZE_CLIENT;
 use crate::world::harness::waiting::wait_for_leader;
 use detcd_proto::to_status;
-use detcd_server::{Caller, Event, Handle};
+use detcd_server::{Caller, Handle};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::time::Duration;
@@ -49,7 +49,7 @@ async fn freeze(cluster: &Cluster, number: usize, member: usize, time: Duration,
     let call = cluster.within(member, move |server: Handle| async move {
         server.lifecycle.check_serving()?;
         // A tick that waits in the inbox before the put will find that it has timed out.
-        let _full = server.internals.inbox.try_send(Event::Tick);
+        server.internals.queue_tick();
         let caller = Caller::anonymous();
         let mut response = pin!(server.kv.put(&caller, sent));
         poll_fn(|cx| {

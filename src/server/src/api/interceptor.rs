@@ -26,12 +26,12 @@ pub(crate) struct LargeResponse;
 
 /// The entry to one server, shared by its services.
 pub struct Interceptor {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub auth: Arc<AuthService>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) auth: Arc<AuthService>,
     audit: Option<Arc<Audit>>,
     /// After an outage, thousands of slow requests may end together.
     slow: RateLimiter,

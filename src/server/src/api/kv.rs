@@ -29,7 +29,7 @@ const CHUNK_KEYS_MAX: usize = 10_000;
 /// The gRPC adapter of [`KvService`].
 pub struct KvApi {
     pub(crate) interceptor: Arc<Interceptor>,
-    pub service: Arc<KvService>,
+    pub(crate) service: Arc<KvService>,
     range: Call,
     range_stream: Call,
     put: Call,

@@ -33,12 +33,6 @@ pub struct NeededBlocks {
 }
 
 impl NeededBlocks {
-    /// Like the default, but also keeps the blocks that are read before one is missing. A reader
-    /// needs this if it reads a value twice and must not fail the second time.
-    pub(crate) fn holding() -> NeededBlocks {
-        NeededBlocks { holds: true, ..NeededBlocks::default() }
-    }
-
     /// Whether the last attempt missed a block that can be fetched.
     pub(crate) fn lacks_some(&self) -> bool {
         !self.missing.is_empty()

@@ -56,6 +56,7 @@ pub struct Services {
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Services {
+    /// The services of this server. With `audit`, their calls are recorded.
     pub fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Services {
         let bytes = max_message_bytes(handle);
         let interceptor = Interceptor::new(handle, audit);

@@ -44,6 +44,7 @@ const DRAIN_MARGIN: Duration = Duration::from_secs(2);
 pub struct Options {
     /// The most files and sockets that the process may open.
     pub descriptors: u64,
+    /// The most open calls on one connection.
     pub max_concurrent_streams: u32,
     /// Whether clients may make JSON calls.
     pub gateway: bool,
@@ -53,7 +54,9 @@ pub struct Options {
     pub audit: Option<Arc<Audit>>,
     /// The threads that serve the connections of clients. Without any, the present one does.
     pub threads: Option<Arc<Threads>>,
+    /// How long a connection may be silent before it gets a ping.
     pub keepalive_interval: Duration,
+    /// How long the reply to that ping may take.
     pub keepalive_timeout: Duration,
     /// Until then, calls wait for a member that is about to serve (`--wait-cluster-ready-timeout`).
     pub waits_until: Mono,
@@ -61,16 +64,16 @@ pub struct Options {
 
 /// One port: what it serves, and its settings.
 pub struct HttpListener {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub files: Arc<DataFileTable>,
-    pub budgets: Arc<Budgets>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) files: Arc<DataFileTable>,
+    pub(crate) budgets: Arc<Budgets>,
     pages: Pages,
-    pub role: Role,
-    pub options: Options,
+    pub(crate) role: Role,
+    pub(crate) options: Options,
     /// Opens the connections of this port.
     pub(crate) acceptor: TlsAcceptor,
     /// Keeps the log short while many calls are refused.
@@ -88,7 +91,7 @@ impl Drop for Busy<'_> {
     }
 }
 
-pub enum Role {
+pub(crate) enum Role {
     Clients(Box<Services>, Option<Gateway>),
     Peers(PeerServer<PeerService>),
     /// Only health, metrics and version.

@@ -16,9 +16,9 @@ pub struct CheckpointOptions {
     pub entries: u64,
     /// Take a checkpoint after this many bytes of applied entries.
     pub log_bytes: u64,
-    /// Entries that stay in memory for slow followers (etcd's `--snapshot-catchup-entries`), and
-    /// the most bytes that they may take.
+    /// Entries that stay in memory for slow followers (etcd's `--snapshot-catchup-entries`).
     pub keep_entries: u64,
+    /// The most bytes that these entries may take.
     pub keep_bytes: u64,
     /// Bytes of values that may stay in memory although runs on the disk hold them.
     pub resident_bytes: u64,

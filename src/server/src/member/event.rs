@@ -10,7 +10,7 @@ use detcd_storage::data_file::DataFileMeta;
 use tokio::sync::oneshot;
 
 /// An event for the consensus task.
-pub enum Event {
+pub(crate) enum Event {
     /// An encoded request from a caller of this member. Its outcome comes from apply.
     Propose {
         id: u64,
@@ -78,24 +78,24 @@ pub enum Event {
 }
 
 /// A membership change, and the caller who asks for it.
-pub struct MemberChange {
+pub(crate) struct MemberChange {
     /// Its id is that of the caller's entry in `Pending`.
-    pub change: raftpb::ConfChange,
-    pub who: Identity,
+    pub(crate) change: raftpb::ConfChange,
+    pub(crate) who: Identity,
 }
 
 /// A state machine that is to replace the current one.
-pub struct Swap {
-    pub state: StateMachine,
+pub(crate) struct Swap {
+    pub(crate) state: StateMachine,
     /// The runs that hold its records. They are already open in the run table.
-    pub files: Vec<DataFileMeta>,
-    pub done: oneshot::Sender<()>,
+    pub(crate) files: Vec<DataFileMeta>,
+    pub(crate) done: oneshot::Sender<()>,
 }
 
 /// The facts about a new state machine that the consensus core needs.
-pub struct Installed {
-    pub applied: Position,
-    pub conf_state: ConfState,
-    pub members: Vec<raftpb::Member>,
-    pub done: oneshot::Sender<()>,
+pub(crate) struct Installed {
+    pub(crate) applied: Position,
+    pub(crate) conf_state: ConfState,
+    pub(crate) members: Vec<raftpb::Member>,
+    pub(crate) done: oneshot::Sender<()>,
 }

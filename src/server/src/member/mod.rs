@@ -27,7 +27,7 @@ pub(crate) use authenticator::Authenticator;
 pub(crate) use budget::{Budget, Budgets, Share};
 pub use checkpointing::CheckpointOptions;
 pub(crate) use checkpointing::Checkpointing;
-pub use event::Event;
+pub(crate) use event::Event;
 pub(crate) use event::{Installed, MemberChange, Swap};
 pub(crate) use halt_file::HaltFile;
 pub(crate) use lifecycle::Lifecycle;

@@ -7,7 +7,7 @@ use detcd_env::Signal;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-pub struct Removal {
+pub(crate) struct Removal {
     due: Notify,
     /// The compaction revision up to which the records are removed.
     done: Signal<i64>,
@@ -16,12 +16,12 @@ pub struct Removal {
 }
 
 impl Removal {
-    pub fn new(done: i64) -> Arc<Removal> {
+    pub(crate) fn new(done: i64) -> Arc<Removal> {
         Arc::new(Removal { due: Notify::new(), done: Signal::new(done), pins: Signal::new(0) })
     }
 
     /// Wakes the task that removes records.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.due.notify_one();
     }
 
@@ -31,7 +31,7 @@ impl Removal {
     }
 
     /// Notes that everything is removed that was compacted at `revision`.
-    pub fn done(&self, revision: i64) {
+    pub(crate) fn done(&self, revision: i64) {
         self.done.set(revision);
     }
 
@@ -47,7 +47,7 @@ impl Removal {
 
     /// Stops the removal until the pin is dropped. The caller must hold the state lock, so that
     /// the pin is set at the moment that it reads.
-    pub fn pin(self: &Arc<Self>) -> RemovalPin {
+    pub(crate) fn pin(self: &Arc<Self>) -> RemovalPin {
         self.pins.update(|pins| *pins += 1);
         RemovalPin(self.clone())
     }
@@ -63,7 +63,7 @@ impl Removal {
 }
 
 /// Holds the removal of compacted records back.
-pub struct RemovalPin(Arc<Removal>);
+pub(crate) struct RemovalPin(Arc<Removal>);
 
 impl Drop for RemovalPin {
     fn drop(&mut self) {

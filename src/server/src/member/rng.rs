@@ -5,14 +5,14 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 /// One seeded generator for all tasks of a member.
-pub struct SharedRng(Mutex<StdRng>);
+pub(crate) struct SharedRng(Mutex<StdRng>);
 
 impl SharedRng {
-    pub fn new(seed: u64) -> SharedRng {
+    pub(crate) fn new(seed: u64) -> SharedRng {
         SharedRng(Mutex::new(StdRng::seed_from_u64(seed)))
     }
 
-    pub fn draw(&self) -> u64 {
+    pub(crate) fn draw(&self) -> u64 {
         self.0.lock().expect("no holder of the generator panics and goes on").random()
     }
 }

@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 
 /// The quota and the disk of one member. The applier and the log writer report to it,
 /// and `space_driver` acts on it.
-pub struct Space {
+pub(crate) struct Space {
     quota: Quota,
     reserve: Reserve,
     /// The size of the reserve of a member whose data has grown, and the least size.
@@ -53,19 +53,19 @@ struct State {
 }
 
 /// The arguments of [`Space::new`].
-pub struct SpaceParts {
-    pub disk: Arc<dyn Disk>,
-    pub dir: PathBuf,
+pub(crate) struct SpaceParts {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) dir: PathBuf,
     pub(crate) quota_bytes: i64,
-    pub segment_bytes: u64,
-    pub next_segment_bytes: u64,
-    pub reserve: Reserve,
+    pub(crate) segment_bytes: u64,
+    pub(crate) next_segment_bytes: u64,
+    pub(crate) reserve: Reserve,
     pub(crate) reserve_bytes: u64,
     pub(crate) reserve_bytes_min: u64,
 }
 
 impl Space {
-    pub fn new(parts: SpaceParts) -> Space {
+    pub(crate) fn new(parts: SpaceParts) -> Space {
         let next_segment_bytes = parts.next_segment_bytes;
         Space {
             quota: Quota::new(parts.quota_bytes),
@@ -93,7 +93,7 @@ impl Space {
     }
 
     /// Refuses a request from a caller of this member if there is no room for it.
-    pub fn admit(&self, live_bytes: u64, cost_bytes: u64) -> Result<()> {
+    pub(crate) fn admit(&self, live_bytes: u64, cost_bytes: u64) -> Result<()> {
         if cost_bytes == 0 {
             return Ok(());
         }
@@ -112,7 +112,7 @@ impl Space {
     /// Notes the size of the live data after some entries, and whether this member's alarm is
     /// raised. Growing beyond the quota makes an alarm due. Staying beyond it does not, so that an
     /// operator can disarm the alarm.
-    pub fn applied(&self, live_bytes: u64, is_raised: bool) {
+    pub(crate) fn applied(&self, live_bytes: u64, is_raised: bool) {
         let mut state = self.lock();
         let exceeded = self.quota.is_exceeded(live_bytes);
         let grew = exceeded && !state.exceeded;
@@ -174,7 +174,7 @@ impl Space {
     }
 
     /// Completes when a check is needed before the next interval.
-    pub async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
 

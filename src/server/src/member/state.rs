@@ -41,8 +41,6 @@ pub(crate) struct Rules {
     pub(crate) reason: &'static str,
     /// `/readyz` and `/health` fail unless calls are `Served`.
     pub(crate) calls: Calls,
-    /// Whether it votes and acknowledges entries.
-    pub(crate) votes: bool,
     /// Whether it may raise an alarm, which stops writes on all members.
     pub(crate) raises_alarms: bool,
     /// Whether `/livez` passes. A restart would only make a member that waits begin again.
@@ -65,16 +63,16 @@ impl MemberState {
     /// The table of states.
     pub(crate) fn rules(self) -> Rules {
         use Calls::{Delayed, Drained, Refused, Served};
-        let (name, calls, votes, raises_alarms, is_live) = match self {
-            MemberState::Starting => ("starting", Delayed, false, false, true),
-            MemberState::Joining => ("joining", Delayed, true, false, true),
-            MemberState::Verifying => ("verifying", Delayed, true, true, true),
-            MemberState::CatchingUp => ("catching-up", Delayed, true, false, true),
-            MemberState::Serving => ("serving", Served, true, true, true),
-            MemberState::Quarantined => ("quarantined", Refused, true, true, true),
-            MemberState::Removed => ("removed", Refused, true, false, true),
-            MemberState::Stopping => ("stopping", Drained, true, false, true),
-            MemberState::Stopped => ("stopped", Refused, false, false, false),
+        let (name, calls, raises_alarms, is_live) = match self {
+            MemberState::Starting => ("starting", Delayed, false, true),
+            MemberState::Joining => ("joining", Delayed, false, true),
+            MemberState::Verifying => ("verifying", Delayed, true, true),
+            MemberState::CatchingUp => ("catching-up", Delayed, false, true),
+            MemberState::Serving => ("serving", Served, true, true),
+            MemberState::Quarantined => ("quarantined", Refused, true, true),
+            MemberState::Removed => ("removed", Refused, false, true),
+            MemberState::Stopping => ("stopping", Drained, false, true),
+            MemberState::Stopped => ("stopped", Refused, false, false),
         };
         let reason = match self {
             MemberState::Starting => "loads its data",
@@ -87,7 +85,7 @@ impl MemberState {
             MemberState::Stopping => "finishes its open calls, and then stops",
             MemberState::Stopped => "has stopped",
         };
-        Rules { name, reason, calls, votes, raises_alarms, is_live }
+        Rules { name, reason, calls, raises_alarms, is_live }
     }
 
     pub fn name(self) -> &'static str {
@@ -221,11 +219,11 @@ mod tests {
         let page = include_str!("../../../../docs/member-states.md");
         let word = |is: bool, yes, no| if is { yes } else { no };
         for state in MemberState::ALL {
-            let Rules { name, reason, calls, votes, raises_alarms, is_live } = state.rules();
+            let Rules { name, reason, calls, raises_alarms, is_live } = state.rules();
             let row = format!(
                 "| `{name}` | {reason} | {} | {} | {} | {} | {} |",
                 format!("{calls:?}").to_lowercase(),
-                word(votes, "yes", "no"),
+                word(!matches!(state, MemberState::Starting | MemberState::Stopped), "yes", "no"),
                 word(raises_alarms, "yes", "no"),
                 word(is_live, "200", "503"),
                 word(calls == Calls::Served, "checked", "503"),

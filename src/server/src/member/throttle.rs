@@ -26,10 +26,10 @@ pub(crate) enum Pause {
 }
 
 /// What tells a transfer whether a write is under way.
-pub struct Throttler {
-    pub clock: Arc<dyn Clock>,
-    pub status: Arc<RaftStatus>,
-    pub checkpoints: Arc<Checkpointing>,
+pub(crate) struct Throttler {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
 }
 
 /// The pauses of one transfer.

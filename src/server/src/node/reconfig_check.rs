@@ -17,6 +17,7 @@ pub struct MembershipOptions {
     /// Refuse changes that would leave the cluster without a quorum (etcd's
     /// `--strict-reconfig-check`).
     pub strict: bool,
+    /// The most learners in the cluster.
     pub max_learners: usize,
     /// How long a member must have been connected to count as healthy.
     pub healthy_after: Duration,

@@ -23,14 +23,14 @@ const TOKEN_LETTERS: usize = 16;
 
 /// Authenticates clients, and changes users and roles.
 pub struct AuthService {
-    pub clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) secrets: Arc<dyn Secrets>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
     pub(crate) authenticator: Arc<Authenticator>,
-    pub consensus: Arc<Consensus>,
+    pub(crate) consensus: Arc<Consensus>,
     pub(crate) permissions: Arc<Permissions>,
-    pub proposer: Arc<Proposer>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
 impl AuthService {

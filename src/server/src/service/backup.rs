@@ -47,16 +47,16 @@ pub struct Piece {
 pub(crate) type Pieces = mpsc::Receiver<Result<Piece>>;
 
 /// Makes backups, and hashes what they would contain.
-pub struct Backups {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub state: Arc<State>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub removal: Arc<Removal>,
-    pub files: Arc<DataFileTable>,
-    pub throttler: Arc<Throttler>,
+pub(crate) struct Backups {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) state: Arc<State>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) removal: Arc<Removal>,
+    pub(crate) files: Arc<DataFileTable>,
+    pub(crate) throttler: Arc<Throttler>,
     /// How many backups are being made or hashed.
-    pub running: Signal<usize>,
+    pub(crate) running: Signal<usize>,
 }
 
 impl Backups {
@@ -64,7 +64,7 @@ impl Backups {
     ///
     /// # Errors
     /// When too many backups are running, or the state is known to be damaged.
-    pub async fn begin(self: &Arc<Self>) -> Result<Pieces> {
+    pub(crate) async fn begin(self: &Arc<Self>) -> Result<Pieces> {
         self.lifecycle.check_running()?;
         self.lifecycle.check_trusted()?;
         let moment = Moment::pin(self).await?;
@@ -83,7 +83,7 @@ impl Backups {
     ///
     /// # Errors
     /// The errors of a backup.
-    pub async fn hash(self: &Arc<Self>) -> Result<(u32, i64)> {
+    pub(crate) async fn hash(self: &Arc<Self>) -> Result<(u32, i64)> {
         let moment = Moment::pin(self).await?;
         let mut crc = 0;
         let mut add = |bytes: &[u8]| crc = crc32c::crc32c_append(crc, bytes);

@@ -23,16 +23,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Lists and changes the members.
 pub struct ClusterService {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub peers: Arc<Peers>,
-    pub consensus: Arc<Consensus>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) consensus: Arc<Consensus>,
     pub(crate) permissions: Arc<Permissions>,
-    pub proposer: Arc<Proposer>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
 impl ClusterService {

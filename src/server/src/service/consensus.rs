@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 /// The callers' end of the inbox of the consensus task.
 pub struct Consensus {
     pub lifecycle: Arc<Lifecycle>,
-    pub inbox: mpsc::Sender<Event>,
+    pub(crate) inbox: mpsc::Sender<Event>,
 }
 
 impl Consensus {
@@ -33,7 +33,7 @@ impl Consensus {
         response.await.map_err(|_| Error::Stopped)?
     }
 
-    pub async fn send(&self, event: Event) -> Result<()> {
+    pub(crate) async fn send(&self, event: Event) -> Result<()> {
         match self.inbox.try_send(event) {
             Ok(()) => Ok(()),
             Err(TrySendError::Full(event)) => {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Runs elections among clients.
 pub struct ElectionService {
     pub(crate) permissions: Arc<Permissions>,
-    pub queues: Arc<KeyQueues>,
+    pub(crate) queues: Arc<KeyQueues>,
 }
 
 impl ElectionService {

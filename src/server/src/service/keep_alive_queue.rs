@@ -14,11 +14,11 @@ const BATCH_MAX: usize = 2_000;
 type Waiting = (i64, oneshot::Sender<Result<i64>>);
 
 /// The lease keep-alives that wait on one member.
-pub struct KeepAlives {
+pub(crate) struct KeepAlives {
     /// `None` once the server has stopped.
     waiting: Mutex<Option<Vec<Waiting>>>,
     /// Wakes the task that renews them.
-    pub wake: Notify,
+    pub(crate) wake: Notify,
 }
 
 impl Default for KeepAlives {
@@ -45,7 +45,7 @@ impl KeepAlives {
     }
 
     /// The number of waiting keep-alives.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.waiting().as_ref().map_or(0, Vec::len)
     }
 
@@ -57,7 +57,7 @@ impl KeepAlives {
     }
 
     /// Refuses all that wait, and all that come later, because the server stops.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         *self.waiting() = None;
     }
 }

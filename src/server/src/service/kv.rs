@@ -21,17 +21,17 @@ const CHUNK_KEYS: usize = 512;
 
 /// Reads and writes keys.
 pub struct KvService {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) removal: Arc<Removal>,
-    pub files: Arc<DataFileTable>,
-    pub budgets: Arc<Budgets>,
-    pub consensus: Arc<Consensus>,
-    pub proposer: Arc<Proposer>,
+    pub(crate) files: Arc<DataFileTable>,
+    pub(crate) budgets: Arc<Budgets>,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
 impl KvService {

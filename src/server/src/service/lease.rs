@@ -28,17 +28,17 @@ const DRAWS_MAX: usize = 8;
 
 /// Serves the lease calls.
 pub struct LeaseService {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub rng: Arc<SharedRng>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub peers: Arc<Peers>,
-    pub consensus: Arc<Consensus>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) rng: Arc<SharedRng>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) consensus: Arc<Consensus>,
     pub(crate) permissions: Arc<Permissions>,
-    pub proposer: Arc<Proposer>,
-    pub keep_alives: Arc<KeepAlives>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) keep_alives: Arc<KeepAlives>,
     pub(crate) lease_driver: Arc<LeaseDriver>,
 }
 

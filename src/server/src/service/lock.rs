@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 /// Takes and releases locks.
 pub struct LockService {
-    pub kv: Arc<KvService>,
+    pub(crate) kv: Arc<KvService>,
+    /// The queues of waiting keys, which tests drive directly.
     pub queues: Arc<KeyQueues>,
 }
 

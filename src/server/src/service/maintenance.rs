@@ -40,15 +40,15 @@ pub(crate) fn storage_version(members: &Members) -> &str {
 
 /// Serves the calls of operators.
 pub struct MaintenanceService {
-    pub clock: Arc<dyn Clock>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub space: Arc<Space>,
-    pub consensus: Arc<Consensus>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) consensus: Arc<Consensus>,
     pub(crate) permissions: Arc<Permissions>,
-    pub proposer: Arc<Proposer>,
-    pub backups: Arc<Backups>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) backups: Arc<Backups>,
 }
 
 impl MaintenanceService {

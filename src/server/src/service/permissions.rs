@@ -12,6 +12,7 @@ use std::sync::Arc;
 /// The sender of a request, and what they want beside it.
 #[derive(Clone, Debug)]
 pub struct Caller {
+    /// The identity that permissions are checked for.
     pub who: Identity,
     /// The client wants an error at once when there is no leader (`hasleader` metadata).
     pub require_leader: bool,

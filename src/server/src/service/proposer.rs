@@ -22,17 +22,17 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// Puts requests into the log.
-pub struct Proposer {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub pending: Arc<PendingTable>,
-    pub space: Arc<Space>,
-    pub peers: Arc<Peers>,
-    pub consensus: Arc<Consensus>,
+pub(crate) struct Proposer {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) pending: Arc<PendingTable>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) consensus: Arc<Consensus>,
     pub(crate) permissions: Arc<Permissions>,
 }
 
@@ -42,7 +42,7 @@ impl Proposer {
     /// # Errors
     /// A refusal by the state machine; `TooManyRequests` when too many requests wait; `NoLeader`
     /// when the request was never sent to a leader; `Timeout` when its outcome is unknown.
-    pub async fn propose(&self, caller: &Caller, op: Op) -> Result<Response> {
+    pub(crate) async fn propose(&self, caller: &Caller, op: Op) -> Result<Response> {
         // This check comes first, as in etcd, so that a malformed request always gets the same
         // error.
         admission::admit(&op, self.settings.limits.max_txn_ops)?;
@@ -147,7 +147,7 @@ impl Proposer {
     }
 
     /// Counts how long a request has taken.
-    pub fn observe(&self, kind: &str, begun: Mono, is_ok: bool) {
+    pub(crate) fn observe(&self, kind: &str, begun: Mono, is_ok: bool) {
         let took = (self.clock.now() - begun).as_secs_f64();
         let labels = [kind, if is_ok { "true" } else { "false" }];
         self.metrics.request_duration_seconds.with_label_values(&labels).observe(took);

@@ -42,14 +42,14 @@ pub struct WatchSession {
 
 /// Opens watch streams, and feeds the watchers that lag behind.
 pub struct WatchService {
-    pub clock: Arc<dyn Clock>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub state: Arc<State>,
-    pub status: Arc<RaftStatus>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub watchers: Arc<Watchers>,
-    pub files: Arc<DataFileTable>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) watchers: Arc<Watchers>,
+    pub(crate) files: Arc<DataFileTable>,
 }
 
 impl WatchService {
@@ -193,13 +193,6 @@ impl WatchSession {
             self.service.watchers.wake();
         }
         refused
-    }
-
-    /// Replies that a watcher was not created, with the reason.
-    pub(crate) fn refuse(&self, cancel_reason: String) {
-        if let Some(mut hub) = self.hub() {
-            hub.refuse(self.stream, cancel_reason);
-        }
     }
 
     /// Ends one watcher. The stream confirms that.

@@ -15,7 +15,9 @@ use std::time::Duration;
 /// The settings with which a server starts.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
+    /// `--name`.
     pub name: String,
+    /// `--data-dir`; created if it is missing.
     pub data_dir: PathBuf,
     /// The separate directory for the log, if there is one.
     pub wal_dir: Option<PathBuf>,
@@ -26,29 +28,41 @@ pub struct ServerConfig {
     pub joins: bool,
     /// Make this member the only one of a new cluster, with the data that it has.
     pub force_new_cluster: bool,
+    /// Goes into the ids of a new cluster and its members.
     pub initial_cluster_token: String,
+    /// The addresses at which clients reach this member.
     pub advertise_client_urls: Vec<String>,
     /// The addresses at which the other members reach this one.
     pub advertise_peer_urls: Vec<String>,
+    /// The interval between the heartbeats of a leader.
     pub heartbeat_ms: u64,
+    /// The shortest election timeout.
     pub election_ms: u64,
+    /// Whether a pre-vote precedes each election.
     pub pre_vote: bool,
     /// Start with an election timer that has nearly run out (`--initial-election-tick-advance`).
     pub initial_tick_advance: bool,
-    /// The length of a segment of the log, and of the first one; see [`WalOptions`].
+    /// The length of a segment of the log; see [`WalOptions`].
     pub segment_bytes: u64,
+    /// The length of the first segment.
     pub first_segment_bytes: u64,
+    /// The size of the database at which the alarm NOSPACE is raised.
     pub quota_bytes: i64,
+    /// When the leader compacts history by itself.
     pub auto_compaction: AutoCompaction,
     /// The most bytes of the disk that are reserved for when it is full (`member/space.rs`).
     pub reserve_bytes: u64,
     /// The least bytes that are reserved, also while there is little data.
     pub reserve_bytes_min: u64,
+    /// How often idle watchers get a progress notification, if they ask for it.
     pub progress_notify_interval: Duration,
     /// How often a leader replicates the remaining TTL of long leases.
     pub lease_checkpoint_interval: Duration,
+    /// Limits on requests and responses.
     pub limits: Limits,
+    /// When to take checkpoints, and what to keep in memory.
     pub checkpoints: CheckpointOptions,
+    /// Which changes of membership are refused.
     pub membership: MembershipOptions,
     /// The operations that this member knows (`apply/operations.rs`). Tests of upgrades set less.
     pub feature_version: u32,

@@ -6,7 +6,9 @@ use std::fmt;
 /// Why a server does not start. The text is shown to the operator.
 #[derive(Debug)]
 pub enum StartError {
+    /// The data directory can't be read or written.
     Storage(StorageError),
+    /// The settings contradict the data, or the other members.
     Config(String),
 }
 

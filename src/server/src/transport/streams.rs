@@ -60,20 +60,20 @@ struct Peer {
 }
 
 /// What the connections read and report to.
-pub struct PeerHandles {
-    pub clock: Arc<dyn Clock>,
-    pub recorder: Arc<dyn Recorder>,
-    pub settings: Arc<Settings>,
-    pub metrics: Arc<Metrics>,
-    pub rng: Arc<SharedRng>,
-    pub state: Arc<State>,
-    pub inbox: mpsc::Sender<Event>,
+pub(crate) struct PeerHandles {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) rng: Arc<SharedRng>,
+    pub(crate) state: Arc<State>,
+    pub(crate) inbox: mpsc::Sender<Event>,
     /// Whether a caller or a watcher on this member waits for the next commit.
     pub(crate) awaits_commit: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// The other members, and how to reach them.
-pub struct Peers {
+pub(crate) struct Peers {
     handles: PeerHandles,
     dialer: Dialer,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
@@ -83,17 +83,17 @@ pub struct Peers {
     /// The last connection for calls to a leader.
     leader: Mutex<Option<(NodeId, PeerClient<Channel>)>>,
     /// Checkpoints that are being sent to other members.
-    pub transfers: Transfers,
+    pub(crate) transfers: Transfers,
 }
 
 impl Peers {
-    pub fn new(handles: PeerHandles, dialer: Dialer) -> Arc<Peers> {
+    pub(crate) fn new(handles: PeerHandles, dialer: Dialer) -> Arc<Peers> {
         let (peers, versions, leader, transfers) = Default::default();
         Arc::new(Peers { handles, dialer, peers, versions, leader, transfers })
     }
 
     /// The version of a member and the level that it knows, once it has told them.
-    pub fn version(&self, id: NodeId) -> Option<(String, u32)> {
+    pub(crate) fn version(&self, id: NodeId) -> Option<(String, u32)> {
         self.versions.lock().expect("no holder of the versions panics").get(&id).cloned()
     }
 
@@ -107,7 +107,7 @@ impl Peers {
     }
 
     /// Sets the addresses of a member, and replaces those known before.
-    pub fn set(self: &Arc<Peers>, id: NodeId, urls: &[String]) {
+    pub(crate) fn set(self: &Arc<Peers>, id: NodeId, urls: &[String]) {
         if id == self.handles.settings.member_id {
             return;
         }
@@ -164,7 +164,7 @@ impl Peers {
     }
 
     /// A separate connection to a member, for calls that do not belong to the message stream.
-    pub fn client(&self, id: NodeId) -> Option<PeerClient<Channel>> {
+    pub(crate) fn client(&self, id: NodeId) -> Option<PeerClient<Channel>> {
         let urls = self.urls(id);
         let at = self.handles.rng.draw() as usize % urls.len().max(1);
         self.dialer.dial(urls.get(at)?, self.handles.settings.election_timeout)
@@ -188,21 +188,21 @@ impl Peers {
     }
 
     /// Removes a member and ends its task.
-    pub fn remove(&self, id: NodeId) {
+    pub(crate) fn remove(&self, id: NodeId) {
         if let Some(peer) = self.lock().remove(&id) {
             peer.task.abort();
         }
     }
 
     /// Ends the tasks of all peers.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         for (_, peer) in std::mem::take(&mut *self.lock()) {
             peer.task.abort();
         }
     }
 
     /// Queues a message, and never waits.
-    pub fn send(&self, message: Message) {
+    pub(crate) fn send(&self, message: Message) {
         let to = message.to;
         let asks = matches!(message.payload, Payload::Heartbeat { .. });
         let full = match self.lock().get_mut(&to) {
@@ -229,7 +229,7 @@ impl Peers {
 
     /// Notes that a peer was heard from, which heartbeat it answers, and whether it waits for the
     /// next commit. Returns false if there is no such peer.
-    pub fn heard(&self, id: NodeId, messages: &[Message], awaits: bool) -> bool {
+    pub(crate) fn heard(&self, id: NodeId, messages: &[Message], awaits: bool) -> bool {
         let now = self.handles.clock.now();
         let responses = |m: &Message| matches!(m.payload, Payload::HeartbeatResponse { .. });
         let (was_lost, asked, round_trip) = {
@@ -321,12 +321,12 @@ impl Peers {
     }
 
     /// The addresses of a member.
-    pub fn urls(&self, id: NodeId) -> Vec<String> {
+    pub(crate) fn urls(&self, id: NodeId) -> Vec<String> {
         self.lock().get(&id).map(|peer| peer.urls.clone()).unwrap_or_default()
     }
 
     /// The header with which this member identifies itself to another.
-    pub fn header(&self, to: NodeId) -> PeerHeader {
+    pub(crate) fn header(&self, to: NodeId) -> PeerHeader {
         PeerHeader {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: self.handles.settings.cluster_id,

@@ -28,7 +28,7 @@ const MICROS_PER_RECORD: u64 = 5;
 
 /// The checkpoints that are being sent, at most one to each member.
 #[derive(Default)]
-pub struct Transfers {
+pub(crate) struct Transfers {
     inner: Mutex<BTreeMap<NodeId, Transfer>>,
 }
 
@@ -69,7 +69,7 @@ impl Transfers {
     }
 
     /// The runs of these checkpoints, which must not be deleted.
-    pub fn files(&self) -> BTreeSet<u64> {
+    pub(crate) fn files(&self) -> BTreeSet<u64> {
         let inner = self.lock();
         let files = inner.values().flat_map(|transfer| &transfer.checkpoint.manifest.files);
         files.map(|file| file.id).collect()
@@ -81,7 +81,7 @@ impl Transfers {
     }
 
     /// The checkpoint at `index` that a member is receiving; `None` if it was given up.
-    pub fn begun(&self, to: NodeId, index: Index) -> Option<Arc<Checkpoint>> {
+    pub(crate) fn begun(&self, to: NodeId, index: Index) -> Option<Arc<Checkpoint>> {
         let inner = self.lock();
         let transfer = inner.get(&to)?;
         let is_it = transfer.checkpoint.manifest.applied_index == index;
@@ -111,7 +111,13 @@ impl Transfers {
     }
 
     /// Notes that the receiver takes the piece at `offset`. `None` if the transfer was given up.
-    pub fn take(&self, to: NodeId, stream: u64, offset: u64, now: Mono) -> Option<Arc<Checkpoint>> {
+    pub(crate) fn take(
+        &self,
+        to: NodeId,
+        stream: u64,
+        offset: u64,
+        now: Mono,
+    ) -> Option<Arc<Checkpoint>> {
         let mut inner = self.lock();
         let transfer = inner.get_mut(&to).filter(|transfer| transfer.stream == stream)?;
         (transfer.taken_bytes, transfer.taken_at) = (offset, now);
@@ -119,7 +125,7 @@ impl Transfers {
     }
 
     /// Notes that the receiver has taken the whole checkpoint, and now installs it.
-    pub fn finish(&self, to: NodeId, stream: u64) {
+    pub(crate) fn finish(&self, to: NodeId, stream: u64) {
         let mut inner = self.lock();
         if let Some(transfer) = inner.get_mut(&to).filter(|transfer| transfer.stream == stream) {
             transfer.is_whole = true;
@@ -154,7 +160,7 @@ impl Transfers {
     }
 
     /// The number of transfers.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.lock().len()
     }
 }

@@ -47,7 +47,7 @@ const REQUEST_TIME: Duration = Duration::from_secs(60);
 const JSON_PER_BYTE: usize = 2;
 
 /// The calls that can be made in JSON.
-pub struct Gateway {
+pub(crate) struct Gateway {
     methods: BTreeMap<&'static str, MethodDescriptor>,
     /// The most bytes of one request.
     bytes_max: usize,
@@ -58,7 +58,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    pub fn new(handle: &Handle) -> Gateway {
+    pub(crate) fn new(handle: &Handle) -> Gateway {
         let pool =
             DescriptorPool::decode(pb::DESCRIPTORS).expect("made together with this program");
         let methods = paths::PATHS.iter().map(|(path, service, method)| {
@@ -82,7 +82,7 @@ impl Gateway {
     }
 
     /// Answers a request if its path belongs to the gateway. Otherwise returns the request.
-    pub async fn respond(
+    pub(crate) async fn respond(
         &self,
         services: &Services,
         request: Request<Body>,
