@@ -1,21 +1,15 @@
-//! Shows a run to a person: who led, which members were up, which links were cut, and what the
-//! clients got.
+//! Shows an outage or a simulation to a person: who led, which members were up, which links were
+//! cut, and what the clients got.
 //!
-//! `record::Record` holds the events of the simulator or of a real cluster's flight recorders.
-//! `fold` makes a `Timeline` of it, `story` prints that as text, and `page` draws it as an
-//! HTML page that needs no other files. The page's script reads the fields by their names.
+//! A [`record::Record`] holds the events of the simulator, or those that [`recording`] merges from
+//! the flight recordings of a real cluster. [`fold()`] makes a [`Timeline`] of it. [`story()`]
+//! prints that as text, and [`page()`] as one HTML file, whose script reads the fields by name.
 
-/// Makes a timeline from events.
 mod fold;
-/// The timeline as an HTML page.
 mod page;
-/// The events of a run.
 pub mod record;
-/// Reads the flight recordings of a real cluster.
 pub mod recording;
-/// The timeline as text.
 mod story;
-/// Wall-clock times as text.
 mod utc;
 
 pub use fold::fold;
@@ -31,30 +25,31 @@ pub type Micros = u64;
 /// A time without a leader that is no longer than this is part of handing over.
 pub(crate) const HANDOVER_MAX: Micros = 10_000;
 
+/// What a page or a story shows. Members, clients and watchers are positions in their lists.
 #[derive(Clone, Debug, Serialize)]
 pub struct Timeline {
-    pub title: String,
-    pub facts: Vec<(String, String)>,
-    pub end: Micros,
+    pub(crate) title: String,
+    pub(crate) facts: Vec<(String, String)>,
+    pub(crate) end: Micros,
     /// For a real cluster: the wall clock at moment 0, in microseconds since the Unix epoch.
     pub wall_us: Option<u64>,
-    pub members: Vec<Lane>,
+    pub(crate) members: Vec<Lane>,
     /// The leaders, without gaps. A period without a leader is a time in which no member led.
     #[serde(rename = "reigns")]
     pub leaderships: Vec<Leadership>,
-    pub faults: Vec<Band>,
-    pub clients: Vec<String>,
-    pub calls: Vec<CallBar>,
-    pub watchers: Vec<String>,
-    pub watches: Vec<WatchBar>,
-    pub marks: Vec<Mark>,
-    pub violation: Option<Flag>,
+    pub(crate) faults: Vec<Band>,
+    pub(crate) clients: Vec<String>,
+    pub(crate) calls: Vec<CallBar>,
+    pub(crate) watchers: Vec<String>,
+    pub(crate) watches: Vec<WatchBar>,
+    pub(crate) marks: Vec<Mark>,
+    pub(crate) violation: Option<Flag>,
 }
 
 /// The state of a member during some time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum State {
+pub(crate) enum State {
     Down,
     Starting,
     Follower,
@@ -68,75 +63,80 @@ pub enum State {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Span {
-    pub from: Micros,
-    pub to: Micros,
-    pub state: State,
-    pub term: u64,
-    pub leader: Option<usize>,
+pub(crate) struct Span {
+    pub(crate) from: Micros,
+    pub(crate) to: Micros,
+    pub(crate) state: State,
+    pub(crate) term: u64,
+    pub(crate) leader: Option<usize>,
 }
 
 /// One member's lane.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Lane {
-    pub name: String,
+pub(crate) struct Lane {
+    pub(crate) name: String,
     pub(crate) spans: Vec<Span>,
     /// The commit and the applied index over time: time, commit, applied.
-    pub index: Vec<(Micros, u64, u64)>,
+    pub(crate) index: Vec<(Micros, u64, u64)>,
     /// Up to which entry the log was durable over time, as the member reported it. Empty unless a
     /// guarantee about the logs was broken.
-    pub durable: Vec<(Micros, u64)>,
+    pub(crate) durable: Vec<(Micros, u64)>,
     /// Slow syncs: from, to.
-    pub stalls: Vec<(Micros, Micros)>,
-    pub pauses: Vec<(Micros, Micros)>,
+    pub(crate) stalls: Vec<(Micros, Micros)>,
+    pub(crate) pauses: Vec<(Micros, Micros)>,
 }
 
+/// A period with one leader, or with none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Leadership {
+    /// Its start.
     pub from: Micros,
+    /// Its end.
     pub to: Micros,
+    /// The leader, if there is one.
     pub member: Option<usize>,
+    /// The leader's term.
     pub term: u64,
 }
 
 /// A fault, for as long as it lasts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Band {
-    pub from: Micros,
-    pub to: Micros,
-    pub class: String,
-    pub words: String,
-    pub members: Vec<usize>,
+pub(crate) struct Band {
+    pub(crate) from: Micros,
+    pub(crate) to: Micros,
+    pub(crate) class: String,
+    pub(crate) words: String,
+    pub(crate) members: Vec<usize>,
 }
 
 /// One call of a client.
 #[derive(Clone, Debug, Serialize)]
-pub struct CallBar {
-    pub client: usize,
-    pub member: usize,
-    pub from: Micros,
-    pub to: Micros,
+pub(crate) struct CallBar {
+    pub(crate) client: usize,
+    pub(crate) member: usize,
+    pub(crate) from: Micros,
+    pub(crate) to: Micros,
     #[serde(rename = "answer")]
-    pub outcome: &'static str,
-    pub words: String,
+    pub(crate) outcome: &'static str,
+    pub(crate) words: String,
 }
 
 /// One stream of a watcher, for as long as it was open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct WatchBar {
-    pub watcher: usize,
-    pub member: usize,
-    pub from: Micros,
-    pub to: Micros,
+pub(crate) struct WatchBar {
+    pub(crate) watcher: usize,
+    pub(crate) member: usize,
+    pub(crate) from: Micros,
+    pub(crate) to: Micros,
     /// When a message came, and how many events were in it.
-    pub deliveries: Vec<(Micros, usize)>,
-    pub words: String,
+    pub(crate) deliveries: Vec<(Micros, usize)>,
+    pub(crate) words: String,
 }
 
 /// The kind of a mark. The page can filter by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub(crate) enum Kind {
     Election,
     Process,
     Crash,
@@ -149,19 +149,19 @@ pub enum Kind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Mark {
-    pub at: Micros,
-    pub member: Option<usize>,
-    pub kind: Kind,
-    pub words: String,
+pub(crate) struct Mark {
+    pub(crate) at: Micros,
+    pub(crate) member: Option<usize>,
+    pub(crate) kind: Kind,
+    pub(crate) words: String,
 }
 
 /// The first guarantee that was broken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Flag {
-    pub at: Micros,
-    pub guarantee: String,
-    pub words: String,
+pub(crate) struct Flag {
+    pub(crate) at: Micros,
+    pub(crate) guarantee: String,
+    pub(crate) words: String,
 }
 
 impl Timeline {

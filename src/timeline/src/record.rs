@@ -10,12 +10,17 @@ pub type Nanos = u64;
 /// One thing that happened, to one member or to all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimedEvent {
+    /// When it happened.
     pub at: Nanos,
+    /// A position in `Record::names`; None for all members.
     pub member: Option<usize>,
+    /// The event.
     pub what: What,
 }
 
+/// The content of a `TimedEvent`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // Each variant explains its fields.
 pub enum What {
     /// The member's process begins.
     Started,
@@ -25,18 +30,14 @@ pub enum What {
     Reported(Event),
     /// The member's process is gone.
     Ended(Loss),
+    /// The process stops running, as after SIGSTOP.
     Paused,
+    /// It runs again.
     Resumed,
     /// A fault begins. `members` are its targets; an empty list means all members.
-    Fault {
-        number: usize,
-        class: &'static str,
-        words: String,
-        members: Vec<usize>,
-    },
-    FaultOver {
-        number: usize,
-    },
+    Fault { number: usize, class: &'static str, words: String, members: Vec<usize> },
+    /// The fault with this `number` ends.
+    FaultOver { number: usize },
     /// All faults end here.
     Healed,
     /// Any other event, as text.
@@ -48,6 +49,7 @@ pub enum What {
 pub enum Loss {
     /// The page cache survives, so no written data is lost.
     Killed,
+    /// The page cache is lost.
     PowerCut(Lost),
     /// It sends nothing any more, and the reason is unknown.
     Gone,
@@ -67,29 +69,43 @@ pub struct Lost {
 /// How a call ended, as far as its client can know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallOutcome {
+    /// It succeeded.
     Done,
+    /// The member refused it.
     Refused,
+    /// It failed, and had no effect.
     Failed,
+    /// It may or may not have had an effect.
     Unknown,
 }
 
 /// One call of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
+    /// The client's name.
     pub client: String,
+    /// A position in `Record::names`.
     pub member: usize,
+    /// Its start.
     pub called: Nanos,
+    /// Its end.
     pub returned: Nanos,
+    /// How it ended.
     pub outcome: CallOutcome,
+    /// The call as text.
     pub words: String,
 }
 
 /// One stream of one watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watch {
+    /// The watcher's name.
     pub watcher: String,
+    /// A position in `Record::names`.
     pub member: usize,
+    /// Its start.
     pub opened: Nanos,
+    /// Its end.
     pub closed: Nanos,
     /// The time of each message, and the number of its events. A message without events is a
     /// progress report.
@@ -101,9 +117,11 @@ pub struct Watch {
 /// A guarantee that was broken. Only the simulator checks guarantees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
+    /// Its name.
     pub guarantee: String,
     /// The time at which it was found, if there is one.
     pub at: Option<Nanos>,
+    /// The checker's explanation.
     pub text: String,
     /// It is about what the members' logs hold. Then the timeline shows how far each is durable.
     pub is_about_logs: bool,
@@ -112,18 +130,25 @@ pub struct Broken {
 /// All data of a timeline.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
+    /// The heading.
     pub title: String,
     /// Facts for the reader, each with a name and a text.
     pub facts: Vec<(String, String)>,
+    /// The members' names.
     pub names: Vec<String>,
     /// The members by their ids.
     pub ids: BTreeMap<u64, usize>,
+    /// What happened to the members.
     pub events: Vec<TimedEvent>,
+    /// The calls of all clients.
     pub calls: Vec<Call>,
+    /// The streams of all watchers.
     pub watches: Vec<Watch>,
+    /// The first violation.
     pub broken: Option<Broken>,
     /// A sync that takes longer than this is worth showing.
     pub slow_sync: Nanos,
+    /// The last moment.
     pub end: Nanos,
     /// For a real cluster: the wall clock at moment 0, in microseconds since the Unix epoch.
     pub wall_us: Option<u64>,

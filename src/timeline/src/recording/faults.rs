@@ -15,10 +15,14 @@ const STALL_MIN: WallMicros = 200_000;
 /// paused.
 const MARGIN: WallMicros = 2_500_000;
 
+/// What went wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
+    /// The process was gone.
     Down,
+    /// The process did not run.
     Paused,
+    /// A sync did not return.
     Stalled,
     /// No messages passed between the member and this one.
     CutFrom(usize),
@@ -29,22 +33,29 @@ pub enum Kind {
 /// Something that went wrong with a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedFault {
+    /// A position in `Cast::names`.
     pub member: usize,
+    /// What went wrong.
     pub kind: Kind,
+    /// Its start.
     pub from: WallMicros,
+    /// Its end.
     pub to: WallMicros,
 }
 
 /// The members in the recordings: first those that recorded, then those that others name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cast {
+    /// Their names.
     pub names: Vec<String>,
+    /// Positions in `names`, by member id.
     pub ids: BTreeMap<u64, usize>,
     /// How many of them recorded.
     pub recorded: usize,
 }
 
 impl Cast {
+    /// Finds the members in these recordings.
     pub fn of(recordings: &[Recording]) -> Cast {
         let names = recordings.iter().map(|recording| recording.writer.name.clone()).collect();
         let mut cast = Cast { names, ids: BTreeMap::new(), recorded: recordings.len() };

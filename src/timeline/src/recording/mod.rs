@@ -29,7 +29,9 @@ pub type WallMicros = u64;
 /// So a jump of the wall clock has no effect.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TimedLine {
+    /// Microseconds since the Unix epoch.
     pub at: WallMicros,
+    /// The event.
     pub what: What,
 }
 
@@ -38,15 +40,18 @@ pub struct TimedLine {
 pub struct Incarnation {
     /// The time at which the process's monotonic clock was 0.
     pub origin: WallMicros,
+    /// As they were written.
     pub lines: Vec<TimedLine>,
 }
 
 /// The recording of one member.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recording {
+    /// The member's name and settings.
     pub writer: Writer,
     /// 0 until a line names it.
     pub id: u64,
+    /// Its processes, oldest first.
     pub incarnations: Vec<Incarnation>,
 }
 
@@ -57,6 +62,7 @@ impl Incarnation {
         self.lines.iter().map(|line| line.at).min().unwrap_or(0)
     }
 
+    /// The time of the last line.
     pub fn to(&self) -> WallMicros {
         self.lines.last().map_or(0, |line| line.at)
     }
