@@ -9,15 +9,20 @@ pub enum AuthToken {
     /// Random tokens that the members remember.
     #[default]
     Simple,
+    /// JSON Web Tokens (RFC 7519).
     Jwt(Jwt),
 }
 
 /// Signed tokens. The keys are files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Jwt {
+    /// The algorithm by its name in RFC 7518, such as `RS256`.
     pub sign_method: String,
+    /// The path of the key that verifies.
     pub public_key: Option<String>,
+    /// The path of the key that signs.
     pub private_key: Option<String>,
+    /// How long a token is valid.
     pub ttl: Duration,
 }
 

@@ -10,13 +10,17 @@ use std::collections::BTreeMap;
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
+    /// Any text.
     Text,
+    /// As Go's `strconv.ParseBool`.
     Bool,
     /// An integer.
     Int,
     /// A non-negative integer.
     Uint,
+    /// A non-negative integer of 32 bits.
     Uint32,
+    /// As Go's `time.ParseDuration`, such as `1m30s`.
     Duration,
 }
 
@@ -34,10 +38,15 @@ pub enum Status {
 /// A flag, with its type, default and help text.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
+    /// Without dashes in front.
     pub name: &'static str,
+    /// The type of its value.
     pub kind: Kind,
+    /// As it would be written on the command line.
     pub default: &'static str,
+    /// Whether it has an effect.
     pub status: Status,
+    /// The text for `--help`.
     pub help: &'static str,
 }
 
@@ -375,15 +384,20 @@ const GATES: &[(&str, &str)] = &[
 /// The given values by flag name, and warnings for the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Given {
+    /// Texts that are not parsed yet.
     pub values: BTreeMap<&'static str, String>,
+    /// One sentence each.
     pub warnings: Vec<String>,
 }
 
 /// The request that a command line makes of the program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
+    /// Run a server.
     Run(Given),
+    /// Print the help.
     Help,
+    /// Print the version.
     Version,
 }
 

@@ -1,10 +1,10 @@
-//! The configuration of a server, from flags, environment variables or a file.
+//! The configuration of a server, from flags, environment variables or a YAML file.
 //!
-//! `flags` contains the table of all flags and reads the command line and the environment. `yaml`
-//! reads a file. Both return texts by flag name, which `settings` turns into a `settings::Config`
-//! with etcd's defaults and checks. As in etcd, a flag has priority over the environment, and a
-//! configuration file replaces both. `security_warnings` says what the settings leave open to
-//! unauthenticated clients. This module does no input or output; the caller passes the texts.
+//! [`settings::load`] returns a [`settings::Config`] with etcd's defaults and checks
+//! (`server/embed/config.go`), or a [`settings::ConfigError`] with a text for the operator. As in
+//! etcd, a flag has priority over the environment, and a file replaces both. [`flags::FLAGS`] is
+//! the table of all flags. [`security_warnings()`] says what the settings leave open to
+//! unauthenticated clients. This crate does no input or output; the caller passes the texts.
 
 pub mod auth_token;
 pub mod duration;

@@ -12,12 +12,12 @@ const V2_DEPRECATIONS: [&str; 4] =
     ["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
 
 /// The texts by flag name, before they are parsed.
-pub struct Raw {
+pub(crate) struct Raw {
     values: BTreeMap<&'static str, String>,
 }
 
 impl Raw {
-    pub fn new(values: BTreeMap<&'static str, String>) -> Raw {
+    pub(crate) fn new(values: BTreeMap<&'static str, String>) -> Raw {
         Raw { values }
     }
 
@@ -25,7 +25,7 @@ impl Raw {
         self.values.contains_key(name)
     }
 
-    pub fn text(&self, name: &str) -> &str {
+    pub(crate) fn text(&self, name: &str) -> &str {
         let default = || flags::find(name).map_or("", |flag| flag.default);
         self.values.get(name).map_or_else(default, String::as_str)
     }
@@ -62,12 +62,12 @@ impl Raw {
         self.text(name).parse().expect("check_kinds has read it")
     }
 
-    pub fn size(&self, name: &str) -> usize {
+    pub(crate) fn size(&self, name: &str) -> usize {
         usize::try_from(self.uint(name)).unwrap_or(usize::MAX)
     }
 
     /// A non-negative integer.
-    pub fn count(&self, name: &str) -> Result<usize, String> {
+    pub(crate) fn count(&self, name: &str) -> Result<usize, String> {
         let text = self.text(name);
         text.parse().map_err(|_| format!("--{name} must not be negative (set to {text})"))
     }
@@ -76,12 +76,12 @@ impl Raw {
         go_bool(self.text(name)).expect("check_kinds has read it")
     }
 
-    pub fn duration(&self, name: &str) -> Duration {
+    pub(crate) fn duration(&self, name: &str) -> Duration {
         duration::parse(self.text(name)).expect("check_kinds has read it")
     }
 
     /// A list of URLs; an empty text is an empty list.
-    pub fn urls(&self, name: &str) -> Result<Vec<Url>, String> {
+    pub(crate) fn urls(&self, name: &str) -> Result<Vec<Url>, String> {
         match self.text(name) {
             "" => Ok(Vec::new()),
             text => Url::parse_list(text).map_err(|error| format!("--{name}: {error}")),
@@ -89,13 +89,13 @@ impl Raw {
     }
 
     /// A list of texts.
-    pub fn list(&self, name: &str) -> Vec<String> {
+    pub(crate) fn list(&self, name: &str) -> Vec<String> {
         let items = self.text(name).split(',').map(str::trim).filter(|item| !item.is_empty());
         items.map(String::from).collect()
     }
 
     /// A list of names. `*` allows all names and gives an empty list.
-    pub fn names(&self, name: &str) -> Vec<String> {
+    pub(crate) fn names(&self, name: &str) -> Vec<String> {
         let names = self.list(name);
         if names.iter().any(|name| name == "*") { Vec::new() } else { names }
     }

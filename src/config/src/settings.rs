@@ -51,11 +51,15 @@ pub const GATES: [(&str, &str); 11] = [
 /// Whether the member bootstraps a new cluster or joins an existing one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterState {
+    /// Bootstrap a cluster.
     New,
+    /// Join a cluster.
     Existing,
 }
 
+/// The least severe level that is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // The levels of `tracing`.
 pub enum LogLevel {
     Debug,
     Info,
@@ -69,6 +73,7 @@ const CONNECTION_THREADS_MAX: usize = 64;
 /// The setting for automatic compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AutoCompaction {
+    /// Keep all history.
     #[default]
     Off,
     /// Keep the history of this period.
@@ -79,6 +84,7 @@ pub enum AutoCompaction {
 
 /// The settings of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // A field is the flag of its name; `flags::FLAGS` explains it.
 pub struct Config {
     pub name: String,
     pub data_dir: String,
@@ -168,8 +174,11 @@ pub enum ConfigError {
 /// The task of the server process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
+    /// Run a server.
     Run(Box<Config>),
+    /// Print the help.
     Help,
+    /// Print the version.
     Version,
 }
 

@@ -41,10 +41,13 @@ const WEAK: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
+/// A version of TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
+    /// RFC 5246.
     #[default]
     Tls12,
+    /// RFC 8446.
     Tls13,
 }
 
@@ -55,13 +58,17 @@ pub struct PortTls {
     pub prefix: &'static str,
     /// The certificate that this server shows, and its key. Empty if there is none.
     pub cert_file: String,
+    /// The key of `cert_file`.
     pub key_file: String,
     /// The certificate for connections that this server opens. If empty, `cert_file` is used.
     pub client_cert_file: String,
+    /// The key of `client_cert_file`.
     pub client_key_file: String,
     /// The CAs whose certificates are accepted.
     pub trusted_ca_file: String,
+    /// The certificate revocation list; empty if there is none.
     pub crl_file: String,
+    /// The other side must show a certificate.
     pub client_cert_auth: bool,
     /// The accepted common names, or URIs such as SPIFFE ids; empty if all are.
     pub allowed_names: Vec<String>,
@@ -76,18 +83,22 @@ pub struct PortTls {
 /// The TLS settings of all ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
+    /// For the client and metrics ports.
     pub clients: PortTls,
+    /// For the peer ports.
     pub members: PortTls,
     /// The allowed suites of TLS 1.2; empty allows all of [`SUITES`].
     pub cipher_suites: Vec<String>,
+    /// The oldest allowed version.
     pub min: Version,
+    /// The newest allowed version.
     pub max: Version,
     /// How long certificates are valid that this server makes.
     pub self_signed_years: u64,
 }
 
 impl Tls {
-    pub fn read(raw: &Raw, warnings: &mut Vec<String>) -> Result<Tls, String> {
+    pub(crate) fn read(raw: &Raw, warnings: &mut Vec<String>) -> Result<Tls, String> {
         let (least, greatest) = (raw.text("tls-min-version"), raw.text("tls-max-version"));
         let min = version(least)?.unwrap_or(Version::Tls12);
         let max = version(greatest)?.unwrap_or(Version::Tls13);

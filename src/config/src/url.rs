@@ -3,12 +3,16 @@
 
 use core::net::{IpAddr, Ipv6Addr};
 
+/// The transport that a URL names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scheme {
+    /// TCP.
     Http,
+    /// TCP with TLS.
     Https,
-    /// A socket in the file system, without TLS and with it.
+    /// A Unix socket.
     Unix,
+    /// A Unix socket with TLS.
     Unixs,
 }
 
@@ -17,6 +21,7 @@ pub enum Scheme {
 pub struct Url {
     /// The original text.
     pub text: String,
+    /// The transport.
     pub scheme: Scheme,
     /// The host, or the path of a socket.
     pub host: String,
@@ -25,6 +30,7 @@ pub struct Url {
 }
 
 impl Url {
+    /// Parses `scheme://host:port` or `unix:path`. The error is a text for the operator.
     pub fn parse(text: &str) -> Result<Url, String> {
         let text = text.trim();
         let (scheme, rest) = text.split_once(':').unwrap_or(("", text));

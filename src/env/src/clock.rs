@@ -17,6 +17,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub struct Mono(Duration);
 
 impl Mono {
+    /// The clock's origin.
     pub const ZERO: Mono = Mono(Duration::ZERO);
 
     /// The moment `since_start` after the origin of this clock.
@@ -83,6 +84,7 @@ pub struct RealClock {
 }
 
 impl RealClock {
+    /// A clock whose monotonic time begins now.
     pub fn new() -> RealClock {
         RealClock { origin: tokio::time::Instant::now() }
     }
@@ -126,6 +128,7 @@ struct ManualTime {
 }
 
 impl ManualClock {
+    /// A clock that stands still until it is advanced.
     pub fn new() -> ManualClock {
         ManualClock::default()
     }

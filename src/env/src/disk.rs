@@ -72,8 +72,10 @@ pub trait Disk: Send + Sync {
 
 /// An open file.
 pub trait File: Send + Sync {
+    /// The length in bytes.
     fn len(&self) -> io::Result<u64>;
 
+    /// Whether the length is 0.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }

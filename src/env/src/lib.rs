@@ -1,12 +1,16 @@
-//! The interfaces to the outside world: clock, disk, random seed and secrets.
+//! The interfaces to the outside world, and their real implementations.
 //!
-//! Apart from the network, a server gets all its input through an `Env`. The real server uses a
-//! `clock::RealClock` and a `real_disk::RealDisk`. The simulator gives each node a clock with
-//! its own speed and a disk that can lose power. Unit tests use `clock::ManualClock` and
-//! `mem_disk::MemDisk`.
+//! Apart from the network, a server gets all its input through an [`Env`]. All faults happen behind
+//! its traits, so the code that uses them is the same in the daemon, the simulator and unit tests.
 //!
-//! All faults happen behind these traits, so the code that uses them is the same in all three
-//! cases. Only this folder uses the blocking pool, threads and `std::fs`.
+//! | trait | in the daemon | in tests |
+//! |---|---|---|
+//! | [`Clock`] | [`RealClock`] | [`ManualClock`] |
+//! | [`Disk`], [`File`] | [`RealDisk`] | [`MemDisk`] |
+//! | [`Secrets`] | [`SystemSecrets`] | [`SeededSecrets`] |
+//! | [`Recorder`] | [`flight`] | [`recorder::NoRecorder`] |
+//!
+//! Offsets and lengths are bytes, and failures are `io::Error`s. Only synced data survives a crash.
 
 mod appender;
 mod clock;
@@ -46,7 +50,9 @@ use std::sync::Arc;
 /// The outside world of one server.
 #[derive(Clone)]
 pub struct Env {
+    /// Monotonic time, wall time and timers.
     pub clock: Arc<dyn Clock>,
+    /// Files and directories.
     pub disk: Arc<dyn Disk>,
     /// The seed of the random numbers that are no secret: election timeouts, ids and sampling.
     pub seed: u64,

@@ -29,6 +29,7 @@ enum Job {
     Finish(SyncSender<()>),
 }
 
+/// Appends lines on a thread of its own. If its bounded queue is full, lines are lost.
 pub struct LineFile {
     jobs: SyncSender<Job>,
     /// Bytes of the lines that wait.

@@ -1,6 +1,6 @@
 //! The locks of data that several threads use: those of the standard library.
 //!
-//! The tests in `server/thread_orders` replace them by locks of `shuttle`. These decide which
+//! The server's `thread_orders` tests replace them by locks of `shuttle`. These decide which
 //! thread runs next, so that a test can try many orders.
 
 #[cfg(feature = "shuttle")]

@@ -39,6 +39,7 @@ fn not_found(path: &Path) -> io::Error {
 }
 
 impl MemDisk {
+    /// An empty disk.
     pub fn new() -> MemDisk {
         MemDisk::default()
     }
@@ -48,6 +49,7 @@ impl MemDisk {
         hold(&self.state).fail_after = Some((operations, kind));
     }
 
+    /// Ends injected failures.
     pub fn heal(&self) {
         hold(&self.state).fail_after = None;
     }

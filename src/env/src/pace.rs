@@ -26,6 +26,7 @@ pub struct Pace {
 }
 
 impl Pace {
+    /// Pauses after each `BURST` of work.
     pub fn new(clock: Arc<dyn Clock>) -> Pace {
         Pace::with_bursts(clock, BURST)
     }

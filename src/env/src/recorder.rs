@@ -7,6 +7,7 @@ use std::time::Duration;
 
 /// The Raft role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // The roles of Raft.
 pub enum RoleName {
     Follower,
     PreCandidate,
@@ -43,6 +44,7 @@ pub enum Transfer {
 
 /// An event on one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // Each variant explains its fields.
 pub enum Event {
     /// The member `member` has started from its disk: with this log, and with the state after entry
     /// `applied`. If that state is lost, `revision` and `state_hash` mean nothing.
@@ -129,6 +131,7 @@ pub enum Event {
 /// Receives the events of one member. It is called on the member's own tasks, so it must be fast
 /// and must not block.
 pub trait Recorder: Send + Sync {
+    /// Takes one event.
     fn record(&self, event: &Event);
 }
 

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 
 /// A source of secret bytes.
 pub trait Secrets: Send + Sync {
+    /// Overwrites all of `bytes`.
     fn fill(&self, bytes: &mut [u8]);
 }
 
@@ -25,6 +26,7 @@ impl Secrets for SystemSecrets {
 pub struct SeededSecrets(Mutex<StdRng>);
 
 impl SeededSecrets {
+    /// The same seed gives the same bytes.
     pub fn new(seed: u64) -> SeededSecrets {
         SeededSecrets(Mutex::new(StdRng::seed_from_u64(seed)))
     }

@@ -15,6 +15,7 @@ pub struct Signal<T> {
 }
 
 impl<T: Clone> Signal<T> {
+    /// A signal with its first value.
     pub fn new(value: T) -> Signal<T> {
         Signal { value: Mutex::new(value), changed: Notify::new() }
     }
@@ -23,10 +24,12 @@ impl<T: Clone> Signal<T> {
         self.value.lock().expect("no holder of this lock panics and goes on")
     }
 
+    /// A copy of the current value.
     pub fn get(&self) -> T {
         self.lock().clone()
     }
 
+    /// Replaces the value, and wakes the waiting tasks.
     pub fn set(&self, value: T) {
         self.update(|present| *present = value);
     }

@@ -1,4 +1,9 @@
-//! HTTP/2, TLS, listeners and dialers. The simulated build has only the dialer's interface.
+//! HTTP/2, TLS, listeners and dialers. The simulated build has only [`Connect`].
+//!
+//! `tls::Listener` accepts TCP and Unix connections, `tls::Ports` holds their TLS settings, and
+//! [`Connect`] opens a channel to another member. `http2::Driver` serves one connection (RFC 9113)
+//! and hands each request to `http2::Calls`. Errors in certificates and keys are texts for the
+//! operator; errors of sockets are `io::Error`s.
 
 mod connect;
 #[cfg(not(madsim))]

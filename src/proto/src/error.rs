@@ -1,6 +1,6 @@
 //! The errors that a caller of the server can get, with one variant for each of etcd's errors.
 //!
-//! The variants contain no text. Codes and texts are in the table in `api/status.rs`, where they
+//! The variants contain no text. Codes and texts are in the table in `status.rs`, where they
 //! can be compared with a real etcd. The list comes from etcd's `api/v3rpc/rpctypes/error.go`.
 
 use std::fmt;
@@ -8,6 +8,7 @@ use std::fmt;
 /// An error that is returned to a caller. A bug causes a panic, and a broken disk ends the process,
 /// so neither is an `Error`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // Named after etcd's errors; `status.rs` has the text of each.
 pub enum Error {
     // --- invalid requests; every replica refuses them alike ---
     EmptyKey,

@@ -1,16 +1,15 @@
-//! The messages and services that `build.rs` generates from `proto/`; no logic.
+//! The etcd v3 API: the messages and services that `build.rs` generates from `proto/`, and errors.
 //!
-//! The nesting follows the protobuf packages, because generated code of one package names another
-//! by its relative path (`super::mvccpb::KeyValue`).
+//! [`Error`] is what a caller can get; [`to_status`] gives it etcd's gRPC code and exact text. The
+//! modules follow the protobuf packages, because generated code names them by relative paths.
 
 mod error;
 mod prefix;
 mod status;
 
 pub use error::{Error, Result};
-pub use status::{denies_access, to_codeless_status, to_status};
-
 pub use prefix::prefix_end;
+pub use status::{denies_access, to_codeless_status, to_status};
 
 /// The release of etcd with which this server is compatible. Clients parse it, so it has only
 /// digits and dots.
@@ -69,5 +68,5 @@ pub mod detcd {
 
 pub use detcd::raft as raftpb;
 
-/// All of it as descriptors, for who reads and writes messages by the names of their fields.
+/// All packages as an encoded `FileDescriptorSet`, for access to fields by name.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -162,7 +162,7 @@ impl RaftCore {
             || state.soft_state() != state.soft_state_reported
     }
 
-    /// Takes everything that the driver must do now. `ready.rs` says in which order.
+    /// Takes everything that the driver must do now. [`Ready`] says in which order.
     pub fn ready(&mut self) -> Ready {
         let state = &mut self.state;
         state.flush();
@@ -285,18 +285,22 @@ impl RaftCore {
         state.announce_installed();
     }
 
+    /// This member's id.
     pub fn id(&self) -> NodeId {
         self.state.id()
     }
 
+    /// The current role.
     pub fn role(&self) -> RoleKind {
         self.state.role_kind()
     }
 
+    /// Whether this member believes that it leads. That does not make a read linearizable.
     pub fn is_leader(&self) -> bool {
         self.role() == RoleKind::Leader
     }
 
+    /// The current term; it may not be durable yet.
     pub fn term(&self) -> Term {
         self.state.term
     }
@@ -306,18 +310,22 @@ impl RaftCore {
         self.state.leader()
     }
 
+    /// Term, vote and commit index; they may not be durable yet.
     pub fn hard_state(&self) -> HardState {
         self.state.hard_state()
     }
 
+    /// The configuration as of the last applied change.
     pub fn conf_state(&self) -> &ConfState {
         &self.state.conf
     }
 
+    /// The last entry that is known to be committed.
     pub fn commit_index(&self) -> Index {
         self.state.log.commit()
     }
 
+    /// The last index that the driver has reported to `applied`.
     pub fn applied_index(&self) -> Index {
         self.state.log.applied()
     }
@@ -327,14 +335,17 @@ impl RaftCore {
         self.state.log.persisted()
     }
 
+    /// The first entry after the compaction point.
     pub fn first_index(&self) -> Index {
         self.state.log.first_index()
     }
 
+    /// The last entry, durable or not.
     pub fn last_index(&self) -> Index {
         self.state.log.last_index()
     }
 
+    /// The term of the last entry.
     pub fn last_term(&self) -> Term {
         self.state.log.last_term()
     }
@@ -364,14 +375,6 @@ impl RaftCore {
         match &self.state.role {
             Role::Leader(leader) => Some(leader.first_of_term),
             Role::Follower { .. } | Role::PreCandidate { .. } | Role::Candidate { .. } => None,
-        }
-    }
-
-    /// The member that leadership is being handed to, or 0.
-    pub(crate) fn transfer_target(&self) -> NodeId {
-        match &self.state.role {
-            Role::Leader(leader) => leader.transfer_to,
-            Role::Follower { .. } | Role::PreCandidate { .. } | Role::Candidate { .. } => 0,
         }
     }
 

@@ -34,6 +34,7 @@ pub enum ProposeRefused {
 /// Why leadership can't be handed over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransferRefused {
+    /// No leader is known, or only the leader can do this.
     NoLeader,
     /// The target does not vote.
     NotAVoter,

@@ -1,53 +1,40 @@
-//! Raft consensus without input or output. The driver calls the methods of `RaftCore` and gets back
-//! a `Ready`, which lists what to write, send and apply.
+//! Raft consensus without input or output; its only randomness comes from a seed.
 //!
-//! This folder uses no socket, file, clock or runtime. Its only randomness comes from a seed.
+//! The driver creates a [`RaftCore`] from a [`Config`] and the [`Recovered`] content of its disk,
+//! and feeds it ticks, [`Message`]s and proposals. Each [`Ready`] then says what to write, send and
+//! apply, and in which order. Time is counted in ticks, sizes in bytes.
 //!
-//! Read in this order:
+//! A request that can't be served now returns [`ProposeRefused`] or [`TransferRefused`]. Proof of a
+//! broken guarantee is a [`Violation`]. A driver that breaks its contract causes a panic.
 //!
-//! 1. `message`: the basic types (term, index, entry) and the messages between members.
-//! 2. `quorum`: how majorities are counted.
-//! 3. `log`: the entries in memory, and how far they are written, persisted, committed and applied.
-//! 4. `progress`: what a leader knows of one follower, and how much it may have in flight to it.
-//! 5. `confchange`: how membership changes, one server at a time.
-//! 6. `read_index`: linearizable reads without a log entry.
-//! 7. `ready`: what the driver must do, and the order in which it must do it. `violation`: the
-//!    proofs of a broken guarantee that it may contain.
-//! 8. `state`, then `follower`, `candidate`, `leader`: the rules of the Raft paper, role by role.
-//! 9. `step`: which handler a message goes to, by its term and its content.
-//! 10. `core`: `RaftCore`, the methods that the driver calls.
-//!
-//! `docs/raft.md` explains the same in prose, and says what differs from etcd/raft.
-
-mod message;
-
-mod log;
-mod progress;
-mod quorum;
-
-mod confchange;
-mod read_index;
-mod ready;
-mod violation;
-
-mod state;
+//! The sources are the Raft paper, Ongaro's thesis and etcd/raft. `README.md` has the driver's
+//! contract and an example; `docs/raft.md` explains the files in the order in which to read them.
 
 mod candidate;
+mod confchange;
+mod core;
 mod follower;
 mod leader;
+mod log;
+mod message;
+mod progress;
+mod quorum;
+mod read_index;
+mod ready;
+mod state;
 mod step;
-
-mod core;
+mod violation;
 
 #[cfg(test)]
 mod golden;
 
 pub use self::core::RaftCore;
-pub use leader::ProposeRefused;
+pub use leader::{ProposeRefused, TransferRefused};
 pub use message::{
     ConfChange, ConfState, Entry, EntryKind, HardState, Index, Message, NodeId, Payload,
     RejectHint, Term,
 };
+pub use progress::{ProgressState, ProgressView};
 pub use quorum::majority;
 pub use ready::{ReadState, Ready, RoleKind, SnapshotOffer, SoftState, Write};
 pub use state::{Config, Recovered};

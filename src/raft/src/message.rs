@@ -28,9 +28,13 @@ pub enum EntryKind {
 /// entries before them are the same too (Log Matching, paper section 5.3).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
+    /// The term of the leader that appended it.
     pub term: Term,
+    /// Its position in the log.
     pub index: Index,
+    /// How it is applied.
     pub kind: EntryKind,
+    /// Opaque to the core.
     pub data: Bytes,
 }
 
@@ -50,8 +54,11 @@ impl Entry {
 /// `commit` only speeds up recovery; losing its last advances is harmless.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
+    /// The latest term that this member has seen.
     pub term: Term,
+    /// Its vote in that term, or 0.
     pub vote: NodeId,
+    /// The last entry that is known to be committed.
     pub commit: Index,
 }
 
@@ -60,7 +67,9 @@ pub struct HardState {
 /// Invariant: no member is both a voter and a learner.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ConfState {
+    /// They count for quorums.
     pub voters: BTreeSet<NodeId>,
+    /// They receive the log, and count for no quorum.
     pub learners: BTreeSet<NodeId>,
 }
 
@@ -88,116 +97,78 @@ pub enum ConfChange {
 /// A message from one member to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
+    /// The sender.
     pub from: NodeId,
+    /// The receiver.
     pub to: NodeId,
     /// The sender's term. A pre-vote and its granted response carry the term of the planned
     /// campaign.
     pub term: Term,
+    /// The content.
     pub payload: Payload,
 }
 
 /// A hint in a refused append. It helps the leader to find the last entry that both logs share.
 ///
-/// `index` is the follower's last entry, not after the refused `prev_index`, whose term is at most
-/// the refused `prev_term`; `term` is the term of that entry. 0 and 0 mean an empty log.
+/// It is the follower's last entry, not after the refused `prev_index`, whose term is at most the
+/// refused `prev_term`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RejectHint {
+    /// The last entry that may match; 0 for an empty log.
     pub index: Index,
+    /// The term of that entry.
     pub term: Term,
 }
 
 /// The content of a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs)] // The variants and figure 2 of the paper explain the fields.
 pub enum Payload {
     /// Asks whether the receiver would vote for the sender. Changes nothing at the receiver
     /// (thesis, section 9.6).
-    PreVote {
-        last_index: Index,
-        last_term: Term,
-    },
-    PreVoteResponse {
-        granted: bool,
-    },
+    PreVote { last_index: Index, last_term: Term },
+    /// The response to `PreVote`.
+    PreVoteResponse { granted: bool },
     /// RequestVote. `transfer` marks a campaign that the leader asked for: the receiver grants its
     /// vote even if it still hears from that leader.
-    Vote {
-        last_index: Index,
-        last_term: Term,
-        transfer: bool,
-    },
-    VoteResponse {
-        granted: bool,
-    },
+    Vote { last_index: Index, last_term: Term, transfer: bool },
+    /// The response to `Vote`.
+    VoteResponse { granted: bool },
     /// The sender knows that this entry is committed. That holds in any term, and there is no
     /// response. A leader sends it to followers that already have all entries. A member that
     /// refuses its vote sends it to the candidate, for an entry of the candidate's log: a candidate
     /// that has not applied the last change of membership could otherwise ask a removed member
     /// forever.
-    Committed {
-        index: Index,
-        term: Term,
-    },
+    Committed { index: Index, term: Term },
     /// AppendEntries. An append without `entries` carries a commit index, or probes where the logs
     /// agree.
-    Append {
-        prev_index: Index,
-        prev_term: Term,
-        commit: Index,
-        entries: Vec<Entry>,
-    },
+    Append { prev_index: Index, prev_term: Term, commit: Index, entries: Vec<Entry> },
     /// `index` is the last entry that matches the leader's log and is durable at the sender. With
     /// `reject`, it is the `prev_index` that did not match.
-    AppendResponse {
-        index: Index,
-        reject: Option<RejectHint>,
-    },
+    AppendResponse { index: Index, reject: Option<RejectHint> },
     /// `commit` never exceeds what the receiver has acknowledged. `read_seq` is the leader's newest
     /// ReadIndex round. `matched` is the last entry that the receiver has acknowledged, with its
     /// term; the term is 0 if the leader has compacted that entry.
-    Heartbeat {
-        commit: Index,
-        read_seq: u64,
-        matched: (Index, Term),
-    },
+    Heartbeat { commit: Index, read_seq: u64, matched: (Index, Term) },
     /// The response to a heartbeat from a member that has halted (`Violation::halts`). It counts
     /// for no quorum.
-    Halted {
-        last_index: Index,
-    },
+    Halted { last_index: Index },
     /// Returns the round, so that the response to an old round never confirms a later read.
-    HeartbeatResponse {
-        read_seq: u64,
-    },
+    HeartbeatResponse { read_seq: u64 },
     /// A follower forwards proposals to the leader. There is no response.
-    Propose {
-        entries: Vec<Bytes>,
-    },
+    Propose { entries: Vec<Bytes> },
     /// A follower forwards a change of membership to the leader. There is no response.
-    ProposeConfChange {
-        data: Bytes,
-        change: ConfChange,
-    },
+    ProposeConfChange { data: Bytes, change: ConfChange },
     /// A follower asks for an index that makes a read linearizable.
-    ReadIndex {
-        ctx: u64,
-    },
+    ReadIndex { ctx: u64 },
     /// `index` 0 means refused: the receiver of the request does not lead, or no entry of its term
     /// was committed in time.
-    ReadIndexResponse {
-        ctx: u64,
-        index: Index,
-    },
+    ReadIndexResponse { ctx: u64, index: Index },
     /// A follower asks the leader to hand leadership to `target`.
-    TransferLeader {
-        target: NodeId,
-    },
+    TransferLeader { target: NodeId },
     /// The leader asks the receiver to campaign at once.
     TimeoutNow,
     /// The receiver needs entries that the leader's log no longer has, so it needs the leader's
     /// state. This message is metadata only: the driver transfers any snapshot at `index` or later.
-    Snapshot {
-        index: Index,
-        term: Term,
-        conf_state: ConfState,
-    },
+    Snapshot { index: Index, term: Term, conf_state: ConfState },
 }

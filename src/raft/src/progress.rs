@@ -18,7 +18,10 @@ pub enum ProgressState {
     /// The follower first needs the leader's state up to `pending`. The leader sends nothing until
     /// the driver reports the end of the transfer, or the follower's response shows that the log
     /// reaches it.
-    Snapshot { pending: Index },
+    Snapshot {
+        /// The index of the offered snapshot.
+        pending: Index,
+    },
 }
 
 /// Messages that were sent and are not yet acknowledged.
@@ -226,13 +229,20 @@ impl Progress {
 /// A follower's progress as the driver and the metrics see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProgressView {
+    /// The last entry that is durable at the follower.
     pub matched: Index,
+    /// The next entry to send.
     pub next: Index,
+    /// How the leader sends to it.
     pub state: ProgressState,
-    pub(crate) recent_active: bool,
+    /// It was heard from since the last check of the quorum.
+    pub recent_active: bool,
+    /// It does not vote.
     pub is_learner: bool,
-    pub(crate) inflight_messages: usize,
-    pub(crate) inflight_bytes: usize,
+    /// Appends that are not acknowledged yet.
+    pub inflight_messages: usize,
+    /// The size of their entries.
+    pub inflight_bytes: usize,
 }
 
 impl Progress {

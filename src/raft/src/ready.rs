@@ -1,33 +1,4 @@
 //! `Ready`: what the driver must do for the core, and in which order.
-//!
-//! # The order
-//!
-//! This holds for each `Ready`, and from one `Ready` to the next:
-//!
-//! 1. `messages` may leave at once, before anything of this `Ready` is written. They are the
-//!    leader's appends and heartbeats, rejections, pre-votes and read confirmations: none of them
-//!    promises that something is durable. A leader may send an append before its own sync, because
-//!    it counts itself only after `persisted`.
-//! 2. `write` goes to stable storage. Writes are made in the order of `seq`; several may be joined
-//!    into one sync. Within one write, `restart` comes first, then `hard_state` and `entries`. A
-//!    crash may leave any prefix of a write; no part of it counts until all of it is durable. A
-//!    write without these three parts needs no sync, but it still takes its turn.
-//! 3. `write.messages` leave only after that write and all before it are durable. They are requests
-//!    for votes, granted votes and acknowledged appends. If the process crashes first, they never
-//!    leave.
-//! 4. When a write is durable, the driver calls `RaftCore::persisted(seq)`. Only then does a leader
-//!    count its own log, and a candidate its own vote, and only then are entries handed out.
-//! 5. `committed` is applied in order, each entry exactly once. Every entry in it is committed, and
-//!    durable on this member. For a ConfChange entry the driver calls `apply_conf_change` before it
-//!    calls `applied` with the entry's index. It may call `applied` at any later time, for any
-//!    number of entries at once.
-//! 6. `read_states` are served once the state machine has applied their index.
-//! 7. `snapshot` asks the driver to fetch the sender's state (see `SnapshotOffer`).
-//! 8. `violations` are reported to the operator. After one that `halts`, the driver stops.
-//!
-//! The driver may take later `Ready`s before it calls `persisted` and `applied` for an earlier one:
-//! the core does not wait for them. An acknowledgement of entries that have been overwritten since
-//! counts for nothing.
 
 use crate::message::{Entry, HardState, Index, Message, NodeId, Term};
 use crate::violation::Violation;
@@ -35,10 +6,14 @@ use crate::violation::Violation;
 /// The role of a member, without the role's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub enum RoleKind {
+    /// Takes entries from a leader.
     #[default]
     Follower,
+    /// Asks whether it could win an election.
     PreCandidate,
+    /// Asks for votes.
     Candidate,
+    /// Appends and replicates entries.
     Leader,
 }
 
@@ -47,13 +22,16 @@ pub enum RoleKind {
 pub struct SoftState {
     /// 0 if no leader is known.
     pub leader: NodeId,
+    /// This member's role.
     pub role: RoleKind,
+    /// The current term.
     pub term: Term,
 }
 
 /// The response to `RaftCore::read_index`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadState {
+    /// As given to `read_index`.
     pub ctx: u64,
     /// Serve the read once this index is applied. None means refused: ask again.
     pub index: Option<Index>,
@@ -72,8 +50,11 @@ pub struct ReadState {
 /// A driver that is already fetching from `from` therefore ignores it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotOffer {
+    /// The leader.
     pub from: NodeId,
+    /// The lowest index that the snapshot must reach.
     pub index: Index,
+    /// The term at that index.
     pub term: Term,
 }
 
@@ -85,6 +66,7 @@ pub struct Write {
     /// The durable log starts over after this index and term: every entry written before is void.
     /// Set after the installation of a snapshot that the old log does not lead up to.
     pub restart: Option<(Index, Term)>,
+    /// Set if it has changed.
     pub hard_state: Option<HardState>,
     /// Contiguous. The first index may be at or below the last one written: then these entries
     /// replace everything from that index on.
@@ -101,14 +83,47 @@ impl Write {
 }
 
 /// Everything that the driver must do at one moment. `RaftCore::ready` returns each item once.
+///
+/// This order holds for each `Ready`, and from one `Ready` to the next:
+///
+/// 1. `messages` may leave at once, before anything of this `Ready` is written. They are the
+///    leader's appends and heartbeats, rejections, pre-votes and read confirmations: none of them
+///    promises that something is durable. A leader may send an append before its own sync, because
+///    it counts itself only after `persisted`.
+/// 2. `write` goes to stable storage. Writes are made in the order of `seq`; several may be joined
+///    into one sync. Within one write, `restart` comes first, then `hard_state` and `entries`. A
+///    crash may leave any prefix of a write; no part of it counts until all of it is durable. A
+///    write without these three parts needs no sync, but it still takes its turn.
+/// 3. `write.messages` leave only after that write and all before it are durable. They are requests
+///    for votes, granted votes and acknowledged appends. If the process crashes first, they never
+///    leave.
+/// 4. When a write is durable, the driver calls `RaftCore::persisted(seq)`. Only then does a leader
+///    count its own log, and a candidate its own vote, and only then are entries handed out.
+/// 5. `committed` is applied in order, each entry exactly once. Every entry in it is committed, and
+///    durable on this member. For a ConfChange entry the driver calls `apply_conf_change` before it
+///    calls `applied` with the entry's index. It may call `applied` at any later time, for any
+///    number of entries at once.
+/// 6. `read_states` are served once the state machine has applied their index.
+/// 7. `snapshot` asks the driver to fetch the sender's state (see `SnapshotOffer`).
+/// 8. `violations` are reported to the operator. After one that `halts`, the driver stops.
+///
+/// The driver may take later `Ready`s before it calls `persisted` and `applied` for an earlier one:
+/// the core does not wait for them. An acknowledgement of entries that have been overwritten since
+/// counts for nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ready {
+    /// To send at once.
     pub messages: Vec<Message>,
+    /// To make durable.
     pub write: Option<Write>,
+    /// To apply, in order.
     pub committed: Vec<Entry>,
+    /// Results of `RaftCore::read_index`.
     pub read_states: Vec<ReadState>,
     /// Set if it has changed.
     pub soft_state: Option<SoftState>,
+    /// To fetch.
     pub snapshot: Option<SnapshotOffer>,
+    /// To report.
     pub violations: Vec<Violation>,
 }

@@ -12,15 +12,18 @@ use crate::violation::Violation;
 /// The settings of one member. Ticks are the driver's unit of time.
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// Not 0.
     pub id: NodeId,
     /// A follower that hears from no leader campaigns after one to two times this many ticks, or
     /// earlier if a quorum misses the leader.
     pub election_ticks: u32,
+    /// The interval between heartbeats: at least 1, and less than `election_ticks`.
     pub heartbeat_ticks: u32,
     /// Limit for the entries in one append. A single larger entry is sent all the same.
     pub max_append_bytes: usize,
     /// Limit for the appends in flight to one follower.
     pub max_inflight_messages: usize,
+    /// The same limit in bytes.
     pub max_inflight_bytes: usize,
     /// Before a campaign, ask whether the election could be won. Otherwise a member that can't win
     /// would disturb the others with a higher term.
@@ -48,11 +51,13 @@ pub struct Config {
 /// contain.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
+    /// The last one that was written.
     pub hard_state: HardState,
     /// The configuration as of `applied`.
     pub conf_state: ConfState,
     /// The log begins after this index; 0 for a complete log.
     pub snapshot_index: Index,
+    /// The term at `snapshot_index`.
     pub snapshot_term: Term,
     /// All durable entries, contiguous. They may begin before the snapshot.
     pub entries: Vec<Entry>,

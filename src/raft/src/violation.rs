@@ -8,6 +8,7 @@ use crate::message::{Index, NodeId, Term};
 
 /// A broken guarantee, as one member has found it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs)] // Each variant explains its fields.
 pub enum Violation {
     /// This member has acknowledged the entries up to `acknowledged` to `leader`, and its log no
     /// longer has them. It may have lost a vote too.

@@ -29,6 +29,7 @@ impl Quota {
         Quota { setting }
     }
 
+    /// In bytes; negative if there is no quota.
     pub fn setting(self) -> i64 {
         self.setting
     }
@@ -42,6 +43,7 @@ impl Quota {
         live_bytes.saturating_add(cost_bytes) < self.bytes()
     }
 
+    /// Whether the data has reached the quota.
     pub fn is_exceeded(self, live_bytes: u64) -> bool {
         !self.admits(live_bytes, 0)
     }
@@ -71,6 +73,7 @@ impl Alarms {
         self.0.remove(&(kind as i32, member))
     }
 
+    /// Whether this member has raised this alarm.
     pub fn is_raised_by(&self, member: u64, kind: AlarmType) -> bool {
         self.0.contains(&(kind as i32, member))
     }
@@ -93,6 +96,7 @@ impl Alarms {
         self.list(AlarmType::None)
     }
 
+    /// Builds the set from a stored list.
     pub fn restore(alarms: &[AlarmMember]) -> Alarms {
         let mut restored = Alarms::default();
         for alarm in alarms {

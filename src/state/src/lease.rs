@@ -43,6 +43,7 @@ impl Default for LeaderOptions {
 /// takes effect later, such as the end of a lease, names the grant that it is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
+    /// The lease's id.
     pub id: i64,
     /// The index of the log entry that granted it.
     pub index: u64,
@@ -65,6 +66,7 @@ pub enum RenewError {
 pub struct Renewed {
     /// The time to live from now on, in seconds.
     pub ttl: i64,
+    /// The grant that was renewed.
     pub grant: Grant,
     /// The log has a shorter remaining time for this lease, or is about to get one. The caller must
     /// reset it through the log before it responds to the client. Otherwise a new leader would end
@@ -75,6 +77,7 @@ pub struct Renewed {
 /// The response to a TimeToLive request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeToLive {
+    /// The TTL of the grant, in seconds.
     pub granted: i64,
     /// In whole seconds. Negative after the deadline, until the lease ends. None on a follower.
     pub remaining: Option<i64>,
@@ -137,6 +140,7 @@ pub struct Lessor {
 }
 
 impl Lessor {
+    /// A lessor without leases. Shorter TTLs are raised to `min_ttl_secs`.
     pub fn new(min_ttl_secs: i64) -> Lessor {
         Lessor {
             min_ttl: min_ttl_secs.max(1),
@@ -207,6 +211,7 @@ impl Lessor {
         Ok(lease.keys.into_iter().collect())
     }
 
+    /// Whether the lease is granted and has not ended.
     pub fn exists(&self, id: i64) -> bool {
         self.leases.contains_key(&id)
     }
@@ -282,6 +287,7 @@ impl Lessor {
         }
     }
 
+    /// Whether this member keeps the deadlines, as the leader does.
     pub fn is_primary(&self) -> bool {
         self.primary
     }
@@ -403,10 +409,12 @@ impl Lessor {
 
     // --- queries ---
 
+    /// The number of leases.
     pub fn len(&self) -> usize {
         self.leases.len()
     }
 
+    /// Whether there is no lease.
     pub fn is_empty(&self) -> bool {
         self.leases.is_empty()
     }
@@ -427,6 +435,7 @@ impl Lessor {
         self.leases.get(&id).into_iter().flat_map(|lease| &lease.keys)
     }
 
+    /// None if there is no such lease. `now` is monotonic time.
     pub fn time_to_live(&self, id: i64, now: Duration) -> Option<TimeToLive> {
         let lease = self.leases.get(&id)?;
         let remaining = match lease.deadline {

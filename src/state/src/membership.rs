@@ -100,22 +100,27 @@ impl Members {
         self.members.values()
     }
 
+    /// The current member with this id.
     pub fn get(&self, id: u64) -> Option<&Member> {
         self.members.get(&id)
     }
 
+    /// The first member with this name.
     pub fn by_name(&self, name: &str) -> Option<&Member> {
         self.iter().find(|member| member.name == name)
     }
 
+    /// The number of members, learners included.
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
+    /// Whether there is no member.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
+    /// Whether this id belonged to a member that was removed.
     pub fn is_removed(&self, id: u64) -> bool {
         self.removed.contains(&id)
     }
@@ -281,6 +286,7 @@ impl Members {
         stored.encode_to_vec()
     }
 
+    /// The inverse of `encode`.
     pub fn decode(bytes: &[u8]) -> std::result::Result<Members, prost::DecodeError> {
         let stored = Stored::decode(bytes)?;
         Ok(Members {

@@ -21,6 +21,7 @@ use std::path::Path;
 
 /// A checkpoint with its data files open.
 pub struct Checkpoint {
+    /// Names the data files, and holds the rest of the state.
     pub manifest: Manifest,
     /// In the order of the manifest.
     pub files: Vec<DataFile>,
@@ -57,7 +58,9 @@ impl Checkpoint {
 pub struct Recovery {
     /// None before the first checkpoint.
     pub checkpoint: Option<Checkpoint>,
+    /// Ready for appending.
     pub wal: Wal,
+    /// The content of the WAL after the checkpoint.
     pub log: WalState,
     /// The problems that were found and worked around, as texts for the operator.
     pub notes: Vec<String>,
@@ -173,7 +176,9 @@ async fn finish_install(
 /// The next free numbers for a manifest and a data file of this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NextNumbers {
+    /// The sequence number of the next manifest.
     pub manifest: u64,
+    /// The id of the next data file.
     pub file: u64,
 }
 
@@ -211,6 +216,7 @@ fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
 /// The result of a cleanup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CleanedUp {
+    /// The number of removed files.
     pub removed: usize,
     /// The log may be released up to this index: it still continues every kept manifest. 0 while
     /// there is no older manifest to fall back on, because then the whole log is needed.

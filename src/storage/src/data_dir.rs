@@ -87,10 +87,12 @@ impl DataDir {
         }
     }
 
+    /// The disk that it is on.
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
+    /// The path of `--data-dir`.
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -99,6 +101,7 @@ impl DataDir {
         self.root.join(MEMBER)
     }
 
+    /// The directory of the WAL, which may be outside the root.
     pub fn wal_dir(&self) -> PathBuf {
         self.wal.dir.clone()
     }
@@ -113,6 +116,7 @@ impl DataDir {
         self.beside_wal().join(reserve::FILE_NAME)
     }
 
+    /// The directory of manifests and data files.
     pub fn checkpoint_dir(&self) -> PathBuf {
         self.member_dir().join("runs")
     }

@@ -43,6 +43,7 @@ pub(crate) const TRAILER_MAGIC: u32 = 0x4e55_5244;
 /// How the blocks of a data file are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
+    /// Without compression.
     Plain,
     /// detcd 0.2.0 can't read this.
     Compressed,
@@ -80,9 +81,13 @@ impl Format {
 /// The description of a data file in a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DataFileMeta {
+    /// Determines the file's name.
     pub id: u64,
+    /// The revision of the first record.
     pub first: RecordRevision,
+    /// The revision of the last record.
     pub last: RecordRevision,
+    /// The number of records.
     pub records: u64,
     /// The length of the file.
     pub bytes: u64,
@@ -96,15 +101,19 @@ pub struct DataFileMeta {
 /// The position of one block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BlockEntry {
+    /// Bytes from the start of the file.
     pub offset: u64,
     /// The offset that the block would have if nothing was compressed.
     pub(crate) plain_offset: u64,
+    /// The block's CRC-32C.
     pub crc: u32,
     /// The length in the file, without the block's header.
     pub length: u32,
     /// The length of the records, which is larger if the block is compressed.
     pub(crate) plain_length: u32,
+    /// The number of records.
     pub records: u32,
+    /// The revision of the first record.
     pub first: RecordRevision,
 }
 
@@ -125,6 +134,7 @@ impl BlockEntry {
     }
 }
 
+/// The name of the data file with this id.
 pub fn file_name(id: u64) -> String {
     format!("{id:016x}.run")
 }
@@ -188,13 +198,17 @@ fn decode_index(bytes: &[u8], format: Format) -> Option<Vec<BlockEntry>> {
 pub struct Trailer {
     pub(crate) index_offset: u64,
     pub(crate) index_length: u64,
+    /// The number of records in the file.
     pub records: u64,
+    /// The revision of the first record.
     pub first: RecordRevision,
+    /// The revision of the last record.
     pub last: RecordRevision,
     pub(crate) index_crc: u32,
 }
 
 impl Trailer {
+    /// The bytes, and their checksum, which is the file's fingerprint.
     pub fn encode(&self) -> ([u8; TRAILER_BYTES], u32) {
         let mut out = BytesMut::with_capacity(TRAILER_BYTES);
         out.put_u64_le(self.index_offset);
@@ -305,10 +319,12 @@ impl DataFile {
         Ok(DataFile { path, file, format, meta, index })
     }
 
+    /// Its description for a manifest.
     pub fn meta(&self) -> &DataFileMeta {
         &self.meta
     }
 
+    /// How its blocks are written.
     pub fn format(&self) -> Format {
         self.format
     }
@@ -567,7 +583,9 @@ pub struct Near {
 /// A record with the position of its value in the data file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
+    /// The decoded record.
     pub record: Record,
+    /// Where its value can be read again.
     pub position: ValuePosition,
 }
 

@@ -62,6 +62,7 @@ impl Drop for DataFileWriter {
 }
 
 impl DataFileWriter {
+    /// Begins data file `id` in `dir`, under a temporary name.
     pub fn new(
         disk: Arc<dyn Disk>,
         dir: &Path,

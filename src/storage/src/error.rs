@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 /// Other replicas do not have the same failure, so it must never decide what an entry does. Every
 /// failure stops the node, except those that `may_pass`.
 #[derive(Debug)]
+#[allow(missing_docs)] // Offsets are bytes, and texts are for the operator.
 pub enum StorageError {
     /// The device or the file system failed.
     Io { path: PathBuf, doing: &'static str, source: io::Error },
@@ -70,10 +71,12 @@ impl StorageError {
         }
     }
 
+    /// `Corrupt`, at a byte offset.
     pub fn corrupt(path: &Path, offset: u64, what: impl Into<String>) -> StorageError {
         StorageError::Corrupt { path: path.to_path_buf(), offset, what: what.into() }
     }
 
+    /// `Missing`, with a text that says what.
     pub fn missing(path: &Path, what: impl Into<String>) -> StorageError {
         StorageError::Missing { path: path.to_path_buf(), what: what.into() }
     }

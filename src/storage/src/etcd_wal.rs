@@ -76,7 +76,9 @@ struct HardState {
 /// The log of an etcd member that has never run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FreshLog {
+    /// The member that the log belongs to.
     pub member_id: u64,
+    /// Its cluster.
     pub cluster_id: u64,
     /// The initial members. Each one is an entry, beginning at index 1.
     pub initial_members: Vec<InitialMember>,
@@ -86,8 +88,11 @@ pub struct FreshLog {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct InitialMember {
+    /// The member id.
     pub id: u64,
+    /// Its `--name`.
     pub name: String,
+    /// Its advertised peer URLs.
     #[serde(rename = "peerURLs")]
     pub peer_urls: Vec<String>,
 }

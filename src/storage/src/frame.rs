@@ -60,12 +60,15 @@ impl BatchPosition {
 /// One record of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
+    /// Replaces the HardState before it.
     HardState(HardState),
     /// An entry. It replaces all entries with its index and above.
     Entry(Entry),
     /// A checkpoint replaced the whole log; the next entry has index `index + 1`.
     Reset {
+        /// The last entry that the checkpoint includes.
         index: u64,
+        /// The term of that entry.
         term: u64,
     },
 }

@@ -21,6 +21,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 const MAGIC: [u8; 8] = *b"detcdMAN";
+/// The version of the format that this binary writes.
 pub const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 24;
 /// The number of manifests that are kept.
@@ -31,17 +32,22 @@ pub const KEPT: usize = 2;
 pub struct Manifest {
     /// Higher in each new manifest of this member. The highest is the newest.
     pub sequence: u64,
+    /// The cluster that it belongs to.
     pub cluster_id: u64,
+    /// The member that wrote it.
     pub member_id: u64,
     /// The checkpoint came from another member or from a backup. Only then may the log end before
     /// it: the process crashed before the log was reset to the checkpoint.
     pub installed: bool,
     /// The index of the last entry that the state includes.
     pub applied_index: u64,
+    /// The term of that entry.
     pub applied_term: u64,
     /// The configuration at that entry.
     pub conf_state: ConfState,
+    /// The store's revision at that entry.
     pub revision: i64,
+    /// -1 before the first compaction.
     pub compact_revision: i64,
     /// The id of the next data file. Every earlier data file of this member has a lower one.
     pub next_file: u64,
@@ -51,6 +57,7 @@ pub struct Manifest {
     pub sections: Vec<(String, Bytes)>,
 }
 
+/// The name of the manifest with this sequence number.
 pub fn file_name(sequence: u64) -> String {
     format!("{sequence:016x}.manifest")
 }

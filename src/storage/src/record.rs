@@ -6,12 +6,15 @@ use bytes::{BufMut, Bytes, BytesMut};
 /// A revision: the number of the transaction, and the number of the change within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordRevision {
+    /// The transaction.
     pub main: i64,
+    /// The change within it, from 0.
     pub sub: i64,
 }
 
 /// The change of one key at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // The fields of `RecordRevision` and of etcd's `mvccpb.KeyValue`.
 pub struct Record {
     pub main: i64,
     pub sub: i64,
@@ -26,6 +29,7 @@ pub struct Record {
 
 /// A record that is borrowed from its block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // The fields of `Record`.
 pub struct RecordView<'a> {
     pub main: i64,
     pub sub: i64,
@@ -40,9 +44,11 @@ pub struct RecordView<'a> {
 /// The position of a value in a data file, from which it can be read again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValuePosition {
+    /// The id of the data file.
     pub file: u64,
     /// From the start of the data file.
     pub offset: u64,
+    /// In bytes.
     pub length: u32,
 }
 
@@ -57,6 +63,7 @@ fn signed(number: u64) -> i64 {
 }
 
 impl Record {
+    /// `main` and `sub` together.
     pub fn revision(&self) -> RecordRevision {
         RecordRevision { main: self.main, sub: self.sub }
     }

@@ -24,22 +24,30 @@ pub(crate) struct Tail {
 
 /// The content of a log.
 pub struct Replayed {
+    /// Oldest first, with their lengths in bytes.
     pub segments: VecDeque<(SegmentName, u64)>,
     /// Useless files: unfinished segments, and released ones that came back after a power cut.
     pub(crate) leftovers: Vec<PathBuf>,
+    /// The member that it belongs to.
     pub metadata: WalMetadata,
+    /// The last one that was written.
     pub hard_state: HardState,
+    /// The entries after the checkpoint, without gaps.
     pub entries: Vec<Entry>,
+    /// The last entry, or the checkpoint that replaced all entries.
     pub last_index: u64,
     pub(crate) term_at_checkpoint: Option<u64>,
+    /// The position that the entries follow.
     pub base: Base,
     pub(crate) tail: Tail,
+    /// A text for the operator about a torn last batch.
     pub repaired: Option<String>,
 }
 
 /// The position that the entries of a log follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Base {
+    /// The index before the first entry.
     pub index: u64,
     /// None if the segments before were released.
     pub term: Option<u64>,

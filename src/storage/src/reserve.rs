@@ -18,6 +18,7 @@ pub struct Reserve {
 }
 
 impl Reserve {
+    /// A reserve in the file at `path`. Touches nothing yet.
     pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Reserve {
         Reserve { disk, path }
     }

@@ -45,10 +45,13 @@ pub const FIRST_TERM: u64 = 1;
 /// The options of a restore: the name and addresses of the member, and its new cluster.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
+    /// As `--name`.
     pub name: String,
     /// The name and the peer URLs of each member.
     pub initial_cluster: Vec<(String, Vec<String>)>,
+    /// As `--initial-cluster-token`.
     pub initial_cluster_token: String,
+    /// As `--initial-advertise-peer-urls`.
     pub initial_advertise_peer_urls: Vec<String>,
     /// Must be empty or must not exist.
     pub data_dir: PathBuf,
@@ -63,10 +66,15 @@ pub struct RestoreOptions {
 /// The result of a restore.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoredMember {
+    /// The id of the new cluster.
     pub cluster_id: u64,
+    /// The id of the new member.
     pub member_id: u64,
+    /// The store's revision.
     pub revision: i64,
+    /// -1 if it was never compacted.
     pub compact_revision: i64,
+    /// The number of restored records.
     pub records: u64,
 }
 
@@ -225,6 +233,7 @@ pub struct BackupStatus {
     pub revision: i64,
     /// The number of items in all buckets.
     pub total_key: u64,
+    /// The size of the database in bytes.
     pub total_size: u64,
 }
 

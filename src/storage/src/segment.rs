@@ -25,16 +25,19 @@ pub(crate) const TEMPORARY: &str = ".tmp";
 /// `<sequence>-<first index>.wal`, both in 16 hexadecimal digits, so that names sort by sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
+    /// Rises by one with each segment, from 0.
     pub sequence: u64,
     /// The index after the last entry that was written before this segment began.
     pub first_index: u64,
 }
 
 impl SegmentName {
+    /// The name in the directory.
     pub fn file_name(&self) -> String {
         format!("{:016x}-{:016x}.wal", self.sequence, self.first_index)
     }
 
+    /// None if this is not the name of a segment.
     pub fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, first_index) = name.strip_suffix(".wal")?.split_once('-')?;
         let number = |text: &str| u64::from_str_radix(text, 16).ok();
@@ -46,7 +49,9 @@ impl SegmentName {
 /// The member that a log belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalMetadata {
+    /// The member's cluster.
     pub cluster_id: u64,
+    /// The member.
     pub member_id: u64,
 }
 
@@ -54,7 +59,9 @@ pub struct WalMetadata {
 /// released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
+    /// Must equal the file's name.
     pub name: SegmentName,
+    /// The member that the log belongs to.
     pub metadata: WalMetadata,
     /// The HardState at the time when the segment began.
     pub hard_state: HardState,

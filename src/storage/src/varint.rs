@@ -19,6 +19,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    /// Reads from the start. Each method returns None if the bytes end too early.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { bytes, at: 0 }
     }
@@ -32,6 +33,7 @@ impl<'a> Reader<'a> {
         self.at == self.bytes.len()
     }
 
+    /// The next `length` bytes.
     pub fn slice(&mut self, length: usize) -> Option<&'a [u8]> {
         let slice = self.bytes.get(self.at..self.at.checked_add(length)?)?;
         self.at += length;
@@ -42,10 +44,12 @@ impl<'a> Reader<'a> {
         self.slice(1).map(|bytes| bytes[0])
     }
 
+    /// Four bytes, little-endian.
     pub fn u32(&mut self) -> Option<u32> {
         self.slice(4)?.try_into().ok().map(u32::from_le_bytes)
     }
 
+    /// Eight bytes, little-endian.
     pub fn u64(&mut self) -> Option<u64> {
         self.slice(8)?.try_into().ok().map(u64::from_le_bytes)
     }
@@ -70,6 +74,7 @@ impl<'a> Reader<'a> {
         None
     }
 
+    /// A varint that fits `usize`.
     pub fn length(&mut self) -> Option<usize> {
         usize::try_from(self.varint()?).ok()
     }

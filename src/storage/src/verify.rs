@@ -13,7 +13,9 @@ use std::path::Path;
 /// A file, or the log, and its corruption.
 #[derive(Debug)]
 pub struct FileReport {
+    /// Names what was checked.
     pub what: String,
+    /// None if it is intact.
     pub corruption: Option<StorageError>,
 }
 

@@ -62,7 +62,9 @@ impl Default for WalOptions {
 /// The content of a log when it is opened.
 #[derive(Debug)]
 pub struct WalState {
+    /// The member that it belongs to.
     pub metadata: WalMetadata,
+    /// The last durable one.
     pub hard_state: HardState,
     /// The entries after the checkpoint, without gaps and without overwritten entries.
     pub entries: Vec<Entry>,
@@ -79,6 +81,7 @@ pub struct WalBatch {
     /// The index and the term of a checkpoint that replaces the whole log. The checkpoint must
     /// already be durable.
     pub restart: Option<(u64, u64)>,
+    /// None keeps the one before.
     pub hard_state: Option<HardState>,
     /// Consecutive entries. The first may overwrite an earlier entry; then all entries above it are
     /// removed too.
@@ -408,14 +411,17 @@ impl Wal {
         self.segments.front().map_or(0, |(name, _)| name.sequence)
     }
 
+    /// The number of segments that are not released.
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }
 
+    /// The member that the log belongs to.
     pub fn metadata(&self) -> WalMetadata {
         self.metadata
     }
 
+    /// The last durable HardState.
     pub fn hard_state(&self) -> HardState {
         self.hard_state
     }

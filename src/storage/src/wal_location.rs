@@ -28,7 +28,9 @@ struct Location {
 
 /// The directory of a member's log, and the lock on it.
 pub struct WalDir {
+    /// Holds the segments.
     pub dir: PathBuf,
+    /// Held until it is dropped; None if the directory has no lock of its own.
     pub lock: Option<Box<dyn Send + Sync>>,
 }
 

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 /// One step of the walk.
 #[derive(Debug)]
+#[allow(missing_docs)] // Each variant explains its fields.
 pub enum Step<'a> {
     /// A segment begins. Its header is valid for the following records.
     Segment(&'a SegmentHeader),
@@ -21,6 +22,7 @@ pub enum Step<'a> {
 /// The end of a valid log.
 #[derive(Debug, PartialEq, Eq)]
 pub struct End {
+    /// The last segment.
     pub path: PathBuf,
     /// The offset at which the next batch would begin.
     pub offset: u64,

@@ -17,12 +17,15 @@ pub struct Line {
     pub wall_us: u64,
     /// The monotonic clock, in microseconds since the start of the process.
     pub mono_us: u64,
+    /// The event; its fields are flattened into the line.
     #[serde(flatten)]
     pub what: What,
 }
 
+/// The event of a line. Durations (`_us`) are microseconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
+#[allow(missing_docs)] // The fields are the JSON keys, and mirror `recorder::Event`.
 pub enum What {
     /// The start of a file, with a description of the member that writes it.
     Segment(Writer),
@@ -125,11 +128,15 @@ pub enum What {
 /// The member that writes a recording.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Writer {
+    /// The version of the format; see `FORMAT`.
     pub format: u32,
+    /// Its `--name`.
     pub name: String,
     /// The number of members in its initial cluster.
     pub members: usize,
+    /// Its `--heartbeat-interval`.
     pub heartbeat_ms: u64,
+    /// Its `--election-timeout`.
     pub election_ms: u64,
 }
 
@@ -138,20 +145,29 @@ pub struct Writer {
 pub struct Summary {
     /// Requests that this member has proposed, itself or through the leader.
     pub proposals: u64,
+    /// The commit index at the end.
     pub commit: u64,
+    /// The applied index at the end.
     pub applied: u64,
+    /// The store's revision at the end.
     pub revision: i64,
+    /// Syncs of the WAL.
     pub syncs: u64,
+    /// Their mean duration.
     pub sync_mean_us: u64,
+    /// Their longest duration.
     pub sync_max_us: u64,
     /// The round trips to other members, by their ids.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub round_trips: BTreeMap<String, RoundTrips>,
 }
 
+/// The round trips of heartbeats to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundTrips {
+    /// How many were measured.
     pub count: u64,
+    /// Their mean duration.
     pub mean_us: u64,
     pub(crate) max_us: u64,
 }

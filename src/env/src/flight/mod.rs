@@ -42,6 +42,7 @@ const SLOW_WRITE: Duration = Duration::from_millis(500);
 
 /// A recorder and the task that writes its lines.
 pub struct Recording {
+    /// Takes the member's events.
     pub recorder: Arc<FlightRecorder>,
     writing: JoinHandle<()>,
 }

@@ -31,6 +31,7 @@ impl Call {
         RequestBody { session: self.session.clone(), id: self.id }
     }
 
+    /// Whether its stream is still open.
     pub fn is_open(&self) -> bool {
         lock(&self.session).is_open(self.id)
     }

@@ -39,6 +39,7 @@ pub struct Driver<S, C> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
+    /// A driver that hands each new request on `socket` to `calls`.
     pub fn new(socket: S, session: Arc<Mutex<Session>>, calls: C) -> Driver<S, C> {
         Driver { socket, calls, session, reader: Reader::default(), partial: Vec::new() }
     }

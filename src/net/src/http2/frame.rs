@@ -15,6 +15,7 @@ pub(crate) const DATA: u8 = 0;
 pub(crate) const HEADERS: u8 = 1;
 pub(crate) const PRIORITY: u8 = 2;
 pub(crate) const RST_STREAM: u8 = 3;
+/// The type of a SETTINGS frame (RFC 9113, section 6.5).
 pub const SETTINGS: u8 = 4;
 pub(crate) const PUSH_PROMISE: u8 = 5;
 pub(crate) const PING: u8 = 6;
@@ -38,6 +39,7 @@ pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
 /// Why a stream or a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // The error codes of RFC 9113, section 7.
 pub enum Code {
     NoError = 0,
     Protocol = 1,
@@ -57,10 +59,13 @@ pub struct Violation(pub Code, pub &'static str);
 /// One frame.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
+    /// The frame type (RFC 9113, section 6).
     pub kind: u8,
+    /// Their meaning depends on the type.
     pub flags: u8,
     /// 0 for frames that concern the whole connection.
     pub stream: u32,
+    /// The bytes after the header of 9 bytes.
     pub payload: &'a [u8],
 }
 
@@ -83,6 +88,7 @@ impl<'a> Frame<'a> {
         Ok(Some(Frame { kind, flags, stream: u32::from_be_bytes(stream) & NUMBER_MAX, payload }))
     }
 
+    /// Appends header and payload. Panics if the payload is too long for one frame.
     pub fn write(&self, output: &mut BytesMut) {
         assert!(self.payload.len() <= PAYLOAD_BYTES_MAX, "{} bytes", self.payload.len());
         let mut header = [0; HEADER_BYTES];
@@ -93,6 +99,7 @@ impl<'a> Frame<'a> {
         output.extend_from_slice(self.payload);
     }
 
+    /// Whether this flag is set.
     pub fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }

@@ -35,8 +35,8 @@ pub(crate) mod session;
 #[cfg(test)]
 mod tests;
 
-pub use call::Call;
+pub use call::{Call, RequestBody};
 pub use driver::{Calls, Driver};
-pub use frame::{Frame, PREFACE, SETTINGS};
+pub use frame::{Code, Frame, PREFACE, SETTINGS, Violation};
 pub use head::Head;
 pub use session::{Session, Settings, lock};

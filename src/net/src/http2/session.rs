@@ -25,6 +25,7 @@ const CLOSING_PING: [u8; 8] = *b"closing?";
 /// The limits that a client is told.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
+    /// `SETTINGS_MAX_CONCURRENT_STREAMS`.
     pub streams_max: u32,
     /// Bytes that a client may send on one stream before the call reads any.
     pub stream_window: u32,
@@ -103,6 +104,7 @@ impl Window {
     }
 }
 
+/// Locks a session. Panics if an earlier holder panicked.
 pub fn lock(session: &Mutex<Session>) -> MutexGuard<'_, Session> {
     session.lock().expect("no holder of a session panics and goes on")
 }
@@ -167,6 +169,7 @@ impl Session {
         wake(&mut self.driver);
     }
 
+    /// Queues a PING frame.
     pub fn ping(&mut self) {
         self.write(frame::PING, 0, 0, &[0; 8]);
     }
@@ -239,6 +242,7 @@ impl Session {
         self.streams.contains_key(&id)
     }
 
+    /// The number of open streams.
     pub fn open_streams(&self) -> usize {
         self.streams.len()
     }

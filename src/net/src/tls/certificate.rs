@@ -24,7 +24,9 @@ pub struct SubjectNames {
 /// What a certificate may be used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
+    /// Extended key usage `clientAuth`.
     Client,
+    /// Extended key usage `serverAuth`.
     Server,
 }
 
@@ -32,6 +34,7 @@ pub enum Usage {
 pub struct Certificate<'a>(X509Certificate<'a>);
 
 impl<'a> Certificate<'a> {
+    /// Parses X.509 in DER. The error is a text for the operator.
     pub fn parse(der: &'a CertificateDer<'_>) -> Result<Certificate<'a>, String> {
         let parsed = X509Certificate::from_der(der.as_ref());
         match parsed.map_err(|error| error.to_string())? {
@@ -40,6 +43,7 @@ impl<'a> Certificate<'a> {
         }
     }
 
+    /// All parsed fields.
     pub fn fields(&self) -> &X509Certificate<'a> {
         &self.0
     }
@@ -49,6 +53,7 @@ impl<'a> Certificate<'a> {
         self.0.public_key().raw
     }
 
+    /// The serial number, big-endian.
     pub fn serial(&self) -> Vec<u8> {
         self.0.serial.to_bytes_be()
     }

@@ -66,6 +66,7 @@ pub struct Checks {
 }
 
 impl Checks {
+    /// The checks of one kind of port. Fails if a file that the settings name is unusable.
     pub fn new(settings: &PortTls) -> Result<Checks, String> {
         let is_of_members = !settings.prefix.is_empty();
         let (ca, crl) = match is_of_members {

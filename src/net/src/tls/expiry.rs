@@ -18,7 +18,9 @@ const WARNED_SECONDS: i64 = 30 * 24 * 3600;
 
 /// The file of a certificate.
 pub enum Dated {
+    /// A certificate that this member shows.
     Own(Arc<Identity>),
+    /// The trusted CAs.
     Trusted(Arc<Reloaded<Trusted>>),
 }
 

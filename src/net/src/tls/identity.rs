@@ -16,6 +16,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 pub struct Identity(Reloaded<CertifiedKey>);
 
 impl Identity {
+    /// Reads two PEM files. `flag` names them in errors.
     pub fn open(flag: &'static str, cert: &str, key: &str) -> Result<Arc<Identity>, String> {
         let files = vec![cert.into(), key.into()];
         Reloaded::new(flag, files, read).map(Identity).map(Arc::new)

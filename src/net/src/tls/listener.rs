@@ -40,7 +40,9 @@ impl Drop for SocketFile {
 
 /// A new connection, before its first byte is read.
 pub struct Accepted {
+    /// The connection.
     pub socket: Socket,
+    /// The client's address; None on a Unix socket.
     pub from: Option<IpAddr>,
     tls: Option<Arc<Server>>,
     allows_plain: bool,
@@ -82,6 +84,7 @@ impl Listener {
         Ok(listeners.into_iter().map(|(_, listener)| listener).collect())
     }
 
+    /// Waits for the next connection.
     pub async fn accept(&self) -> io::Result<Accepted> {
         let (socket, from) = match &self.bound {
             Bound::Tcp(listener) => {
@@ -138,6 +141,7 @@ impl Accepted {
         Ok(Detached { socket, from, tls, allows_plain })
     }
 
+    /// Whether its port accepts TLS.
     pub fn may_have_tls(&self) -> bool {
         self.tls.is_some()
     }

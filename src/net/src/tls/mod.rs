@@ -10,8 +10,7 @@
 //! replaced without a restart. Sessions are never resumed, because a resumed session would skip the
 //! checks.
 //!
-//! `provider` chooses the algorithms; `p521` adds one curve to them. `jwt` signs the tokens of
-//! users, with keys from files too.
+//! `provider` chooses the algorithms; `p521` adds one curve to them.
 
 pub mod certificate;
 pub(crate) mod chain;
@@ -33,8 +32,8 @@ pub(crate) mod stream;
 pub use checks::Checks;
 pub use dialer::MemberDialer;
 pub use identity::Identity;
-pub use listener::{Accepted, Listener};
+pub use listener::{Accepted, Detached, Listener};
 pub use p521::read_key;
 pub use ports::{Ports, check_files, shares_ca};
-pub use server::Refusal;
+pub use server::{Refusal, Server};
 pub use stream::{Socket, Stream};

@@ -22,7 +22,9 @@ use std::time::Duration;
 pub struct Ports {
     /// For clients, and for metrics. `None` if no certificate is configured.
     pub clients: Option<Arc<Server>>,
+    /// For the peer ports. `None` if no certificate is configured.
     pub members: Option<Arc<Server>>,
+    /// Opens connections to other members.
     pub dialer: Arc<dyn Connect>,
     /// The files whose dates are watched.
     pub dated: Vec<Dated>,

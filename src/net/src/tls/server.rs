@@ -29,6 +29,7 @@ pub struct Server {
 }
 
 impl Server {
+    /// The TLS of one kind of port. The error is a text for the operator.
     pub fn new(
         all: &Tls,
         port: &PortTls,
@@ -93,6 +94,7 @@ impl Server {
 /// Why a connection is refused.
 #[derive(Debug)]
 pub struct Refusal {
+    /// A text for the log.
     pub reason: String,
     /// The connection, which must stay open for a while. The other side may have sent a request
     /// already. If its connection were reset, it would not learn the reason, and try again at once.

@@ -10,14 +10,18 @@ use tokio_rustls::TlsStream;
 /// The socket of a connection.
 #[derive(Debug)]
 pub enum Socket {
+    /// Over the network.
     Tcp(TcpStream),
+    /// On this machine.
     Unix(UnixStream),
 }
 
 /// What is read from and written to.
 #[derive(Debug)]
 pub enum Stream {
+    /// Without TLS.
     Plain(Socket),
+    /// After a TLS handshake.
     Secure(Box<TlsStream<Socket>>),
 }
 

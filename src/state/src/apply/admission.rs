@@ -73,7 +73,9 @@ pub fn check_range(request: &RangeRequest) -> Result<()> {
 
 /// Why a range can't be streamed: an order or a filter needs the complete response first.
 pub enum StreamLimit {
+    /// The request sorts.
     Order,
+    /// The request filters by revision.
     Filter,
 }
 

@@ -31,7 +31,9 @@ const NOT_HASHED: [&[u8]; 4] = [b"consistent_index", b"term", b"confState", b"st
 
 /// One of the small buckets, with its items in ascending order.
 pub struct SmallBucket {
+    /// Its name in etcd's database.
     pub name: &'static str,
+    /// Keys with their values.
     pub items: Vec<(Bytes, Bytes)>,
 }
 
@@ -263,7 +265,9 @@ pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, String> {
 pub struct Decoded {
     /// The compact revision, or -1. If a compaction was not complete, it is the scheduled one.
     pub compact_revision: i64,
+    /// The raised alarms.
     pub alarms: Alarms,
+    /// Users and roles.
     pub auth: StoredAuth,
     /// Id, granted TTL and remaining time of each lease.
     pub leases: Vec<Lease>,
@@ -272,6 +276,7 @@ pub struct Decoded {
 }
 
 impl Decoded {
+    /// The content of an empty database.
     pub fn new() -> Decoded {
         Decoded { compact_revision: -1, ..Decoded::default() }
     }

@@ -23,7 +23,9 @@ use std::vec::IntoIter;
 /// The last log entry that a state machine has applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
+    /// 0 before the first entry.
     pub index: Index,
+    /// The term of that entry.
     pub term: Term,
 }
 
@@ -60,9 +62,13 @@ struct EndLeases {
 /// - Two members at the same `applied` index have equal `state_hash`es.
 /// - A key is attached to a lease exactly if its newest version names that lease.
 pub struct StateMachine {
+    /// Keys and their history.
     pub store: Store,
+    /// Leases.
     pub lessor: Lessor,
+    /// The members of the cluster.
     pub members: Members,
+    /// The raised alarms.
     pub alarms: Alarms,
     /// Users, roles and permissions.
     pub auth: AuthStore,
@@ -75,6 +81,7 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
+    /// A state machine that has applied no entry.
     pub fn new(store: Store, lessor: Lessor, members: Members, alarms: Alarms) -> StateMachine {
         StateMachine::at(Position::default(), store, lessor, members, alarms)
     }
@@ -121,6 +128,7 @@ impl StateMachine {
         self.is_lost
     }
 
+    /// The last applied entry.
     pub fn applied(&self) -> Position {
         self.applied
     }

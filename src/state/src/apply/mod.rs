@@ -31,4 +31,4 @@ pub(crate) mod snapshot;
 pub use machine::{Applying, Position, StateMachine};
 pub use outcome::{AuthFact, LeaseFact, Outcome, Response, RevisionChanges};
 pub use permission::Authorizer;
-pub use snapshot::{Image, encode_sections, recorded_hash, recorded_members};
+pub use snapshot::{BadSection, Image, encode_sections, recorded_hash, recorded_members};

@@ -24,17 +24,24 @@ pub struct Operation<'a> {
     /// It reads or writes data. So the alarm CORRUPT stops it, and a member whose state is doubtful
     /// can't respond to it.
     pub touches_data: bool,
+    /// What it counts against the quota.
     pub cost: Cost<'a>,
+    /// The permission that its caller needs.
     pub needs: Needs<'a>,
+    /// The lowest feature version that knows it.
     pub feature_version: u32,
 }
 
 /// What an operation counts against the quota. One that costs nothing is still allowed while
 /// NOSPACE is raised (etcd, `etcdserver/apply`, `quotaApplier`).
 pub enum Cost<'a> {
+    /// It is free.
     Nothing,
+    /// The fixed cost of a lease.
     Lease,
+    /// The size of this put.
     Put(&'a PutRequest),
+    /// The size of the puts in its larger branch.
     Txn(&'a TxnRequest),
 }
 
@@ -48,14 +55,18 @@ pub enum Needs<'a> {
     User,
     /// A user with the role `root`.
     Admin,
+    /// To do this put.
     Put(&'a PutRequest),
+    /// To do this deletion.
     Delete(&'a DeleteRangeRequest),
+    /// To do all parts of this transaction.
     Txn(&'a TxnRequest),
     /// To write all keys of a lease.
     Lease(i64),
 }
 
 impl Cost<'_> {
+    /// The cost in bytes.
     pub fn bytes(&self) -> u64 {
         match self {
             Cost::Nothing => 0,

@@ -11,10 +11,15 @@ use std::sync::Arc;
 pub enum Response {
     /// Keys were put or deleted. The member that the client asked reads the rest of the response.
     Written(Box<PendingResponse>),
+    /// The history was compacted.
     Compaction(api::CompactionResponse),
+    /// A lease was granted.
     LeaseGrant(api::LeaseGrantResponse),
+    /// A lease was revoked.
     LeaseRevoke(api::LeaseRevokeResponse),
+    /// The result of an alarm request.
     Alarms(api::AlarmResponse),
+    /// The members after a membership change.
     Members(Vec<raftpb::Member>),
     /// The token of a user who has shown their password.
     Token(String),
@@ -25,24 +30,20 @@ pub enum Response {
 /// The changes of one revision, shared by all watchers that get them.
 #[derive(Clone, Debug)]
 pub struct RevisionChanges {
+    /// The main revision.
     pub revision: i64,
+    /// In the order of their sub revisions.
     pub changes: Arc<Vec<Change>>,
 }
 
 /// The grant or the end of a lease, for the recorder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // Each variant explains its fields.
 pub enum LeaseFact {
-    Granted {
-        id: i64,
-        ttl: i64,
-    },
+    /// Lease `id` was granted for `ttl` seconds.
+    Granted { id: i64, ttl: i64 },
     /// `keys` keys were deleted with it, in `revision` if there were any.
-    Ended {
-        id: i64,
-        keys: usize,
-        revision: i64,
-        expired: bool,
-    },
+    Ended { id: i64, keys: usize, revision: i64, expired: bool },
 }
 
 /// A change of what callers may do.
@@ -52,8 +53,11 @@ pub enum AuthFact {
     Changed,
     /// Permissions are no longer checked, and all tokens end.
     Disabled,
+    /// A user has authenticated.
     SignedIn {
+        /// The user's name.
         user: String,
+        /// The token that was issued.
         token: String,
         /// Milliseconds since 1970; 0 if that is not known.
         issued_at_ms: u64,
@@ -71,11 +75,13 @@ pub struct Outcome {
     pub op: &'static str,
     /// The request read or wrote keys or leases, so its response depends on them.
     pub touches_data: bool,
+    /// What the caller gets. Every replica has the same error.
     pub result: Result<Response>,
     /// The changes for watchers, one element for each new revision, in order.
     pub revisions: Vec<RevisionChanges>,
     /// The leases that were granted or ended, in order.
     pub leases: Vec<LeaseFact>,
+    /// Set if what callers may do has changed.
     pub auth: Option<AuthFact>,
     /// The compact revision has changed, so physical removal has work to do.
     pub compacted: bool,

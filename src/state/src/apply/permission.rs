@@ -11,8 +11,11 @@ use detcd_proto::{Error, Result};
 
 /// What the decision depends on.
 pub struct Authorizer<'a> {
+    /// Users, roles and permissions.
     pub auth: &'a AuthStore,
+    /// Knows the keys of each lease.
     pub lessor: &'a Lessor,
+    /// The caller.
     pub who: &'a Identity,
 }
 

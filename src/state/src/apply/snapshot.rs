@@ -32,6 +32,7 @@ pub struct Image {
     pub conf_state: ConfState,
     /// The records up to this revision belong to the image.
     pub revision: i64,
+    /// -1 before the first compaction.
     pub compact_revision: i64,
     /// Leases, members, alarms and users by name, each in its own encoding.
     pub sections: Vec<(String, Bytes)>,
@@ -40,7 +41,9 @@ pub struct Image {
 /// A section that is missing or can't be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadSection {
+    /// The section's name in the manifest.
     pub name: String,
+    /// What is wrong with it.
     pub what: String,
 }
 

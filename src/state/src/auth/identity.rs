@@ -14,6 +14,7 @@ pub enum Identity {
     Unchecked(Arc<str>),
     /// Somebody who shows a token that is not valid.
     BadToken,
+    /// An authenticated user.
     User(User),
     /// Another member of the cluster.
     Member(u64),
@@ -25,7 +26,9 @@ pub enum Identity {
 /// roles have changed since, the request is refused, and the client has to prove itself again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
+    /// The user's name.
     pub name: Arc<str>,
+    /// The auth revision, not one of the store.
     pub revision: u64,
     /// The password for which the user's token was issued. Once the user has another one, every
     /// call is refused. `None` for a certificate, and in the log, which does not carry it.
@@ -52,6 +55,7 @@ impl Fingerprint {
 pub(crate) const ANY_REVISION: u64 = u64::MAX;
 
 impl Identity {
+    /// A user whose proof was checked at this auth revision.
     pub fn user(name: &str, revision: u64) -> Identity {
         Identity::User(User { name: name.into(), revision, password: None })
     }
@@ -75,6 +79,8 @@ impl Identity {
 /// The proofs of identity that a client sends. The token counts before the certificate.
 #[derive(Clone, Debug, Default)]
 pub struct Proof {
+    /// From the request's metadata.
     pub token: Option<String>,
+    /// From the TLS handshake.
     pub certificate: Option<CertificateName>,
 }

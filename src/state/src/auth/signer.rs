@@ -5,7 +5,7 @@ use super::identity::User;
 use std::fmt::Debug;
 use std::time::Duration;
 
-/// Signs tokens, and checks them. Only the daemon has one (`tls/jwt.rs`).
+/// Signs tokens, and checks them. Only the daemon has one (`detcd-jwt`).
 pub trait Signer: Debug + Send + Sync {
     /// A token for a user; `None` if this member can't sign. `now` is the time since 1970.
     fn sign(&self, user: &User, now: Duration) -> Option<String>;

@@ -10,8 +10,10 @@ pub struct StoredAuth {
     /// roles.
     #[prost(message, repeated, tag = "1")]
     pub auth: Vec<StoredItem>,
+    /// The bucket `authUsers`.
     #[prost(message, repeated, tag = "2")]
     pub users: Vec<StoredItem>,
+    /// The bucket `authRoles`.
     #[prost(message, repeated, tag = "3")]
     pub roles: Vec<StoredItem>,
 }
@@ -19,13 +21,16 @@ pub struct StoredAuth {
 /// A key with its value.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoredItem {
+    /// The key in etcd's bucket.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
+    /// In etcd's encoding.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
 }
 
 impl StoredAuth {
+    /// Whether all three buckets are empty.
     pub fn is_empty(&self) -> bool {
         self.auth.is_empty() && self.users.is_empty() && self.roles.is_empty()
     }

@@ -59,6 +59,7 @@ struct Allowed {
 }
 
 impl AuthStore {
+    /// Whether authentication is on.
     pub fn is_enabled(&self) -> bool {
         self.enabled == Some(true)
     }
@@ -139,10 +140,12 @@ impl AuthStore {
 
     // --- queries ---
 
+    /// The names of all users, sorted.
     pub fn users(&self) -> Vec<String> {
         self.users.keys().cloned().collect()
     }
 
+    /// The names of all roles, sorted.
     pub fn roles(&self) -> Vec<String> {
         self.roles.keys().cloned().collect()
     }

@@ -56,6 +56,7 @@ impl Lessor {
 /// The bytes were not written by `encode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadEncoding {
+    /// The byte offset at which decoding failed.
     pub at: usize,
 }
 

@@ -12,6 +12,7 @@ pub struct Change {
     /// The value of `prev` is not in memory and is empty here. A caller that needs it calls
     /// `Store::fill_prev`. So a write never reads the disk for a value that may not be needed.
     pub prev_is_cold: bool,
+    /// True for a delete.
     pub deleted: bool,
     /// The position of this change among those of its revision.
     pub sub: i64,
@@ -38,6 +39,7 @@ pub struct HistoryChunk {
 /// The result of a range request.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct RangeResult {
+    /// In the requested order.
     pub kvs: Vec<KeyValue>,
     /// The limit cut the result.
     pub more: bool,

@@ -21,6 +21,7 @@ pub struct HashCursor {
 
 /// The result of HashKV.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs)] // The fields of etcd's `HashKVResponse`.
 pub struct HashResult {
     pub hash: u32,
     pub compact_revision: i64,

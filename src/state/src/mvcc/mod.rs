@@ -56,11 +56,13 @@ mod tests;
 pub(crate) mod txn;
 mod work;
 
-pub use change::Change;
+pub use change::{Change, HistoryChunk, RangeResult};
+pub use hash_cursor::{HashCursor, HashResult};
 pub use range::{Creations, RangeCursor};
+pub use recheck::Rechecked;
 pub use record::{ColdValues, Location, Record, RecordRef, Swept, Value};
 pub use response::{Operations, PendingResponse};
 pub use restore::{BorrowedRecord, Restore, Restored};
 pub use revision::{Revision, stored_key};
 pub use store::{STATE_HASH_VERSION, Store};
-pub use txn::Transaction;
+pub use txn::{Transaction, Written};

@@ -40,7 +40,9 @@ pub struct RangeCursor {
     returned: i64,
     /// Keys looked at so far.
     pub(super) visited: usize,
+    /// The number of keys in the range, whatever the limit.
     pub count: i64,
+    /// The limit has left keys out.
     pub more: bool,
 }
 

@@ -7,8 +7,11 @@ use detcd_proto::Result;
 /// The position on disk of a value that is not in memory: a byte range in a data file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Location {
+    /// The id of the data file.
     pub file: u64,
+    /// Bytes from the start of the file.
     pub offset: u64,
+    /// In bytes.
     pub len: u32,
     /// The CRC-32C of the value as it is on disk, so that HashKV need not read it. (The copy in
     /// memory may have been corrupt since it was written.)
@@ -22,7 +25,9 @@ const ALLOCATION_BYTES: u64 = 32;
 /// A value in memory, or its position on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Value {
+    /// In memory.
     Resident(Bytes),
+    /// On disk only.
     Cold(Location),
 }
 
@@ -35,6 +40,7 @@ impl Value {
         }
     }
 
+    /// Whether the value has no bytes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -61,6 +67,7 @@ pub trait ColdValues {
 
 /// A record as it is in the store, with its key.
 #[derive(Clone, Copy, Debug)]
+#[allow(missing_docs)] // The fields of `Record`.
 pub struct RecordRef<'a> {
     pub revision: Revision,
     pub tombstone: bool,
@@ -74,6 +81,7 @@ pub struct RecordRef<'a> {
 /// A record that was physically removed after a compaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Swept {
+    /// The revision of the record.
     pub revision: Revision,
     /// The key, if the record is a tombstone: data files need it while they still hold the versions
     /// before it.
@@ -87,11 +95,18 @@ pub struct Swept {
 /// Invariant: a tombstone has only its revision and its key; everything else is zero or empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
+    /// When the change was made.
     pub revision: Revision,
+    /// True for a delete.
     pub tombstone: bool,
+    /// The key that changed.
     pub key: Bytes,
+    /// The main revision at which the key was last created.
     pub create_revision: i64,
+    /// The number of puts since then.
     pub version: i64,
+    /// 0 if there is none.
     pub lease: i64,
+    /// In memory or on disk.
     pub value: Value,
 }

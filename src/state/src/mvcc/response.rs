@@ -59,8 +59,11 @@ pub(super) enum Part {
 /// The number of operations of each kind in a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Operations {
+    /// Range requests.
     pub ranges: u64,
+    /// Put requests.
     pub puts: u64,
+    /// DeleteRange requests.
     pub deletes: u64,
 }
 
@@ -242,6 +245,7 @@ impl PendingResponse {
         operations
     }
 
+    /// Whether everything is read.
     pub fn is_complete(&self) -> bool {
         self.finished.is_some()
     }

@@ -29,6 +29,7 @@ pub struct Restored {
 
 /// A record to restore. It borrows key and value, because most of them are only looked at.
 #[derive(Clone, Copy, Debug)]
+#[allow(missing_docs)] // The fields of `Record`.
 pub struct BorrowedRecord<'a> {
     pub revision: Revision,
     pub tombstone: bool,
@@ -75,6 +76,7 @@ pub struct Restore {
 }
 
 impl Restore {
+    /// Begins an empty store. `cold` reads the values that stay on disk.
     pub fn new(cold: Option<SharedColdValues>) -> Restore {
         let mut store = Store::new();
         store.cold = cold;
@@ -134,6 +136,7 @@ impl Restore {
         store.enter(Version::new((main, sub), id, value, digest), record.numbers());
     }
 
+    /// Returns the store, compacted and at the revision that `restored` names.
     pub fn finish(mut self, restored: Restored) -> Store {
         let store = &mut self.store;
         store.revision = store.revision.max(restored.revision).max(restored.compact_revision);

@@ -13,6 +13,7 @@ pub struct Revision {
 }
 
 impl Revision {
+    /// Change `sub` of transaction `main`.
     pub fn new(main: i64, sub: i64) -> Revision {
         Revision { main, sub }
     }

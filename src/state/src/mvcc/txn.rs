@@ -33,6 +33,7 @@ pub struct Written {
     pub changes: Arc<Vec<Change>>,
     /// One of the changes attaches a key to a lease or detaches it from one.
     pub concerns_leases: bool,
+    /// The part that is still to be read.
     pub response: PendingResponse,
 }
 
@@ -73,6 +74,7 @@ enum Step {
 }
 
 impl Transaction {
+    /// A transaction that has not begun.
     pub fn new(request: TxnRequest) -> Transaction {
         Transaction::at(Stage::Compare(request, Compares::default()))
     }

@@ -11,7 +11,9 @@ const STRETCH_BYTES_MAX: usize = 4 << 20;
 /// All changes of one revision, in the order in which they were made.
 #[derive(Clone, Debug)]
 pub struct Revision {
+    /// The main revision.
     pub main: i64,
+    /// Shared by all watchers.
     pub changes: Arc<Vec<Change>>,
 }
 

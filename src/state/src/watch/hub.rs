@@ -35,6 +35,7 @@ pub struct HubOptions {
     /// Limit for the items that wait in a stream. `queue_items_per_watcher` is added for each
     /// watcher.
     pub queue_items: usize,
+    /// See `queue_items`.
     pub queue_items_per_watcher: usize,
     /// Limit for the bytes of events that wait in a stream.
     pub queue_bytes: usize,
@@ -44,6 +45,7 @@ pub struct HubOptions {
     pub response_bytes: usize,
     /// A larger response is split if its watcher allows fragments.
     pub fragment_bytes: usize,
+    /// The interval between progress notifications.
     pub progress_interval: Duration,
     /// Spreads the progress timers of the streams over time.
     pub seed: u64,
@@ -67,7 +69,9 @@ impl Default for HubOptions {
 /// The numbers of a hub, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HubStats {
+    /// Open streams.
     pub streams: usize,
+    /// Watchers on all streams.
     pub watchers: usize,
     /// Watchers that are behind.
     pub slow_watchers: usize,
@@ -133,14 +137,17 @@ impl Hub {
         self.revision
     }
 
+    /// See `HubOptions::progress_interval`.
     pub fn progress_interval(&self) -> Duration {
         self.options.progress_interval
     }
 
+    /// The number of watchers on all streams.
     pub fn watchers(&self) -> usize {
         self.watcher_count
     }
 
+    /// Counts for the metrics.
     pub fn stats(&self) -> HubStats {
         let parked = self.streams.iter().flatten().map(|stream| stream.parked.len());
         HubStats {
@@ -154,6 +161,7 @@ impl Hub {
 
     // --- requests of clients ---
 
+    /// Opens a stream without watchers.
     pub fn open_stream(&mut self) -> StreamId {
         self.serial += 1;
         self.stream_count += 1;
@@ -169,6 +177,7 @@ impl Hub {
         StreamId(u32::try_from(self.streams.len() - 1).expect("fewer than 2^32 streams"))
     }
 
+    /// Ends a stream and its watchers. Panics if it is not open; its id may be reused.
     pub fn close_stream(&mut self, id: StreamId) {
         let slots: Vec<Slot> = self.stream(id.0).ids.values().copied().collect();
         for slot in slots {
@@ -376,6 +385,7 @@ impl Hub {
         *self = Hub { serial, generation, events, ..fresh };
     }
 
+    /// Rises with each `end_all`.
     pub fn generation(&self) -> u64 {
         self.generation
     }

@@ -17,17 +17,11 @@
 //!
 //! Begin with `hub.rs`. `catch_up.rs` reads the history; `ranges.rs` finds the watchers of a key.
 
-/// The history from which watchers that are behind read older events.
-pub(crate) mod history;
-/// `Hub`: all watchers of one member.
-pub(crate) mod hub;
-/// Finds the watchers of a key.
-pub(crate) mod ranges;
-
-/// Brings watchers that are behind up to date, in bounded steps.
 pub(crate) mod catch_up;
-/// Who a watcher belongs to.
+pub(crate) mod history;
+pub(crate) mod hub;
 pub(crate) mod owner;
+pub(crate) mod ranges;
 mod stream;
 mod watcher;
 
@@ -39,5 +33,6 @@ mod model;
 mod reference_model;
 
 pub use catch_up::StepBudget;
-pub use hub::{Hub, HubOptions, StreamId};
+pub use history::{History, Revision};
+pub use hub::{Hub, HubOptions, HubStats, StreamId};
 pub use owner::{Owner, refusal};

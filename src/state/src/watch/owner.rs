@@ -25,6 +25,7 @@ impl Owner {
         Ok(Owner { who: who.for_long(), key, range_end: request.range_end.clone() })
     }
 
+    /// Fails if the owner may not read the watched range.
     pub fn may_read(&self, auth: &AuthStore) -> Result<()> {
         auth.may_read(&self.who, &self.key, &self.range_end)
     }

@@ -46,20 +46,16 @@ const NO_FREELIST: u64 = u64::MAX;
 
 /// Why a file can't be read as a database.
 #[derive(Debug)]
+#[allow(missing_docs)] // Each variant explains its fields.
 pub enum BboltError {
+    /// Reading failed.
     Io(io::Error),
     /// It is not a bbolt file, or has an unknown version.
     Foreign(String),
     /// It is shorter than its meta page says.
-    Truncated {
-        bytes: u64,
-        promised: u64,
-    },
+    Truncated { bytes: u64, promised: u64 },
     /// A page is invalid.
-    Corrupt {
-        page: u64,
-        what: String,
-    },
+    Corrupt { page: u64, what: String },
 }
 
 impl BboltError {

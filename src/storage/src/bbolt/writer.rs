@@ -30,7 +30,9 @@ impl Plan {
 /// A value in parts, or only its length during planning.
 #[derive(Clone, Copy, Debug)]
 pub enum Payload<'a> {
+    /// In bytes.
     Length(usize),
+    /// Their concatenation is the value.
     Parts(&'a [&'a [u8]]),
 }
 
