@@ -2,7 +2,6 @@
 
 use crate::args::{bytes, exactly, lossy};
 use crate::failure::{Failure, Result};
-use crate::keys::prefix_end;
 use crate::options::Options;
 use crate::output::Format;
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use detcd_proto::etcdserverpb::{
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, ResponseHeader,
 };
+use detcd_proto::prefix_end;
 use prost::Message;
 use std::io::BufRead;
 

@@ -1,7 +1,6 @@
 //! `check`: puts load on a cluster, and says whether it bears it.
 
 use crate::failure::{BAD_FEATURE, BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
-use crate::keys::prefix_end;
 use crate::metrics::Metrics;
 use crate::options::Options;
 use crate::output::progress_bar;
@@ -11,6 +10,7 @@ use detcd_client::Client;
 use detcd_proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
+use detcd_proto::prefix_end;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -12,6 +12,7 @@ use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
 };
+use detcd_proto::prefix_end;
 use std::io::Read;
 use std::time::Duration;
 
@@ -117,18 +118,6 @@ pub(crate) struct Compaction {
     /// Wait until they are removed.
     #[arg(long)]
     physical: bool,
-}
-
-/// The end of the range of all keys that begin with `prefix`.
-pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    Bytes::from_static(b"\0")
 }
 
 /// The range of all keys that begin with `prefix`, as (key, end). An empty prefix means all keys.
