@@ -71,7 +71,7 @@ impl goldenscript::Runner for Story {
             Command::Create(name, fields) => {
                 self.hub.create(self.streams[name], &create_request(fields)?, self.now);
             }
-            Command::Cancel(name, id) => _ = self.hub.cancel(self.streams[name], *id),
+            Command::Cancel(name, id) => self.hub.cancel(self.streams[name], *id),
             Command::Progress(name) => self.hub.request_progress(self.streams[name]),
             Command::Txn(writes) => {
                 if let Some(revision) = self.store.write(&ops(writes)) {
