@@ -10,7 +10,6 @@
 
 // Most callers are in `world`, so only the simulated build can tell which code is dead.
 #![cfg_attr(not(madsim), allow(dead_code))]
-#![warn(missing_docs, unreachable_pub)]
 
 mod backend;
 mod checker;
