@@ -381,7 +381,7 @@ impl SharedEventLog {
             return self.violated(Violation::new(Guarantee::Authorized, Some(at), text));
         }
         if is_told && corruption.taints(operation.called) {
-            operation.outcome = Outcome::Unknown("answered out of a corrupt state".into());
+            operation.outcome = Outcome::Unknown("answered out of a damaged state".into());
         }
         event_log.trace.line(
             at,

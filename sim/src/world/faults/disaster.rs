@@ -100,7 +100,7 @@ impl Recovery {
         // Less than a majority of the old members comes back.
         let back = &others[..disaster.back.min(others.len() / 2)];
         self.come_back(back).await?;
-        compared &= self.serves(&before, "with old members running").await?;
+        compared &= self.serves(&before, "with old members at its door").await?;
         self.is_alone().await?;
         if compared {
             event_log.reach("forced new cluster compared");
