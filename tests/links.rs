@@ -1,0 +1,76 @@
+//! Checks that the links, anchors and source paths in all Markdown files exist.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// A code span that begins like this names a path below the root of the repository.
+const SOURCE_DIRS: [&str; 9] =
+    ["src/", "sim/", "tests/", "docs/", "proto/", "fuzz/", "benches/", "examples/", "packaging/"];
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// The Markdown files below `dir`, without build output and hidden directories.
+fn pages(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        let name = path.file_name().expect("a name").to_string_lossy();
+        if name.ends_with(".md") {
+            found.push(path);
+        } else if path.is_dir() && name != "target" && !name.starts_with('.') {
+            found.extend(pages(&path));
+        }
+    }
+    found
+}
+
+/// A page without its fenced code blocks.
+fn prose(page: &Path) -> String {
+    fs::read_to_string(page).expect("a page").split("```").step_by(2).collect()
+}
+
+/// The anchor that GitHub gives to a line, if it is a heading.
+fn anchor(line: &str) -> Option<String> {
+    let title = line.strip_prefix('#')?.trim_start_matches('#').trim().to_lowercase();
+    Some(title.replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), ""))
+}
+
+fn resolves(page: &Path, link: &str) -> bool {
+    let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
+    let target = if file.is_empty() { page.to_path_buf() } else { page.with_file_name(file) };
+    let has_anchor = || prose(&target).lines().filter_map(anchor).any(|found| found == fragment);
+    target.exists() && (fragment.is_empty() || has_anchor())
+}
+
+/// Fails with everything that `find_broken` returns for any page and its prose.
+fn check(find_broken: impl for<'a> Fn(&Path, &'a str) -> Vec<&'a str>) {
+    let pages = pages(root());
+    assert!(pages.contains(&root().join("README.md")));
+    let mut broken = Vec::new();
+    for page in pages {
+        for name in find_broken(&page, &prose(&page)) {
+            broken.push(format!("{}: {name} does not exist", page.display()));
+        }
+    }
+    assert!(broken.is_empty(), "\n{}", broken.join("\n"));
+}
+
+#[test]
+fn relative_links_and_their_anchors_exist() {
+    check(|page, text| {
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        links.filter(|link| !link.contains("://") && !resolves(page, link)).collect()
+    });
+}
+
+#[test]
+fn source_paths_in_code_spans_exist() {
+    check(|_, text| {
+        let spans = text.split('`').skip(1).step_by(2);
+        let paths = spans.filter(|span| SOURCE_DIRS.iter().any(|dir| span.starts_with(dir)));
+        let is_pattern = |path: &str| path.contains(['*', '{', '<', ' ']);
+        paths.filter(|path| !is_pattern(path) && !root().join(path).exists()).collect()
+    });
+}
