@@ -207,7 +207,7 @@ pub fn integrity_of(text: &str) -> Option<Integrity> {
     all.into_iter().find(|integrity| integrity_text(*integrity) == text)
 }
 
-/// The inverse of [`role_text`].
+/// The inverse of `role_text`.
 pub fn role_of(text: &str) -> Option<RoleName> {
     let roles = [RoleName::Follower, RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader];
     roles.into_iter().find(|role| role_text(*role) == text)
