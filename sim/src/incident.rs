@@ -8,7 +8,7 @@ use crate::replan::replan;
 use crate::run;
 use crate::shrink::{Shrunk, shrink};
 use detcd_env::RealDisk;
-use detcd_timeline::recording::{Cast, find_faults, merge};
+use detcd_timeline::recording::{Roster, find_faults, merge};
 use detcd_timeline::{Timeline, fold, page, recording, story, utc};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -92,17 +92,17 @@ pub(crate) fn replay_all(dir: &Path) -> Result<(), String> {
 /// Makes a plan with the faults of recordings, and puts its story at the top.
 pub(crate) fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
     let recordings = recording::read(&RealDisk::default(), paths)?;
-    let cast = Cast::of(&recordings);
-    let troubles = find_faults(&recordings, &cast);
-    let timeline = fold(&merge(&recordings, &cast, &troubles));
+    let roster = Roster::of(&recordings);
+    let troubles = find_faults(&recordings, &roster);
+    let timeline = fold(&merge(&recordings, &roster, &troubles));
     let start = timeline.wall_us.unwrap_or(0);
     let execute = |plan: &Plan| {
         let outcome = run::run(plan, true);
         let lost = || format!("seed {} ends with a panic", plan.seed);
         outcome.record.as_ref().map(fold).ok_or_else(lost)
     };
-    let replan = replan(&recordings, &cast, &troubles, (start, &timeline), &execute)?;
-    let names = cast.names[..cast.recorded].join(", ");
+    let replan = replan(&recordings, &roster, &troubles, (start, &timeline), &execute)?;
+    let names = roster.names[..roster.recorded].join(", ");
     Ok(format!(
         "# From the flight recordings of {names}.\n# The plan begins at {}.\n\
          # Longest time without a leader: {} ms recorded, {} ms replayed.\n\n{}",

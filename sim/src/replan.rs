@@ -10,7 +10,7 @@ use crate::fault::{Action, Fault, Shape, Target};
 use crate::options::{Checkpoints, Mode, Options, Weights, Workload};
 use crate::plan::Plan;
 use detcd_env::flight::line::{Summary, What};
-use detcd_timeline::recording::{Cast, Kind, ObservedFault, Recording, WallMicros};
+use detcd_timeline::recording::{Kind, ObservedFault, Recording, Roster, WallMicros};
 use detcd_timeline::{Micros, Timeline};
 
 /// Faults that are further than this from the longest time without a leader belong to another
@@ -32,7 +32,7 @@ pub(crate) struct Replan {
 /// Makes the plan. `start` is the recorded timeline's moment 0; `run` carries a plan out.
 pub(crate) fn replan(
     recordings: &[Recording],
-    cast: &Cast,
+    roster: &Roster,
     troubles: &[ObservedFault],
     (start, timeline): (WallMicros, &Timeline),
     run: &dyn Fn(&Plan) -> Result<Timeline, String>,
@@ -46,7 +46,7 @@ pub(crate) fn replan(
     };
     let chosen: Vec<ObservedFault> = troubles.iter().filter(near).copied().collect();
     let first = chosen.first().ok_or("nothing went wrong in these recordings")?;
-    let mut plan = base_plan(recordings, cast);
+    let mut plan = base_plan(recordings, roster);
     let election = plan.options.election_ms * 1_000;
     let lead = 4 * election + 2_000_000;
     let from = first.from.saturating_sub(lead);
@@ -96,9 +96,9 @@ fn action(trouble: &ObservedFault, from: WallMicros) -> Action {
 }
 
 /// The cluster as it was recorded, without faults.
-fn base_plan(recordings: &[Recording], cast: &Cast) -> Plan {
+fn base_plan(recordings: &[Recording], roster: &Roster) -> Plan {
     let writer = recordings.first().map(|r| r.writer.clone()).unwrap_or_default();
-    let members = writer.members.max(cast.names.len()).max(1);
+    let members = writer.members.max(roster.names.len()).max(1);
     let round_trips = summaries(recordings).flat_map(|(_, s)| s.round_trips.values());
     let means: Vec<u64> = round_trips.filter(|r| r.count > 0).map(|r| r.mean_us).collect();
     let one_way = (median(means, 1_000) / 2).clamp(50, 200_000);
@@ -192,7 +192,7 @@ mod tests {
         };
         let recordings = ["m0", "m1", "m2"]
             .map(|name| Recording { writer: writer(name), ..Recording::default() });
-        let cast = Cast::of(&recordings);
+        let roster = Roster::of(&recordings);
         let down = |member, from| ObservedFault {
             member,
             kind: Kind::Down,
@@ -202,7 +202,8 @@ mod tests {
         let timeline = timeline();
         let run = |_: &Plan| Ok(timeline.clone());
         let troubles = [down(2, 9), down(1, 10)];
-        let made = replan(&recordings, &cast, &troubles, (START, &timeline), &run).expect("a plan");
+        let made =
+            replan(&recordings, &roster, &troubles, (START, &timeline), &run).expect("a plan");
         assert_eq!((made.recorded, made.replayed), (7_000_000, 7_000_000));
         let plan = made.plan;
         assert_eq!((plan.options.members, plan.options.election_ms), (3, 1_000));

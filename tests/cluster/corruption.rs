@@ -87,14 +87,14 @@ async fn hash_kv(url: &str, revision: i64) -> Result<u32, Status> {
 
 /// Writes through the healthy members until the corrupt one reports that its state is trusted
 /// again. All writes must succeed. Returns the responses of the corrupt member until then.
-async fn heal(cluster: &Cluster, sick: usize) -> Vec<Result<Bytes, Status>> {
+async fn heal(cluster: &Cluster, corrupt: usize) -> Vec<Result<Bytes, Status>> {
     let urls = cluster.endpoints();
-    let others: Vec<&String> = (0..3).filter(|m| *m != sick).map(|m| &urls[m]).collect();
+    let others: Vec<&String> = (0..3).filter(|m| *m != corrupt).map(|m| &urls[m]).collect();
     let (begin, mut responses) = (Instant::now(), Vec::new());
     for number in 0.. {
         put(others[number % 2], &format!("meanwhile/{number}"), "x").await.expect("they go on");
-        responses.push(read(&urls[sick], true).await);
-        let log = cluster.log(sick).expect("the member writes a log");
+        responses.push(read(&urls[corrupt], true).await);
+        let log = cluster.log(corrupt).expect("the member writes a log");
         if log.contains("the state of this member is trusted") {
             assert!(log.contains("rebuilding the state from another member"), "{log}");
             break;
@@ -102,13 +102,13 @@ async fn heal(cluster: &Cluster, sick: usize) -> Vec<Result<Bytes, Status>> {
         assert!(begin.elapsed() < TIMEOUT, "not healed:\n{log}");
     }
     println!("healed after {:?}, {} answers", begin.elapsed(), responses.len());
-    assert!(wait_writable(&urls[sick], TIMEOUT).await, "it catches up");
-    let response = put(&urls[sick], "after", "x").await.expect("it takes writes again");
+    assert!(wait_writable(&urls[corrupt], TIMEOUT).await, "it catches up");
+    let response = put(&urls[corrupt], "after", "x").await.expect("it takes writes again");
     let revision = response.header.expect("an answer has a header").revision;
-    assert_eq!(read(&urls[sick], false).await.expect("it serves again"), "true");
+    assert_eq!(read(&urls[corrupt], false).await.expect("it serves again"), "true");
     let right = hash_kv(others[0], revision).await.expect("a hash");
     let begin = Instant::now();
-    while hash_kv(&urls[sick], revision).await.ok() != Some(right) {
+    while hash_kv(&urls[corrupt], revision).await.ok() != Some(right) {
         assert!(begin.elapsed() < TIMEOUT, "the states differ");
     }
     assert!((0..3).all(|index| cluster.is_running(index)), "nobody stopped");

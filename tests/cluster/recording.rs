@@ -4,7 +4,7 @@
 use crate::binary;
 use crate::client::wait_writable;
 use detcd_env::RealDisk;
-use detcd_timeline::recording::{Cast, Kind, ObservedFault, find_faults, merge};
+use detcd_timeline::recording::{Kind, ObservedFault, Roster, find_faults, merge};
 use detcd_timeline::{fold, recording};
 use process::Cluster;
 use process::simulator::simulator;
@@ -22,12 +22,12 @@ const OUTAGE: Duration = Duration::from_secs(6);
 /// each other for a moment too.
 fn told(dirs: &[PathBuf]) -> (u64, usize) {
     let recordings = recording::read(&RealDisk::default(), dirs).expect("recordings can be read");
-    let cast = Cast::of(&recordings);
-    let faults = find_faults(&recordings, &cast);
+    let roster = Roster::of(&recordings);
+    let faults = find_faults(&recordings, &roster);
     let long = u64::try_from(OUTAGE.as_micros() / 2).expect("a short test");
     let is_long = |fault: &&ObservedFault| fault.kind == Kind::Down && fault.to - fault.from > long;
     let down = faults.iter().filter(is_long).count();
-    let timeline = fold(&merge(&recordings, &cast, &faults));
+    let timeline = fold(&merge(&recordings, &roster, &faults));
     let (from, to) = timeline.longest_gap().unwrap_or_default();
     ((to - from) / 1_000, down)
 }

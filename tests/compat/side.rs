@@ -9,7 +9,7 @@ use process::Cluster;
 use std::fmt::Debug;
 use std::path::Path;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Response as Answered, Status};
+use tonic::{Response as Responded, Status};
 
 /// A running server, with clients that are connected to it.
 pub(crate) struct Side {
@@ -52,18 +52,18 @@ impl Side {
             Call::Compact(request) => to_response(self.kv.compact(request).await),
             Call::LeaseGrant(request) => {
                 let chosen = request.id != 0;
-                let answered = self.lease.lease_grant(request).await.map(|mut response| {
+                let responded = self.lease.lease_grant(request).await.map(|mut response| {
                     // An id that the server chose may differ.
                     if !chosen {
                         response.get_mut().id = 0;
                     }
                     response
                 });
-                to_response(answered)
+                to_response(responded)
             }
             Call::LeaseRevoke(request) => to_response(self.lease.lease_revoke(request).await),
             Call::LeaseTimeToLive(request) => {
-                let answered = self.lease.lease_time_to_live(request).await.map(|mut response| {
+                let responded = self.lease.lease_time_to_live(request).await.map(|mut response| {
                     // Compare only whether time is left, because the seconds pass.
                     let lease = response.get_mut();
                     lease.ttl = lease.ttl.signum();
@@ -71,7 +71,7 @@ impl Side {
                     lease.keys.sort();
                     response
                 });
-                to_response(answered)
+                to_response(responded)
             }
         }
     }
@@ -125,8 +125,8 @@ pub(crate) fn clear(response: &mut impl Headed) -> Option<i64> {
     Some(header.revision)
 }
 
-fn to_response<R: Headed>(answered: Result<Answered<R>, Status>) -> Reply {
-    match answered {
+fn to_response<R: Headed>(responded: Result<Responded<R>, Status>) -> Reply {
+    match responded {
         Ok(response) => {
             let mut response = response.into_inner();
             let revision = clear(&mut response).unwrap_or(0);

@@ -229,11 +229,11 @@ async fn send(side: &Side, token: Option<&str>, call: &Call) -> String {
         request.metadata_mut().insert("token", token.parse().expect("tokens are ASCII"));
     }
     let path = call.path.parse().expect("a path");
-    let answered = async {
+    let responded = async {
         let mut responses = client.streaming(request, path, Raw).await?.into_inner();
         responses.message().await
     };
-    match tokio::time::timeout(Duration::from_secs(20), answered).await {
+    match tokio::time::timeout(Duration::from_secs(20), responded).await {
         Ok(Ok(Some(response))) if call.is_comparable => {
             format!("Ok {:?}", without_header(response))
         }

@@ -626,7 +626,7 @@ mod tests {
     fn names_are_unique_and_defaults_well_formed() {
         for (at, flag) in FLAGS.iter().enumerate() {
             assert!(FLAGS[..at].iter().all(|other| other.name != flag.name), "{}", flag.name);
-            let sound = match flag.kind {
+            let is_valid = match flag.kind {
                 Text => true,
                 Bool => flag.default.parse::<bool>().is_ok(),
                 Int => flag.default.parse::<i64>().is_ok(),
@@ -634,7 +634,7 @@ mod tests {
                 Uint32 => flag.default.parse::<u32>().is_ok(),
                 Duration => crate::duration::parse(flag.default).is_some(),
             };
-            assert!(sound, "--{} by default {:?}", flag.name, flag.default);
+            assert!(is_valid, "--{} by default {:?}", flag.name, flag.default);
         }
         assert!(RENAMED.iter().all(|(_, current)| find(current).is_some()));
     }

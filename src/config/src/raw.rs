@@ -34,7 +34,7 @@ impl Raw {
     pub(crate) fn check_kinds(&self) -> Result<(), String> {
         for (name, value) in &self.values {
             let flag = flags::find(name).expect("only flags of the table are given");
-            let sound = match flag.kind {
+            let is_valid = match flag.kind {
                 Kind::Text => true,
                 Kind::Bool => go_bool(value).is_some(),
                 Kind::Int => value.parse::<i64>().is_ok(),
@@ -42,7 +42,7 @@ impl Raw {
                 Kind::Uint32 => value.parse::<u32>().is_ok(),
                 Kind::Duration => duration::parse(value).is_some(),
             };
-            if !sound {
+            if !is_valid {
                 return Err(format!("invalid value {value:?} for flag -{name}: parse error"));
             }
             if *name == "v2-deprecation" && !V2_DEPRECATIONS.contains(&value.as_str()) {

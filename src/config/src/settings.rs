@@ -192,8 +192,8 @@ pub fn load(
     variables: &[(String, String)],
     read_file: impl FnOnce(&str) -> Result<String, String>,
 ) -> Result<Start, ConfigError> {
-    let (wish, file) = flags::parse_args(args).map_err(ConfigError::Usage)?;
-    let mut given = match wish {
+    let (action, file) = flags::parse_args(args).map_err(ConfigError::Usage)?;
+    let mut given = match action {
         Action::Help => return Ok(Start::Help),
         Action::Version => return Ok(Start::Version),
         Action::Run(given) => given,

@@ -175,7 +175,7 @@ impl State {
             // A leader has all committed entries (Leader Completeness, paper section 5.4).
             return self.violated(Violation::FollowerAhead { follower: from, index });
         }
-        let news = progress.accepted(index);
+        let advanced = progress.accepted(index);
         match progress.state {
             ProgressState::Probe { .. } if index == progress.matched => progress.become_replicate(),
             // The log reaches the follower again, because of the snapshot or otherwise.
@@ -190,7 +190,7 @@ impl State {
             | ProgressState::Replicate
             | ProgressState::Snapshot { .. } => {}
         }
-        if news {
+        if advanced {
             self.advance_commit();
         }
         self.finish_transfer(from);
@@ -523,13 +523,13 @@ impl Feed {
     ) -> Option<Payload> {
         let (prev_index, last) = (progress.next - 1, log.last_index());
         let urgent = match progress.state {
-            ProgressState::Snapshot { .. } if progress.nudged => {
+            ProgressState::Snapshot { .. } if progress.send_empty => {
                 return self.offer_snapshot(progress, log, conf);
             }
             ProgressState::Snapshot { .. } | ProgressState::Probe { sent: true } => return None,
             ProgressState::Probe { sent: false } => true,
             ProgressState::Replicate => {
-                progress.nudged || progress.sent_commit < log.commit().min(prev_index)
+                progress.send_empty || progress.sent_commit < log.commit().min(prev_index)
             }
         };
         let paused = progress.is_paused();
@@ -545,7 +545,7 @@ impl Feed {
             log.slice(progress.next, last, config.max_append_bytes)
         };
         let commit = log.commit();
-        let is_notice = entries.is_empty() && !progress.nudged;
+        let is_notice = entries.is_empty() && !progress.send_empty;
         if is_notice && progress.state == ProgressState::Replicate {
             return Self::commit_notice(progress, log, commit.min(prev_index));
         }

@@ -76,7 +76,7 @@ pub(crate) struct Progress {
     /// The highest commit index that the leader has sent with an append or a `Committed` message.
     pub(crate) sent_commit: Index,
     /// Send an append even if it is empty: the response shows whether a message was lost.
-    pub(crate) nudged: bool,
+    pub(crate) send_empty: bool,
     inflights: Inflights,
     inflight_messages_max: usize,
     inflight_bytes_max: usize,
@@ -92,7 +92,7 @@ impl Progress {
             heard_at: None,
             read_seq: 0,
             sent_commit: 0,
-            nudged: false,
+            send_empty: false,
             inflights: Inflights::default(),
             inflight_messages_max: messages_max.max(1),
             inflight_bytes_max: bytes_max.max(1),
@@ -102,7 +102,7 @@ impl Progress {
     fn enter(&mut self, state: ProgressState) {
         self.inflights.clear();
         self.state = state;
-        self.nudged = false;
+        self.send_empty = false;
         // Messages in flight may be lost, and the commit indexes in them too.
         self.sent_commit = self.sent_commit.min(self.matched);
     }
@@ -156,7 +156,7 @@ impl Progress {
     pub(crate) fn sent(&mut self, count: usize, bytes: usize, commit: Index) {
         assert!(self.matched < self.next, "sending what is acknowledged: {self:?}");
         assert!(count == 0 || !self.is_paused(), "{count} entries while paused: {self:?}");
-        self.nudged = false;
+        self.send_empty = false;
         self.sent_commit = self.sent_commit.max(commit);
         match &mut self.state {
             ProgressState::Probe { sent } => *sent = true,
@@ -210,9 +210,9 @@ impl Progress {
         match &mut self.state {
             ProgressState::Probe { sent } => {
                 *sent = false;
-                self.nudged = true;
+                self.send_empty = true;
             }
-            ProgressState::Replicate => self.nudged = self.matched < last_index,
+            ProgressState::Replicate => self.send_empty = self.matched < last_index,
             ProgressState::Snapshot { .. } => {}
         }
     }
@@ -221,7 +221,7 @@ impl Progress {
     /// leader repeats the offer.
     pub(crate) fn renew_offer(&mut self) {
         if let ProgressState::Snapshot { .. } = self.state {
-            self.nudged = true;
+            self.send_empty = true;
         }
     }
 }

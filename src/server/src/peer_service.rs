@@ -228,7 +228,7 @@ impl Peer for PeerService {
         self.snapshots.await_checkpoint(request.index_min).await?;
         let outgoing = Outgoing::open(&self.snapshots, to, &request).await?;
         let pieces = futures::stream::unfold(outgoing, |mut outgoing| async {
-            let piece = outgoing.next_piece().await?;
+            let piece = outgoing.next_chunk().await?;
             Some((piece, outgoing))
         });
         Ok(Response::new(Box::pin(pieces)))

@@ -25,7 +25,7 @@ use crate::node::applier::Applier;
 use crate::node::compactor::Compactor;
 use crate::node::leave::Leave;
 use crate::node::log_writer::LogWriter;
-use crate::node::raft_node::{Node, NodeHandles, Outlets, election_ticks};
+use crate::node::raft_node::{Node, NodeHandles, Outputs, election_ticks};
 use crate::node::ticker::{TICKS_PER_HEARTBEAT, Ticker};
 use crate::node::violations::Violations;
 use crate::service::{
@@ -118,7 +118,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
     let (log, jobs) = mpsc::unbounded_channel();
     let (apply, apply_jobs) = mpsc::unbounded_channel();
     let (offers, offered) = mpsc::channel(1);
-    let (rebuilds, wishes) = mpsc::channel(1);
+    let (rebuilds, rebuild_requests) = mpsc::channel(1);
     let checkpointer = wire!(CheckpointHandles from handles: clock, disk, recorder, settings,
         metrics, state, records, status, lifecycle, quarantine, inbox, space, removal, checkpoints,
         files, peers);
@@ -128,10 +128,10 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         lifecycle; file, logged);
     let leave = wire!(Leave from handles: clock, settings, state, lifecycle, peers);
     let violations = Arc::new(violations);
-    let outlets = Outlets { peers: peers.clone(), log, apply, offers, violations, leave };
+    let outputs = Outputs { peers: peers.clone(), log, apply, offers, violations, leave };
     let node = wire!(NodeHandles from handles: clock, recorder, settings, metrics, rng, state,
         deadlines, status, lifecycle, pending, checkpoints);
-    let node = Node::new(core, node, outlets, config.membership);
+    let node = Node::new(core, node, outputs, config.membership);
     let log_writer = wire!(LogWriter from handles: clock, recorder, settings, metrics, lifecycle,
         inbox, space, peers; wal, jobs, put_off: Default::default());
     let applier = wire!(Applier from handles: clock, recorder, settings, metrics, state, status,
@@ -143,7 +143,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         tokio::spawn(log_writer.run()),
         tokio::spawn(applier.run(apply_jobs)),
         tokio::spawn(compactor.run()),
-        tokio::spawn(checkpoint_dir::run(checkpointer, offered, wishes)),
+        tokio::spawn(checkpoint_dir::run(checkpointer, offered, rebuild_requests)),
     ];
     tasks.extend(handles.spawn_background(config, &services, rebuilds));
     let quorum_log = wire!(QuorumLog from handles: clock, settings, state, status, lifecycle,

@@ -14,7 +14,7 @@ const KEY_OVERHEAD_BYTES: u64 = 256;
 pub(crate) const LEASE_COST_BYTES: u64 = 64;
 
 /// A member disarms its alarm when the data is below this many tenths of the quota.
-const RELIEF_TENTHS: u64 = 9;
+const DISARM_TENTHS: u64 = 9;
 
 /// The most bytes of live data that one member accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +50,8 @@ impl Quota {
 
     /// Whether the data is below the quota by a margin. Without it, an alarm that was just disarmed
     /// would be raised again by the next write.
-    pub fn is_relieved(self, live_bytes: u64) -> bool {
-        live_bytes < self.bytes() / 10 * RELIEF_TENTHS
+    pub fn may_disarm(self, live_bytes: u64) -> bool {
+        live_bytes < self.bytes() / 10 * DISARM_TENTHS
     }
 }
 
@@ -148,9 +148,9 @@ mod tests {
         let quota = Quota::new(1000);
         assert!(quota.admits(700, 299) && !quota.admits(700, 300));
         assert!(!quota.is_exceeded(999) && quota.is_exceeded(1000));
-        assert!(quota.is_relieved(899) && !quota.is_relieved(900));
+        assert!(quota.may_disarm(899) && !quota.may_disarm(900));
         let none = Quota::new(-1);
-        assert!(none.admits(u64::MAX - 1, 0) && none.is_relieved(1 << 60));
+        assert!(none.admits(u64::MAX - 1, 0) && none.may_disarm(1 << 60));
     }
 
     #[test]

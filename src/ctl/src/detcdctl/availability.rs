@@ -155,13 +155,13 @@ fn silent_members(seen: &[Seen], report: &mut Report) {
         return;
     }
     let voters = seen.iter().filter(is_listed_voter).count();
-    let answering = voters - silent().filter(is_listed_voter).count();
+    let responding = voters - silent().filter(is_listed_voter).count();
     let with_leader = || seen.iter().filter(|one| one.has_leader() == Some(true));
     let connected = with_leader().filter_map(|one| Some(one.page.as_ref()?.connected_voters)).max();
     let mut remedy = "See whether it runs, and what its log says. If it has stopped, start it \
                       again on its own data directory.";
-    let outlook = match (connected, answering.checked_sub(voters / 2 + 1)) {
-        (Some(connected), _) if connected > answering => {
+    let outlook = match (connected, responding.checked_sub(voters / 2 + 1)) {
+        (Some(connected), _) if connected > responding => {
             remedy = "Check the way from here to its client URL, or name it with --endpoints.";
             format!(" But {connected} of {voters} voting members are in contact with each other.")
         }

@@ -54,7 +54,7 @@ pub(crate) fn diagnose(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Ve
     report.0
 }
 
-fn answering(seen: &[Seen]) -> impl Iterator<Item = (&Seen, &Responses)> {
+fn responding(seen: &[Seen]) -> impl Iterator<Item = (&Seen, &Responses)> {
     seen.iter().filter_map(|one| Some((one, one.responses.as_ref().ok()?)))
 }
 
@@ -65,7 +65,7 @@ fn is_voter(one: &&Seen) -> bool {
 /// The errors that members report. Alarms concern the whole cluster, so all members report them.
 fn errors(seen: &[Seen], report: &mut Report) {
     let errors: BTreeSet<&str> =
-        answering(seen).flat_map(|(_, a)| &a.status.errors).map(String::as_str).collect();
+        responding(seen).flat_map(|(_, a)| &a.status.errors).map(String::as_str).collect();
     if errors.iter().any(|error| error.contains("alarm:NOSPACE")) {
         let what = "The quota is exceeded, so writes are refused.".to_string();
         let remedy =
@@ -76,7 +76,7 @@ fn errors(seen: &[Seen], report: &mut Report) {
         let what = "The alarm CORRUPT is raised, so reads and writes are refused.".to_string();
         let remedy = "Compare the members: detcdctl endpoint hashkv --cluster";
         report.add(Broken, CORRUPTION, what, remedy);
-    } else if answering(seen).next().is_none()
+    } else if responding(seen).next().is_none()
         && seen.iter().filter_map(|one| one.metrics.as_ref()).any(|it| it.has_alarm("CORRUPT"))
     {
         let what = "The alarm CORRUPT is raised: no majority of the members has the same data.";
@@ -141,7 +141,7 @@ fn violations(one: &Seen, metrics: &Metrics, report: &mut Report) {
 
 /// A term has one leader, so members that name different ones have different histories.
 fn two_leaders(seen: &[Seen], report: &mut Report) {
-    let led = || answering(seen).filter(|(_, responses)| responses.status.leader != 0);
+    let led = || responding(seen).filter(|(_, responses)| responses.status.leader != 0);
     for (one, Responses { status, .. }) in led() {
         let rival = led().find(|(other, responses)| {
             let is_same_term = responses.status.raft_term == status.raft_term;
@@ -165,7 +165,7 @@ fn space(seen: &[Seen], report: &mut Report) {
         let (used, quota) = (responses.status.db_size, responses.status.db_size_quota);
         if quota > 0 { used as f64 / quota as f64 } else { 0.0 }
     };
-    let fullest = answering(seen).max_by(|a, b| share(a.1).total_cmp(&share(b.1)));
+    let fullest = responding(seen).max_by(|a, b| share(a.1).total_cmp(&share(b.1)));
     let Some((one, responses)) = fullest else { return };
     let share = share(responses);
     if share > QUOTA_SHARE_MAX && share < 1.0 {
@@ -228,7 +228,7 @@ fn resources(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
 
 /// Troubles that show only when members are compared.
 fn differences(seen: &[Seen], report: &mut Report) {
-    let all = || answering(seen);
+    let all = || responding(seen);
     let clusters: BTreeSet<u64> = seen.iter().filter_map(Seen::cluster_id).collect();
     if clusters.len() > 1 {
         let named = |one: &Seen| Some(format!("{} to {:x}", one.name(), one.cluster_id()?));
@@ -293,7 +293,7 @@ fn exposure(seen: &[Seen], needs_login: Option<bool>, report: &mut Report) {
                     (detcdctl auth enable).";
         report.add(Advice, USERS, what, remedy);
     }
-    let open = answering(seen).filter(|(_, responses)| !responses.is_secure);
+    let open = responding(seen).filter(|(_, responses)| !responses.is_secure);
     let open: Vec<&str> = open.map(|(one, _)| one.name()).collect();
     if !open.is_empty() {
         let what = format!("Connections to {} are not encrypted.", open.join(", "));

@@ -73,10 +73,10 @@ fn print(seen: &[Seen], findings: &[Finding]) {
         true => format!("\x1b[{code}m{text}\x1b[0m"),
         false => text.to_string(),
     };
-    let answering = seen.iter().filter(|one| one.responds()).count();
+    let responding = seen.iter().filter(|one| one.responds()).count();
     let are_members = seen.iter().all(|one| one.member.is_some());
     let noun = if are_members { "members" } else { "endpoints" };
-    println!("{answering} of {} {noun} answer.", seen.len());
+    println!("{responding} of {} {noun} answer.", seen.len());
     if findings.is_empty() {
         println!("{}", paint("32", "Nothing is wrong."));
     }

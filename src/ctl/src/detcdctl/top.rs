@@ -195,8 +195,8 @@ fn screen(
     let led_by = led_by.map_or(paint("1;31", unled.into()), |one| format!("led by {}", one.name()));
     let newest = statuses().map(|(_, status)| status.raft_index).max().unwrap_or(0);
     let revision = statuses().filter_map(|(_, s)| Some(s.header?.revision)).max().unwrap_or(0);
-    let (answering, all) = (statuses().count(), seen.len());
-    write!(text, "{answering} of {all} members, {led_by}, revision {revision}\n\n").expect(STRING);
+    let (responding, all) = (statuses().count(), seen.len());
+    write!(text, "{responding} of {all} members, {led_by}, revision {revision}\n\n").expect(STRING);
     let head = format!(
         "{:<14}{:<9}{:>7}{:>8}{:>8}{:>8}{:>9}{:>14}{:>10}{:>10}{:>6}{:>9}",
         "MEMBER",

@@ -3,7 +3,7 @@
 
 use clap::Args;
 use detcd_env::RealDisk;
-use detcd_timeline::recording::{Cast, find_faults, merge, read};
+use detcd_timeline::recording::{Roster, find_faults, merge, read};
 use detcd_timeline::{fold, page, story};
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -28,8 +28,8 @@ pub(crate) struct Timeline {
 /// The file that can't be read or written, with the reason.
 pub(crate) fn tell(args: &Timeline) -> Result<(), String> {
     let recordings = read(&RealDisk::default(), &args.recordings)?;
-    let cast = Cast::of(&recordings);
-    let timeline = fold(&merge(&recordings, &cast, &find_faults(&recordings, &cast)));
+    let roster = Roster::of(&recordings);
+    let timeline = fold(&merge(&recordings, &roster, &find_faults(&recordings, &roster)));
     let mut text = story(&timeline);
     if let Some(path) = &args.page {
         let shown = path.display();

@@ -41,14 +41,14 @@ fn put(endpoint: &str) {
     let length = body.len();
     write!(stream, "POST /v3/kv/put HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}")
         .expect("it reads");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers");
-    assert!(answer.contains("revision"), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("it answers");
+    assert!(response.contains("revision"), "{response}");
 }
 
 fn prepare(count: usize, flags: &[&str]) -> Cluster {
-    let program = Path::new(process::binary("detcd"));
-    Cluster::prepare(program, count, flags).expect("a directory")
+    let binary = Path::new(process::binary("detcd"));
+    Cluster::prepare(binary, count, flags).expect("a directory")
 }
 
 fn start_all(cluster: &mut Cluster) {
@@ -104,8 +104,8 @@ fn is_blind(endpoint: &str, flags: &str, advice: &str) {
 #[test]
 fn a_healthy_cluster_that_cannot_be_seen() {
     let (ours, others) = (Certificates::new().expect("made"), Certificates::new().expect("made"));
-    let program = Path::new(process::binary("detcd"));
-    let secure = ours.start(program, 1, true).expect("a member starts");
+    let binary = Path::new(process::binary("detcd"));
+    let secure = ours.start(binary, 1, true).expect("a member starts");
     let url = secure.endpoints().remove(0);
     let trust = |of: &Certificates| format!("--cacert={}", of.ca());
     is_blind(&url, &trust(&others), "Name its CA with --cacert");
@@ -255,8 +255,8 @@ fn a_corrupt_file() {
 fn a_certificate_that_ends_soon() {
     let time = Duration::from_secs(5 * 86_400 + 3600);
     let certificates = Certificates::valid_for(Some(time)).expect("certificates");
-    let program = Path::new(process::binary("detcd"));
-    let cluster = certificates.start(program, 1, false).expect("a member starts");
+    let binary = Path::new(process::binary("detcd"));
+    let cluster = certificates.start(binary, 1, false).expect("a member starts");
     let ca = certificates.ca();
     let doctor = ["doctor".to_string(), "--cacert".to_string(), ca];
     let output = run(&cluster.endpoints()[0], &doctor, "");

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 const TESTDATA: &str = "tests/ctl/testdata/commands.txt";
 
 fn start(count: usize, flags: &[&str]) -> Cluster {
-    let program = Path::new(process::binary("detcd"));
-    Cluster::start(program, count, flags).expect("members start")
+    let binary = Path::new(process::binary("detcd"));
+    Cluster::start(binary, count, flags).expect("members start")
 }
 
 /// Runs the client with some input.

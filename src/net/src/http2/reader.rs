@@ -90,7 +90,7 @@ impl Reader {
                 session.widen(frame.stream, u32::from_be_bytes(frame.fixed()?) & NUMBER_MAX)?;
             }
             frame::RST_STREAM => frame.fixed::<4>().map(|_| session.cancel(frame.stream))?,
-            frame::PING if frame.has(frame::ACK) => session.ping_answered(frame.fixed()?),
+            frame::PING if frame.has(frame::ACK) => session.ping_acked(frame.fixed()?),
             frame::PING => session.write(frame::PING, frame::ACK, 0, &frame.fixed::<8>()?),
             frame::SETTINGS if frame.has(frame::ACK) => frame.fixed::<0>().map(drop)?,
             frame::SETTINGS => {

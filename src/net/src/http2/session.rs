@@ -145,13 +145,14 @@ impl Session {
             has_sent_headers: false,
             driver: None,
         };
-        let told = [
+        let announced = [
             (frame::MAX_CONCURRENT_STREAMS, settings.streams_max),
             (frame::INITIAL_WINDOW_SIZE, settings.stream_window),
             (frame::MAX_HEADER_LIST_SIZE, HEAD_BYTES_MAX as u32),
         ];
-        let told = told.map(|(id, value)| [&id.to_be_bytes()[..], &value.to_be_bytes()].concat());
-        session.write(frame::SETTINGS, 0, 0, &told.concat());
+        let announced =
+            announced.map(|(id, value)| [&id.to_be_bytes()[..], &value.to_be_bytes()].concat());
+        session.write(frame::SETTINGS, 0, 0, &announced.concat());
         let more = settings.connection_window - FIRST_WINDOW;
         session.write(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
         session
@@ -183,7 +184,7 @@ impl Session {
         }
     }
 
-    pub(super) fn ping_answered(&mut self, payload: [u8; 8]) {
+    pub(super) fn ping_acked(&mut self, payload: [u8; 8]) {
         if payload == CLOSING_PING {
             self.close();
         }
@@ -379,7 +380,7 @@ impl Session {
         if self.is_open(id) {
             self.write_headers(id, block, is_last);
             if is_last {
-                self.answered(id);
+                self.response_sent(id);
             }
         }
     }
@@ -401,11 +402,11 @@ impl Session {
     pub(super) fn send_end(&mut self, id: u32) {
         if self.is_open(id) {
             self.write(frame::DATA, frame::END_STREAM, id, &[]);
-            self.answered(id);
+            self.response_sent(id);
         }
     }
 
-    fn answered(&mut self, id: u32) {
+    fn response_sent(&mut self, id: u32) {
         if self.remove(id).is_some_and(|stream| !stream.is_whole) {
             // The rest of the request is not needed (RFC 9113, section 8.1).
             self.reset(id, Code::NoError);

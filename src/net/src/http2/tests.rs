@@ -324,8 +324,11 @@ async fn trailers_wait_for_the_data_and_an_early_response_ends_the_request() {
 #[tokio::test]
 async fn padding_does_not_use_up_the_windows() {
     let padding = frame(DATA, PADDED, 1, &[255; 256]).repeat(1000);
-    let told = Raw::new().await.send(&[frame(HEADERS, END_HEADERS, 1, GET), padding]).await;
-    assert!(!told.is_empty() && told.iter().all(|frame| frame[3] == WINDOW_UPDATE), "{told:?}");
+    let frames = Raw::new().await.send(&[frame(HEADERS, END_HEADERS, 1, GET), padding]).await;
+    assert!(
+        !frames.is_empty() && frames.iter().all(|frame| frame[3] == WINDOW_UPDATE),
+        "{frames:?}"
+    );
 }
 
 #[tokio::test]
@@ -337,8 +340,8 @@ async fn the_reserved_bit_of_a_stream_id_is_ignored() {
 #[tokio::test]
 async fn the_first_frame_must_be_settings() {
     let (socket, session) = connect(1 << 20);
-    let told = Raw { socket, session }.send(&[PREFACE.to_vec(), update(0, 1)]).await;
-    assert_eq!(told.last().map(|last| (last[3], last[16])), Some((GOAWAY, Code::Protocol as u8)));
+    let frames = Raw { socket, session }.send(&[PREFACE.to_vec(), update(0, 1)]).await;
+    assert_eq!(frames.last().map(|last| (last[3], last[16])), Some((GOAWAY, Code::Protocol as u8)));
 }
 
 /// Otherwise a call could take a part of a request for the whole.
@@ -387,11 +390,11 @@ async fn a_graceful_shutdown_responds_to_the_requests_that_were_on_their_way() {
     let mut raw = Raw::new().await;
     lock(&raw.session).begin_close();
     let go_away = |last: u32| frame(GOAWAY, 0, 0, &[last.to_be_bytes(), [0; 4]].concat());
-    let told = raw.send(&[]).await;
-    assert_eq!(told[0], go_away(NUMBER_MAX));
+    let frames = raw.send(&[]).await;
+    assert_eq!(frames[0], go_away(NUMBER_MAX));
     let open = |id| frame(HEADERS, END_HEADERS, id, POST);
-    let told = raw.send(&[open(1), frame(PING, ACK, 0, &told[1][9..]), open(3)]).await;
-    assert_eq!(told[..2], [go_away(1), reset(3, Code::RefusedStream)]);
+    let frames = raw.send(&[open(1), frame(PING, ACK, 0, &frames[1][9..]), open(3)]).await;
+    assert_eq!(frames[..2], [go_away(1), reset(3, Code::RefusedStream)]);
     assert!(!raw.is_closed());
     let response = raw.send(&[frame(DATA, END_STREAM, 1, b"x")]).await;
     assert_eq!(data_frames(&response), [(1, 1), (1, 0)]);

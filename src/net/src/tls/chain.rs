@@ -196,13 +196,13 @@ impl<'a> Search<'a> {
 /// What every certificate of a chain must meet, the root too.
 fn check(certificate: &Certificate<'_>, usage: Usage, now: u64) -> Result<(), String> {
     let fields = certificate.fields();
-    let is_sound = fields.signature_algorithm == fields.tbs_certificate.signature
+    let is_valid = fields.signature_algorithm == fields.tbs_certificate.signature
         && fields.raw_serial().first().is_some_and(|first| *first < 0x80)
         && certificate.has_readable_names()
         && fields.extensions_map().is_ok()
         && fields.version().0 <= X509Version::V3.0
         && (fields.version() == X509Version::V3 || fields.extensions().is_empty());
-    if !is_sound {
+    if !is_valid {
         return Err(format!("{certificate} is malformed: issue it again"));
     }
     if let Some(unknown) = fields.extensions().iter().find(|one| !is_understood(one)) {
@@ -232,16 +232,16 @@ fn is_understood(extension: &X509Extension<'_>) -> bool {
     use GeneralName::{DNSName, IPAddress, Invalid, RFC822Name, URI};
     match extension.parsed_extension() {
         ParsedExtension::SubjectAlternativeName(names) => {
-            let is_sound = |name: &GeneralName<'_>| match name {
+            let is_valid = |name: &GeneralName<'_>| match name {
                 DNSName(text) | RFC822Name(text) => text.is_ascii(),
-                URI(text) => text.is_ascii() && name_constraints::has_sound_host(text),
+                URI(text) => text.is_ascii() && name_constraints::has_valid_host(text),
                 IPAddress(bytes) => [4, 16].contains(&bytes.len()),
                 other => !matches!(other, Invalid(..)),
             };
             let is_known =
                 |name| matches!(name, &DNSName(_) | &IPAddress(_) | &RFC822Name(_) | &URI(_));
             let names = &names.general_names;
-            names.iter().all(is_sound) && (!extension.critical || names.iter().any(is_known))
+            names.iter().all(is_valid) && (!extension.critical || names.iter().any(is_known))
         }
         ParsedExtension::NameConstraints(found) => {
             // The parser skips a list that it can't read.
@@ -249,7 +249,7 @@ fn is_understood(extension: &X509Extension<'_>) -> bool {
             let read = lists.iter().filter(|list| list.is_some()).count();
             let is_whole = read > 0 && der_contents(extension.value, read).is_none();
             is_whole
-                && name_constraints::are_sound(found)
+                && name_constraints::are_valid(found)
                 && (!extension.critical || name_constraints::are_known(found))
         }
         // DER has one way to write TRUE; the parser accepts others.

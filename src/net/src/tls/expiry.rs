@@ -17,19 +17,19 @@ const REPEAT: Duration = Duration::from_secs(24 * 3600);
 const WARNED_SECONDS: i64 = 30 * 24 * 3600;
 
 /// The file of a certificate.
-pub enum Dated {
+pub enum CertificateFile {
     /// A certificate that this member shows.
     Own(Arc<Identity>),
     /// The trusted CAs.
     Trusted(Arc<Reloaded<Trusted>>),
 }
 
-impl Dated {
+impl CertificateFile {
     /// The flag that names the file.
     fn flag(&self) -> &'static str {
         match self {
-            Dated::Own(identity) => identity.flag(),
-            Dated::Trusted(trusted) => trusted.what(),
+            CertificateFile::Own(identity) => identity.flag(),
+            CertificateFile::Trusted(trusted) => trusted.what(),
         }
     }
 
@@ -37,8 +37,8 @@ impl Dated {
     /// to end counts.
     fn validity(&self) -> Option<(i64, i64)> {
         match self {
-            Dated::Own(identity) => identity.validity(),
-            Dated::Trusted(trusted) => trusted.current().validity(),
+            CertificateFile::Own(identity) => identity.validity(),
+            CertificateFile::Trusted(trusted) => trusted.current().validity(),
         }
     }
 }
@@ -50,7 +50,7 @@ fn is_late((begin, end): (i64, i64), now: i64) -> bool {
 
 /// Reports the flag of each file and the end of its certificate (seconds since 1970), again and
 /// again. This never completes.
-pub async fn watch(files: Vec<Dated>, report: impl Fn(&str, i64), clock: &dyn Clock) {
+pub async fn watch(files: Vec<CertificateFile>, report: impl Fn(&str, i64), clock: &dyn Clock) {
     let mut warned = vec![None; files.len()];
     loop {
         let seconds = i64::try_from(clock.wall().as_secs()).unwrap_or(i64::MAX);

@@ -17,7 +17,7 @@ pub(crate) fn are_known(constraints: &NameConstraints<'_>) -> bool {
 
 /// Whether all constraints are well formed. One that is not would match no name, and so exclude
 /// none.
-pub(crate) fn are_sound(constraints: &NameConstraints<'_>) -> bool {
+pub(crate) fn are_valid(constraints: &NameConstraints<'_>) -> bool {
     let is_base = |base: &str| base.is_empty() || is_domain(base.strip_prefix('.').unwrap_or(base));
     let mut all =
         bases(&constraints.permitted_subtrees).chain(bases(&constraints.excluded_subtrees));
@@ -35,7 +35,7 @@ pub(crate) fn are_sound(constraints: &NameConstraints<'_>) -> bool {
 }
 
 /// Whether the host of a URI, if it has one, is well formed.
-pub(crate) fn has_sound_host(uri: &str) -> bool {
+pub(crate) fn has_valid_host(uri: &str) -> bool {
     let rest = uri.split_once(':').and_then(|(_, rest)| rest.strip_prefix("//"));
     let authority = rest.and_then(|rest| rest.split(['/', '?', '#']).next());
     let host = authority.and_then(|authority| authority.rsplit('@').next());

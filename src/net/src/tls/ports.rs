@@ -5,7 +5,7 @@ use crate::tls::certificate;
 use crate::tls::chain::Roots;
 use crate::tls::checks::Checks;
 use crate::tls::dialer::{self, MemberDialer};
-use crate::tls::expiry::Dated;
+use crate::tls::expiry::CertificateFile;
 use crate::tls::generated::Wanted;
 use crate::tls::identity::Identity;
 use crate::tls::server::Server;
@@ -27,30 +27,31 @@ pub struct Ports {
     /// Opens connections to other members.
     pub dialer: Arc<dyn Connect>,
     /// The files whose dates are watched.
-    pub dated: Vec<Dated>,
+    pub certificate_files: Vec<CertificateFile>,
 }
 
 impl Ports {
     /// Reads all files, so that a mistake is found before the server starts.
     pub fn open(config: &Config, clock: Arc<dyn Clock>) -> Result<Ports, String> {
         let (tls, now) = (&config.tls, clock.wall());
-        let mut dated = Vec::new();
+        let mut certificate_files = Vec::new();
         let clients = identity(config, &tls.clients, now)?;
         let members = identity(config, &tls.members, now)?;
         let calling = dialer::identity(&tls.members, members.as_ref())?;
         let mut identities: Vec<&Arc<Identity>> = clients.iter().chain(&members).collect();
         identities.extend(calling.iter().filter(|one| one.flag() == dialer::OWN_FILE));
-        dated.extend(identities.into_iter().map(|one| Dated::Own(one.clone())));
+        certificate_files
+            .extend(identities.into_iter().map(|one| CertificateFile::Own(one.clone())));
 
         let of_clients = Arc::new(Checks::new(&tls.clients)?);
         let of_members = Arc::new(Checks::new(&tls.members)?);
         let trusted = [&of_clients, &of_members].into_iter().filter_map(|checks| checks.file());
-        dated.extend(trusted.map(|file| Dated::Trusted(file.clone())));
+        certificate_files.extend(trusted.map(|file| CertificateFile::Trusted(file.clone())));
         Ok(Ports {
             clients: server(tls, &tls.clients, clients, &of_clients)?,
             members: server(tls, &tls.members, members, &of_members)?,
             dialer: Arc::new(MemberDialer::new(tls, calling, of_members, clock)?),
-            dated,
+            certificate_files,
         })
     }
 }

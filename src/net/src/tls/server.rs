@@ -70,8 +70,8 @@ impl Server {
         prefers_http2: bool,
     ) -> Result<(Stream, Option<SubjectNames>), Refusal> {
         let acceptor = if prefers_http2 { &self.acceptor } else { &self.http1_acceptor };
-        let shaken = acceptor.accept(socket).into_fallible().await;
-        let stream = shaken.map_err(|(error, socket)| {
+        let accepted = acceptor.accept(socket).into_fallible().await;
+        let stream = accepted.map_err(|(error, socket)| {
             let held = is_of_tls(&error).then_some(socket);
             Refusal { reason: reason(&error), held }
         })?;

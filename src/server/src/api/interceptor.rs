@@ -9,7 +9,7 @@ use crate::metrics::{Call, Metrics};
 use crate::service::{AuthService, Caller};
 use detcd_env::{Clock, Mono, RateLimiter};
 use detcd_proto::{Error, to_status};
-use detcd_state::auth::{Identity, Proof};
+use detcd_state::auth::{Credentials, Identity};
 use futures::TryFutureExt;
 use prost::Message;
 use std::future::Future;
@@ -42,7 +42,7 @@ pub struct Begun {
     at: Mono,
     asked_bytes: usize,
     record: Option<Box<Record>>,
-    proof: Proof,
+    credentials: Credentials,
     /// Whether the caller requires a leader, or why the call is refused.
     require_leader: Result<bool, Status>,
 }
@@ -96,11 +96,11 @@ impl Interceptor {
         &self,
         kind: &str,
         metadata: &MetadataMap,
-        proof: &Proof,
+        credentials: &Credentials,
     ) -> Result<Caller, Status> {
         let require_leader = self.count(kind, &Metadata::of(metadata))?;
-        self.auth.await_token(proof).await;
-        Ok(Caller { who: self.auth.identify(proof), require_leader })
+        self.auth.await_token(credentials).await;
+        Ok(Caller { who: self.auth.identify(credentials), require_leader })
     }
 
     /// Opens a stream with `open`, and records who has asked for it and whether it is refused.
@@ -111,8 +111,8 @@ impl Interceptor {
         open: impl FnOnce(Caller, T) -> F,
     ) -> Result<S, Status> {
         let mut record = self.record(call, request.get_ref(), || Origin::of(&request));
-        let (proof, (metadata, _, message)) = (proof(&request), request.into_parts());
-        let admitted = self.admit("stream", &metadata, &proof).await;
+        let (credentials, (metadata, _, message)) = (credentials(&request), request.into_parts());
+        let admitted = self.admit("stream", &metadata, &credentials).await;
         if let (Some(record), Ok(caller)) = (&mut record, &admitted) {
             record.complete(&caller.who).await;
         }
@@ -199,7 +199,7 @@ impl Interceptor {
             at,
             asked_bytes,
             record: self.record(call, message, || Origin::new(extensions)),
-            proof: metadata.proof(extensions),
+            credentials: metadata.credentials(extensions),
             require_leader: self.count("unary", metadata),
         }
     }
@@ -207,8 +207,8 @@ impl Interceptor {
     /// The second step: finds out who the caller is.
     pub(crate) async fn caller(&self, begun: &mut Begun) -> Result<Caller, Status> {
         let require_leader = begun.require_leader.clone()?;
-        self.auth.await_token(&begun.proof).await;
-        let who = self.auth.identify(&begun.proof);
+        self.auth.await_token(&begun.credentials).await;
+        let who = self.auth.identify(&begun.credentials);
         if let Some(record) = &mut begun.record {
             Box::pin(record.complete(&who)).await;
         }
@@ -249,8 +249,8 @@ impl Interceptor {
 }
 
 /// What a request shows to prove who its caller is.
-pub(crate) fn proof<T>(request: &Request<T>) -> Proof {
-    Metadata::of(request.metadata()).proof(request.extensions())
+pub(crate) fn credentials<T>(request: &Request<T>) -> Credentials {
+    Metadata::of(request.metadata()).credentials(request.extensions())
 }
 
 /// Separates the requests of a stream from its headers, which `Interceptor::open_stream` takes.

@@ -1,7 +1,7 @@
 //! The Lease service.
 
 use crate::api::audit::Origin;
-use crate::api::interceptor::{Interceptor, proof, split};
+use crate::api::interceptor::{Interceptor, credentials, split};
 use crate::handle::Handle;
 use crate::member::Lifecycle;
 use crate::metrics::Call;
@@ -13,7 +13,7 @@ use detcd_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use detcd_proto::to_status;
-use detcd_state::auth::Proof;
+use detcd_state::auth::Credentials;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use prost::Message;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl Lease for LeaseApi {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (interceptor, call) = (self.interceptor.clone(), self.keep_alive.clone());
-        let (proof, origin) = (proof(&request), Origin::of(&request));
+        let (credentials, origin) = (credentials(&request), Origin::of(&request));
         let (head, requests) = split(request);
         let caller =
             self.interceptor.open_stream(&call, head, |caller, ()| async { Ok(caller) }).await?;
@@ -84,7 +84,7 @@ impl Lease for LeaseApi {
             service: self.service.clone(),
             call,
             caller,
-            proof,
+            credentials,
             origin,
         });
         let ended = Ended(self.keep_alive.clone());
@@ -153,7 +153,7 @@ struct KeepAliveStream {
     interceptor: Arc<Interceptor>,
     call: Call,
     caller: Caller,
-    proof: Proof,
+    credentials: Credentials,
     origin: Origin,
 }
 
@@ -166,7 +166,8 @@ async fn keep_alive(
     let request = request?;
     let (id, header) = (request.id, Some(stream.interceptor.status.header()));
     // The stream may be older than the newest permissions.
-    let caller = Caller { who: stream.interceptor.auth.identify(&stream.proof), ..stream.caller };
+    let caller =
+        Caller { who: stream.interceptor.auth.identify(&stream.credentials), ..stream.caller };
     let renewed = stream.service.renew(&caller, id).await.map_err(to_status);
     // Renewals are too frequent to be recorded, unless they fail.
     if let Err(refusal) = &renewed

@@ -4,7 +4,7 @@ use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::member::State;
 use crate::metrics::Call;
-use crate::service::{Caller, MaintenanceService, Piece, Pieces};
+use crate::service::{BackupChunk, BackupChunks, Caller, MaintenanceService};
 use detcd_proto::etcdserverpb::maintenance_server::Maintenance;
 use detcd_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest,
@@ -59,7 +59,7 @@ struct SnapshotSession {
     state: Arc<State>,
     /// Must have the role `root` for each piece.
     caller: Caller,
-    pieces: Pieces,
+    pieces: BackupChunks,
     call: Call,
     code: i32,
 }
@@ -69,7 +69,7 @@ impl SnapshotSession {
         let piece = self.pieces.recv().await.filter(|_| self.code == 0)?;
         let is_permitted = self.state.read().auth.is_admin(&self.caller.who);
         let response = match is_permitted.and(piece) {
-            Ok(Piece { remaining, bytes }) => {
+            Ok(BackupChunk { remaining, bytes }) => {
                 // Without a header, as in etcd.
                 let response = SnapshotResponse {
                     header: None,

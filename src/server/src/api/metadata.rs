@@ -1,6 +1,6 @@
 //! The headers of a call that this server looks at.
 
-use detcd_state::auth::{CertificateName, Proof};
+use detcd_state::auth::{CertificateName, Credentials};
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
 
@@ -52,11 +52,11 @@ impl<'a> Metadata<'a> {
 
     /// The caller's proofs of identity. The token comes from a gRPC client or from the header of a
     /// JSON call.
-    pub(crate) fn proof(&self, extensions: &Extensions) -> Proof {
+    pub(crate) fn credentials(&self, extensions: &Extensions) -> Credentials {
         // A token that is no text is a wrong one, and is not taken for none.
         let token = self.token.or(self.authorization).map(|token| ascii(token).unwrap_or("?"));
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_string());
-        Proof { token, certificate: extensions.get::<CertificateName>().cloned() }
+        Credentials { token, certificate: extensions.get::<CertificateName>().cloned() }
     }
 }
 
@@ -85,10 +85,11 @@ mod tests {
     #[test]
     fn tokens_come_from_either_header() {
         let headers = [("authorization", "Bearer abc.7"), ("token", "def.8"), ("token", "ghi.9")];
-        let token = |count: usize| metadata(&headers[..count]).proof(&Extensions::new()).token;
+        let token =
+            |count: usize| metadata(&headers[..count]).credentials(&Extensions::new()).token;
         assert_eq!(token(0), None);
         assert_eq!(token(1).as_deref(), Some("abc.7"));
         assert_eq!(token(3).as_deref(), Some("def.8"));
-        assert!(metadata(&[("token", "\u{e9}")]).proof(&Extensions::new()).token.is_some());
+        assert!(metadata(&[("token", "\u{e9}")]).credentials(&Extensions::new()).token.is_some());
     }
 }

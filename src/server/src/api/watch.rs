@@ -1,7 +1,7 @@
 //! The Watch service: a stream of requests in, and a stream of responses out.
 
 use crate::api::audit::Origin;
-use crate::api::interceptor::{Interceptor, proof, split};
+use crate::api::interceptor::{Interceptor, credentials, split};
 use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{Caller, WatchService, WatchSession};
@@ -9,7 +9,7 @@ use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::watch_server::Watch;
 use detcd_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use detcd_proto::to_status;
-use detcd_state::auth::Proof;
+use detcd_state::auth::Credentials;
 use futures::Stream;
 use prometheus::IntCounter;
 use prost::Message;
@@ -39,8 +39,8 @@ impl Watch for WatchApi {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Responses>, Status> {
-        let (interceptor, proof, origin) =
-            (self.interceptor.clone(), proof(&request), Origin::of(&request));
+        let (interceptor, credentials, origin) =
+            (self.interceptor.clone(), credentials(&request), Origin::of(&request));
         let (head, requests) = split(request);
         let open = |caller: Caller, ()| async move {
             self.service.open(caller.require_leader).map_err(to_status)
@@ -55,7 +55,7 @@ impl Watch for WatchApi {
         let code = Code::Cancelled as i32;
         Ok(Response::new(Responses {
             interceptor,
-            proof,
+            credentials,
             origin,
             session,
             requests,
@@ -71,7 +71,7 @@ impl Watch for WatchApi {
 pub(crate) struct Responses {
     interceptor: Arc<Interceptor>,
     /// Each new watcher is judged by what the client is permitted then.
-    proof: Proof,
+    credentials: Credentials,
     origin: Origin,
     session: WatchSession,
     /// `None` once the client has closed its sending side.
@@ -103,7 +103,7 @@ impl Responses {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let record = self.interceptor.record(&self.call, &create, || self.origin.clone());
-                let who = self.interceptor.auth.identify(&self.proof);
+                let who = self.interceptor.auth.identify(&self.credentials);
                 let refusal = self.session.create(&who, &create).map(to_status);
                 if let Some(mut record) = record {
                     record.by(&who);

@@ -52,7 +52,7 @@ pub(crate) struct Rebuild {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// A majority of the voters has the same state as this member.
-    Sound,
+    Consistent,
     /// A majority of the voters agrees on another state. These members have it.
     Corrupt(Vec<NodeId>),
     /// No state can get a majority, whatever the missing answers are.
@@ -82,7 +82,7 @@ pub(crate) fn verdict_of(
     }
     if let Some((hash, agreeing)) = groups.iter().find(|(_, group)| group.len() >= majority) {
         return match own == Some(*hash) {
-            true => Verdict::Sound,
+            true => Verdict::Consistent,
             false => Verdict::Corrupt(agreeing.clone()),
         };
     }
@@ -109,7 +109,7 @@ pub(crate) struct Progress {
     /// that have restarted since may never be able to answer this one.
     asked_at: Index,
     /// The last index at which a majority had the same state as this member.
-    sound_at: Index,
+    consistent_at: Index,
     /// The number of rebuilds that were requested, so that each one tries another member.
     turns: usize,
 }
@@ -222,7 +222,7 @@ impl StateChecker {
         let hashes = self.state.hashes();
         let index = hashes.agreed_index(self.progress.asked_at)?;
         let own = hashes.at(index)?;
-        let is_known = index == self.progress.sound_at && self.lifecycle.is_trusted();
+        let is_known = index == self.progress.consistent_at && self.lifecycle.is_trusted();
         (!is_known).then(|| Comparison { index, own, responses: BTreeMap::new(), rounds: 0, swaps })
     }
 
@@ -241,9 +241,9 @@ impl StateChecker {
         }
         let asked =
             asked.into_iter().map(|(id, client)| self.ask_one(id, client, comparison.index));
-        for (id, answered) in futures::future::join_all(asked).await {
+        for (id, responded) in futures::future::join_all(asked).await {
             // A member that does not answer may have a new address, so its connection is dropped.
-            let Some((client, hash)) = answered else { continue };
+            let Some((client, hash)) = responded else { continue };
             self.progress.clients.insert(id, client);
             if let Some(hash) = hash {
                 comparison.responses.insert(id, hash);
@@ -253,13 +253,13 @@ impl StateChecker {
 
     async fn settle(&mut self, verdict: Verdict, index: Index, voters: &[NodeId]) {
         match verdict {
-            Verdict::Sound => {
-                self.progress.sound_at = index;
+            Verdict::Consistent => {
+                self.progress.consistent_at = index;
                 self.quarantine.set_integrity(Integrity::Trusted);
             }
             Verdict::Corrupt(healthy) => {
                 tracing::error!(index, "the state of this member differs from that of a majority");
-                self.progress.sound_at = 0;
+                self.progress.consistent_at = 0;
                 self.quarantine.set_integrity(Integrity::Quarantined);
                 let from = healthy[self.progress.turns % healthy.len()];
                 self.progress.turns += 1;
@@ -267,7 +267,7 @@ impl StateChecker {
             }
             Verdict::NoMajority => {
                 tracing::error!(index, "the states of the members differ, and no majority agrees");
-                if self.may_accuse(voters).await {
+                if self.may_raise_alarm(voters).await {
                     self.raise_alarm().await;
                 }
             }
@@ -308,12 +308,12 @@ impl StateChecker {
         index: Index,
     ) -> (NodeId, Option<(PeerClient<Channel>, Option<u64>)>) {
         let request = StateHashRequest { header: Some(self.peers.header(id)), index };
-        let answered = tokio::select! {
+        let responded = tokio::select! {
             biased;
             hash = client.state_hash(request) => hash.ok().map(|hash| hash.into_inner()),
             () = self.clock.sleep(self.settings.election_timeout) => None,
         };
-        let Some(response) = answered else { return (id, None) };
+        let Some(response) = responded else { return (id, None) };
         // Hashes of another version can't be compared.
         let is_comparable = response.index == index && response.version == STATE_HASH_VERSION;
         (id, Some((client, is_comparable.then_some(response.hash))))
@@ -321,7 +321,7 @@ impl StateChecker {
 
     /// Whether this member may raise an alarm because `voters` disagree. They must be the present
     /// voters: a member that lags may know only some of them.
-    async fn may_accuse(&self, voters: &[NodeId]) -> bool {
+    async fn may_raise_alarm(&self, voters: &[NodeId]) -> bool {
         let is_current = tokio::select! {
             biased;
             read = self.consensus.linearizable_barrier() => read.is_ok(),
@@ -361,9 +361,9 @@ mod tests {
     #[test]
     fn only_an_agreeing_majority_of_the_voters_decides() {
         let good = Some(7);
-        assert_eq!(verdict(1, good, &[]), Verdict::Sound);
+        assert_eq!(verdict(1, good, &[]), Verdict::Consistent);
         assert_eq!(verdict(3, good, &[]), Verdict::Open);
-        assert_eq!(verdict(3, good, &[(2, 7)]), Verdict::Sound);
+        assert_eq!(verdict(3, good, &[(2, 7)]), Verdict::Consistent);
         assert_eq!(verdict(3, good, &[(2, 8)]), Verdict::Open);
         assert_eq!(verdict(3, good, &[(2, 8), (3, 8)]), Verdict::Corrupt(vec![2, 3]));
         assert_eq!(verdict(3, good, &[(2, 8), (3, 9)]), Verdict::NoMajority);
@@ -386,12 +386,12 @@ mod tests {
     #[test]
     fn a_learner_is_judged_and_does_not_vote() {
         let voters = [2, 3, 4];
-        let judged = |own, hash| {
+        let verdict = |own, hash| {
             let responses = BTreeMap::from([(2, hash), (3, hash)]);
             verdict_of(&voters, 1, Some(own), &responses)
         };
-        assert_eq!(judged(7, 7), Verdict::Sound);
-        assert_eq!(judged(7, 8), Verdict::Corrupt(vec![2, 3]));
+        assert_eq!(verdict(7, 7), Verdict::Consistent);
+        assert_eq!(verdict(7, 8), Verdict::Corrupt(vec![2, 3]));
         assert_eq!(verdict_of(&voters, 1, Some(7), &BTreeMap::from([(2, 7)])), Verdict::Open);
     }
 }

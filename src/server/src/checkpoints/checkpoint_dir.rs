@@ -42,8 +42,9 @@ pub(crate) async fn run(
             // A state that is known to be damaged gets no checkpoint, whatever the reason. Neither
             // does an empty state: a member that fetches a checkpoint takes index 0 to mean that
             // there is none.
-            let is_sound = !handles.lifecycle.is_quarantined() && handles.status.view().applied > 0;
-            let done = if is_sound && handles.files.corruption.wants_checkpoint() {
+            let is_intact =
+                !handles.lifecycle.is_quarantined() && handles.status.view().applied > 0;
+            let done = if is_intact && handles.files.corruption.wants_checkpoint() {
                 owner.repair().await
             } else if owner.is_due() {
                 owner.checkpoint().await

@@ -50,7 +50,7 @@ const REWRITES_IN_A_ROW: usize = 8;
 /// A rewrite reads only the live values if they are less than `1 / SPARSE` of the run.
 const SPARSE: u64 = 8;
 /// How long background work runs between two pauses when the write rate is high.
-const HURRIED_BURST: Duration = Duration::from_millis(2);
+const BUSY_BURST: Duration = Duration::from_millis(2);
 
 /// The result of writing the records since the last checkpoint.
 enum Written {
@@ -168,8 +168,7 @@ impl Checkpointer {
         let (now, bytes) = (self.handles.clock.now(), self.handles.checkpoints.applied_bytes());
         let (then, bytes_then) = std::mem::replace(&mut self.begun, (now, bytes));
         let share = (bytes - bytes_then) as f64 / self.handles.checkpoints.options.log_bytes as f64;
-        self.burst =
-            if share > (now - then).div_duration_f64(SOON) { HURRIED_BURST } else { BURST };
+        self.burst = if share > (now - then).div_duration_f64(SOON) { BUSY_BURST } else { BURST };
     }
 
     /// Whether rewrites should wait until the compacted records are removed. Otherwise they copy
@@ -314,13 +313,16 @@ impl Checkpointer {
                 .record(&recorder::Event::NeedsFeatureVersion { index, feature_version });
         }
         let (mut writer, mut pace) = (self.writer(id, format)?, self.pace());
-        let mut buried = self.handles.files.buried(image.revision).into_iter().peekable();
+        let mut dropped_tombstones =
+            self.handles.files.dropped_tombstones(image.revision).into_iter().peekable();
         while let Some(from) = next {
             let Some(step) = self.records(from, image) else { return Ok(Written::Corruption) };
             let records;
             (records, next) = step;
             for record in records {
-                while let Some((revision, key)) = buried.next_if(|(r, _)| *r < record.revision) {
+                while let Some((revision, key)) =
+                    dropped_tombstones.next_if(|(r, _)| *r < record.revision)
+                {
                     writer.push(&tombstone(revision, key)).await?;
                 }
                 let value = value_of(&record);
@@ -328,7 +330,7 @@ impl Checkpointer {
             }
             if self.has_time(image) { pace.rest().await } else { yield_now().await }
         }
-        for (revision, key) in buried {
+        for (revision, key) in dropped_tombstones {
             writer.push(&tombstone(revision, key)).await?;
         }
         let begun = self.handles.clock.now();

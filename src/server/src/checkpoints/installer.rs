@@ -102,7 +102,10 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
 ///
 /// # Errors
 /// When this member's disk fails.
-pub(crate) async fn rebuild(owner: &mut Checkpointer, wish: Rebuild) -> Result<(), StorageError> {
+pub(crate) async fn rebuild(
+    owner: &mut Checkpointer,
+    request: Rebuild,
+) -> Result<(), StorageError> {
     let handles = owner.handles.clone();
     if !handles.lifecycle.is_quarantined() {
         return Ok(());
@@ -111,9 +114,9 @@ pub(crate) async fn rebuild(owner: &mut Checkpointer, wish: Rebuild) -> Result<(
     // If the consensus task has ended, the server is stopping.
     let _stopping = handles.inbox.send(Event::HoldApply { reply }).await;
     let Ok(Some(index_min)) = held.await else { return Ok(()) };
-    let from = || handles.state.named(wish.from);
+    let from = || handles.state.named(request.from);
     tracing::info!(from = from(), index_min, "rebuilding the state from another member");
-    let source = Source { from: wish.from, index: index_min, index_min };
+    let source = Source { from: request.from, index: index_min, index_min };
     handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = rebuild_from(owner, source).await;
     handles.recorder.record(&recorder::Event::Transfer(Step::Ended));

@@ -207,9 +207,9 @@ impl Repairer {
             if values.is_empty() {
                 break;
             }
-            let answered = values.len().min(asked.len());
+            let responded = values.len().min(asked.len());
             let mut state = self.repairs.write();
-            for (value, fetched) in wanted.drain(..answered).zip(&values) {
+            for (value, fetched) in wanted.drain(..responded).zip(&values) {
                 if !fetched.found || !state.heal(value.revision, &fetched.value) {
                     let gone = value.gone + usize::from(fetched.gone);
                     missing.push(Wanted { gone, ..value });

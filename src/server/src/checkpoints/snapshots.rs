@@ -149,7 +149,7 @@ impl Outgoing {
     }
 
     /// The next piece; `None` at the end.
-    pub(crate) async fn next_piece(&mut self) -> Option<Result<SnapshotChunk, Status>> {
+    pub(crate) async fn next_chunk(&mut self) -> Option<Result<SnapshotChunk, Status>> {
         if self.ended {
             return None;
         }

@@ -28,7 +28,7 @@ use detcd_env::flight::line::Writer;
 use detcd_env::recorder::{NoRecorder, Recorder};
 use detcd_env::{Clock, Env, LineFile, RealClock, RealDisk, SystemSecrets, descriptors, wakes};
 use detcd_jwt::Jwt;
-use detcd_net::tls::expiry::Dated;
+use detcd_net::tls::expiry::CertificateFile;
 use detcd_net::tls::{Listener, Ports, expiry, shares_ca};
 use detcd_proto::ETCD_VERSION;
 use detcd_state::auth::Signer;
@@ -250,7 +250,7 @@ async fn serve(config: Config) -> Result<(), String> {
     };
     let ended = match started {
         Ok(server) => {
-            watch_certificates(&server, tls.dated);
+            watch_certificates(&server, tls.certificate_files);
             show_gates(&config, &server.handle().metrics);
             let audit = audit.map(|(rules, file)| Audit::new(rules, file, &server.handle()));
             let options = Options {
@@ -285,7 +285,7 @@ fn show_gates(config: &Config, metrics: &Metrics) {
     }
 }
 
-fn watch_certificates(server: &Server, files: Vec<Dated>) {
+fn watch_certificates(server: &Server, files: Vec<CertificateFile>) {
     let handle = server.handle();
     tokio::spawn(async move {
         let ends = &handle.metrics.certificate_end_timestamp_seconds;
@@ -471,8 +471,8 @@ fn tell_who_may_enter(handle: &Handle, config: &Config) {
     // The files were read at the start. If one is being replaced, the next start looks again.
     let shares_ca = shares_ca(&config.tls, handle.clock.wall());
     let shares_ca = shares_ca.unwrap_or(Some(false));
-    for opening in security_warnings(config, Some(checks), shares_ca) {
-        tracing::warn!("{opening}");
+    for warning in security_warnings(config, Some(checks), shares_ca) {
+        tracing::warn!("{warning}");
     }
 }
 

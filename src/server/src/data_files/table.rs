@@ -38,7 +38,7 @@ struct Inner {
     /// Runs that do not belong to the state, although some of its values can be read only there.
     held: BTreeSet<u64>,
     /// Tombstones that memory has dropped, and that are newer than the last run.
-    buried: Vec<(Revision, Bytes)>,
+    dropped_tombstones: Vec<(Revision, Bytes)>,
 }
 
 /// A run of the state, and how many of its bytes a rewrite would save.
@@ -125,7 +125,7 @@ impl DataFileTable {
             assert!(file.meta.first > last.meta.last, "run {id} overlaps run {}", last.meta.id);
         }
         inner.current.push(file);
-        inner.buried.retain(|(revision, _)| *revision > to_revision(file.meta.last));
+        inner.dropped_tombstones.retain(|(revision, _)| *revision > to_revision(file.meta.last));
     }
 
     /// Sets the runs of the state. They must be open already.
@@ -134,7 +134,7 @@ impl DataFileTable {
         let open =
             |file: &DataFileMeta| inner.open.get(&file.id).expect("the runs of a state are open");
         inner.current = files.iter().map(|file| Counted::new(open(file))).collect();
-        inner.buried.clear();
+        inner.dropped_tombstones.clear();
         inner.held.clear();
     }
 
@@ -202,7 +202,7 @@ impl DataFileTable {
             match (inner.current.get_mut(at), tombstone) {
                 (Some(file), Some(_)) => file.dead_tombstones += bytes,
                 (Some(file), None) => file.dead += bytes,
-                (None, Some(key)) if !is_first => inner.buried.push((revision, key)),
+                (None, Some(key)) if !is_first => inner.dropped_tombstones.push((revision, key)),
                 // A record that is in no run yet will never be written to one.
                 (None, _) => {}
             }
@@ -211,11 +211,11 @@ impl DataFileTable {
 
     /// The tombstones up to revision `up_to`, in order, that memory has dropped and that are in no
     /// run yet, although older runs may still hold the deleted keys.
-    pub(crate) fn buried(&self, up_to: i64) -> Vec<(Revision, Bytes)> {
-        let mut buried = self.lock().buried.clone();
-        buried.retain(|(revision, _)| revision.main <= up_to);
-        buried.sort_unstable();
-        buried
+    pub(crate) fn dropped_tombstones(&self, up_to: i64) -> Vec<(Revision, Bytes)> {
+        let mut dropped_tombstones = self.lock().dropped_tombstones.clone();
+        dropped_tombstones.retain(|(revision, _)| revision.main <= up_to);
+        dropped_tombstones.sort_unstable();
+        dropped_tombstones
     }
 }
 

@@ -46,7 +46,7 @@ pub(crate) async fn serve(
     let opened = tokio::select! {
         biased;
         opened = Box::pin(listener.acceptor.open(accepted, prefers_http2)) => opened,
-        () = until_told(&mut stopped) => None,
+        () = until_stopped(&mut stopped) => None,
     };
     let Some((mut stream, name)) = opened else { return };
     let clock = listener.clock.clone();
@@ -54,7 +54,7 @@ pub(crate) async fn serve(
     let first = tokio::select! {
         biased;
         first = first_bytes(&mut stream) => first,
-        () = until_told(&mut stopped) => return,
+        () = until_stopped(&mut stopped) => return,
         () = clock.sleep_until(first_by) => return,
     };
     let mut extensions = Extensions::new();
@@ -68,7 +68,7 @@ pub(crate) async fn serve(
         let admitted = tokio::select! {
             biased;
             admitted = client.listener.admit() => admitted,
-            () = until_told(&mut ending.stopped) => None,
+            () = until_stopped(&mut ending.stopped) => None,
         };
         // A gRPC client uses a connection only once the server has sent its settings.
         if admitted.is_some() {
@@ -203,7 +203,7 @@ impl Ending<'_> {
     async fn is_due(&mut self, was_asked: impl Fn() -> bool) {
         tokio::select! {
             biased;
-            () = until_told(&mut self.stopped) => {}
+            () = until_stopped(&mut self.stopped) => {}
             () = silence(self.clock, self.first_by, was_asked) => {}
         }
     }
@@ -228,10 +228,10 @@ pub(crate) async fn serve_late(
         async move { Ok::<_, Infallible>(listener.serve_page(None, request, is_secure).await) }
     });
     let mut builder = settings::http1();
-    let answered = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service);
+    let responded = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service);
     tokio::select! {
         biased;
-        ended = answered => {
+        ended = responded => {
             if let Err(error) = ended {
                 tracing::debug!(%error, "a connection beyond the limit asked for nothing plain");
             }
@@ -240,7 +240,7 @@ pub(crate) async fn serve_late(
     }
 }
 
-async fn until_told(stopped: &mut watch::Receiver<bool>) {
+async fn until_stopped(stopped: &mut watch::Receiver<bool>) {
     // If the sender is gone, the server is stopping too.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }

@@ -119,7 +119,7 @@ impl Space {
         state.exceeded = exceeded;
         state.live_bytes = live_bytes;
         state.alarm_due |= grew;
-        if grew || (is_raised && self.quota.is_relieved(live_bytes)) {
+        if grew || (is_raised && self.quota.may_disarm(live_bytes)) {
             self.changed.notify_one();
         }
     }
@@ -158,10 +158,10 @@ impl Space {
 
     /// How to change this member's alarm, given whether it is raised and the size of the live data.
     pub(crate) fn alarm_action(&self, live_bytes: u64, is_raised: bool) -> Option<AlarmAction> {
-        let relieved = self.quota.is_relieved(live_bytes);
+        let may_disarm = self.quota.may_disarm(live_bytes);
         let mut state = self.lock();
-        state.alarm_due &= !is_raised && !relieved;
-        match (state.alarm_due, is_raised && relieved) {
+        state.alarm_due &= !is_raised && !may_disarm;
+        match (state.alarm_due, is_raised && may_disarm) {
             (true, _) => Some(AlarmAction::Activate),
             (false, true) => Some(AlarmAction::Deactivate),
             (false, false) => None,

@@ -34,7 +34,7 @@ impl Node {
             if self.core.is_leader() && self.core.applied_index() < *commit {
                 return;
             }
-            let (core, peers) = (&mut self.core, &self.outlets.peers);
+            let (core, peers) = (&mut self.core, &self.outputs.peers);
             match propose(core, &self.handles, peers, self.membership, change, who) {
                 Ok(()) => {
                     self.handles.pending.lock().sent(id, self.core.term(), None);

@@ -17,7 +17,7 @@ use crate::member::{
 };
 use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
-use crate::transport::transfers::{Moment, TIMEOUT_ELECTIONS};
+use crate::transport::transfers::{ReviewInput, TIMEOUT_ELECTIONS};
 use bytes::Bytes;
 use detcd_env::recorder::{Recorder, RoleName, Transfer};
 use detcd_env::{Clock, Mono, recorder};
@@ -39,7 +39,7 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// The queues that receive the core's decisions. They have no bound of their own, but the core's
 /// limit on uncommitted data and the table of pending requests limit what they can hold.
-pub(crate) struct Outlets {
+pub(crate) struct Outputs {
     pub(crate) peers: Arc<Peers>,
     pub(crate) log: mpsc::UnboundedSender<LogJob>,
     pub(crate) apply: mpsc::UnboundedSender<ApplyJob>,
@@ -76,7 +76,7 @@ struct Unsent {
 pub(crate) struct Node {
     pub(super) core: RaftCore,
     pub(super) handles: NodeHandles,
-    pub(super) outlets: Outlets,
+    pub(super) outputs: Outputs,
     reads: Reads,
     /// Requests that have not been sent to a leader yet, in order.
     unsent: VecDeque<Unsent>,
@@ -109,14 +109,14 @@ impl Node {
     pub(crate) fn new(
         core: RaftCore,
         handles: NodeHandles,
-        outlets: Outlets,
+        outputs: Outputs,
         membership: MembershipOptions,
     ) -> Node {
         let reads = Reads::new(handles.rng.draw());
         Node {
             core,
             handles,
-            outlets,
+            outputs,
             reads,
             unsent: VecDeque::new(),
             forwarded: Vec::new(),
@@ -204,7 +204,7 @@ impl Node {
                 self.hold_while_lost();
             }
             Event::Install(swap) => {
-                let _failed = self.outlets.apply.send(ApplyJob::Install(swap));
+                let _failed = self.outputs.apply.send(ApplyJob::Install(swap));
             }
             Event::Installed(installed) => self.installed(installed),
             Event::SnapshotSent { peer, ok } => self.core.report_snapshot(peer, ok),
@@ -364,29 +364,29 @@ impl Node {
         let (entries, bytes) = (options.keep_entries, options.keep_bytes);
         let (index, releasable) = self.checkpoint;
         let point = self.core.compaction_point(index, entries, bytes);
-        let needed = self.outlets.peers.transfers.oldest_index().unwrap_or(Index::MAX);
+        let needed = self.outputs.peers.transfers.oldest_index().unwrap_or(Index::MAX);
         self.core.compact(point.min(needed));
         let up_to = releasable.min(needed);
         // The log writer ends only when the disk has failed, and then the server stops.
-        let _failed = self.outlets.log.send(LogJob::Release { up_to });
+        let _failed = self.outputs.log.send(LogJob::Release { up_to });
         self.needed = needed;
     }
 
     /// Releases the log that was kept for members which have received it by now, or were given up.
     fn review_checkpoint_transfers(&mut self, now: Mono) {
-        let transfers = &self.outlets.peers.transfers;
+        let transfers = &self.outputs.peers.transfers;
         if transfers.count() > 0 {
             let followers = self.core.progress();
             let has_arrived = |to: NodeId, index: Index| {
                 followers.get(&to).is_none_or(|follower| follower.matched >= index)
             };
-            let moment = Moment {
+            let input = ReviewInput {
                 now,
                 applied_bytes: self.handles.checkpoints.applied_bytes(),
                 timeout: self.handles.settings.election_timeout * TIMEOUT_ELECTIONS,
                 margin_bytes: 4 * self.handles.checkpoints.options.log_bytes,
             };
-            for (to, reason) in transfers.review(&moment, has_arrived) {
+            for (to, reason) in transfers.review(&input, has_arrived) {
                 let name = || self.handles.state.named(to);
                 tracing::warn!(to = name(), reason, "gave up sending a checkpoint to a member");
             }
@@ -400,7 +400,7 @@ impl Node {
         let Installed { applied, conf_state, members, done } = installed;
         self.core.install_snapshot(applied.index, applied.term, conf_state);
         self.handles.pending.lock().lose_track();
-        self.outlets.peers.set_all(&members);
+        self.outputs.peers.set_all(&members);
         self.note_membership();
         self.start_deadlines();
         self.reads.applied(applied.index);
@@ -425,7 +425,7 @@ impl Node {
     fn leave(&mut self) {
         if !std::mem::replace(&mut self.is_leaving, true) {
             self.handles.lifecycle.change_state(Change::Removed);
-            tokio::spawn(self.outlets.leave.clone().run());
+            tokio::spawn(self.outputs.leave.clone().run());
         }
     }
 
@@ -435,9 +435,9 @@ impl Node {
         if removed && member.id == self.handles.settings.member_id {
             self.leave();
         } else if removed {
-            self.outlets.peers.remove(member.id);
+            self.outputs.peers.remove(member.id);
         } else if !member.peer_urls.is_empty() {
-            self.outlets.peers.set(member.id, &member.peer_urls);
+            self.outputs.peers.set(member.id, &member.peer_urls);
         }
     }
 
@@ -530,19 +530,19 @@ impl Node {
         if let Some(soft_state) = ready.soft_state {
             self.role_changed(soft_state);
         }
-        ready.violations.into_iter().for_each(|found| self.outlets.violations.report(found));
+        ready.violations.into_iter().for_each(|found| self.outputs.violations.report(found));
         self.send(ready.messages);
         if let Some(write) = ready.write {
             self.writing.push_back((write.seq, self.handles.clock.now()));
             // The log writer ends only when the disk has failed, and then the server stops.
-            let _failed = self.outlets.log.send(LogJob::Write(write));
+            let _failed = self.outputs.log.send(LogJob::Write(write));
         }
         if !ready.committed.is_empty() {
-            let _failed = self.outlets.apply.send(ApplyJob::Entries(ready.committed));
+            let _failed = self.outputs.apply.send(ApplyJob::Entries(ready.committed));
         }
         if let Some(offer) = ready.snapshot {
             self.handles.recorder.record(&recorder::Event::Transfer(Transfer::Offered));
-            let _repeated = self.outlets.offers.try_send(offer);
+            let _repeated = self.outputs.offers.try_send(offer);
         }
         for ReadState { ctx, index } in ready.read_states {
             match index {
@@ -554,7 +554,7 @@ impl Node {
 
     fn send(&self, messages: Vec<Message>) {
         for message in messages {
-            self.outlets.peers.send(message);
+            self.outputs.peers.send(message);
         }
     }
 

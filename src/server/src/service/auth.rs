@@ -10,7 +10,7 @@ use detcd_proto::raftpb::AuthToken;
 use detcd_proto::{Error, Result};
 use detcd_state::apply::Response;
 use detcd_state::apply::request::Op;
-use detcd_state::auth::{AuthStore, Fingerprint, Identity, Proof, User};
+use detcd_state::auth::{AuthStore, Credentials, Fingerprint, Identity, User};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,8 +36,8 @@ pub struct AuthService {
 impl AuthService {
     /// Waits until this member can know the token of a client. The number in a simple token is the
     /// index of the log entry that made it; a signed one has the revision of users and roles.
-    pub async fn await_token(&self, proof: &Proof) {
-        let Some(token) = &proof.token else { return };
+    pub async fn await_token(&self, credentials: &Credentials) {
+        let Some(token) = &credentials.token else { return };
         let is_ahead = match &self.authenticator.signer {
             Some(signer) => {
                 let signed_at = signer.claimed_revision(token);
@@ -56,18 +56,18 @@ impl AuthService {
     }
 
     /// The user that a token or a certificate belongs to; no user while authentication is off.
-    pub fn identify(&self, proof: &Proof) -> Identity {
+    pub fn identify(&self, credentials: &Credentials) -> Identity {
         // A signature takes too long to be checked while the state is locked.
-        let signed = self.authenticator.signer.as_ref().zip(proof.token.as_ref());
+        let signed = self.authenticator.signer.as_ref().zip(credentials.token.as_ref());
         let signed = signed.map(|(signer, token)| signer.user(token, self.clock.wall()));
         let state = self.state.read();
         let (auth, revision) = (&state.auth, state.auth.revision());
         if !auth.is_enabled() {
-            let name = proof.certificate.as_ref().map(|names| &names.common_name[..]);
+            let name = credentials.certificate.as_ref().map(|names| &names.common_name[..]);
             let name = name.filter(|name| !name.is_empty());
             return name.map_or(Identity::Anonymous, |name| Identity::Unchecked(name.into()));
         }
-        let user = match (signed, &proof.token, &proof.certificate) {
+        let user = match (signed, &credentials.token, &credentials.certificate) {
             (Some(user), ..) => user.and_then(|user| with_password(user, auth)),
             (None, Some(token), _) => {
                 let name = self.authenticator.tokens.user(token, self.clock.now());

@@ -28,23 +28,23 @@ use tokio::sync::mpsc;
 /// The most backups that one member sends at once.
 const BACKUPS_MAX: usize = 4;
 /// The most pieces that wait for their reader.
-const PIECES_MAX: usize = 8;
+const CHUNKS_MAX: usize = 8;
 /// A chunk ends once its records fill this many pieces, because a value may have megabytes.
-const CHUNK_PIECES: usize = 2;
+const CHUNKS_PER_READ: usize = 2;
 /// A reader that takes no piece for this long is disconnected, because compaction waits for it.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the repair of a value in a damaged run.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One piece of a backup.
-pub struct Piece {
+pub struct BackupChunk {
     /// The bytes of the file after this piece, without the checksum at the end.
     pub remaining: u64,
     pub bytes: Bytes,
 }
 
 /// The pieces of a backup, as its reader receives them.
-pub(crate) type Pieces = mpsc::Receiver<Result<Piece>>;
+pub(crate) type BackupChunks = mpsc::Receiver<Result<BackupChunk>>;
 
 /// Makes backups, and hashes what they would contain.
 pub(crate) struct Backups {
@@ -64,16 +64,16 @@ impl Backups {
     ///
     /// # Errors
     /// When too many backups are running, or the state is known to be damaged.
-    pub(crate) async fn begin(self: &Arc<Self>) -> Result<Pieces> {
+    pub(crate) async fn begin(self: &Arc<Self>) -> Result<BackupChunks> {
         self.lifecycle.check_running()?;
         self.lifecycle.check_trusted()?;
-        let moment = Moment::pin(self).await?;
-        let (pieces, taken) = mpsc::channel(PIECES_MAX);
-        let outlet = Outlet { backups: self.clone(), pieces };
+        let pinned = PinnedState::pin(self).await?;
+        let (pieces, taken) = mpsc::channel(CHUNKS_MAX);
+        let sender = ChunkSender { backups: self.clone(), pieces };
         tokio::spawn(async move {
-            if let Err(error) = run(moment, &outlet).await {
+            if let Err(error) = run(pinned, &sender).await {
                 // The reader gets the error, unless it has disconnected.
-                outlet.give(Err(error)).await.ok();
+                sender.give(Err(error)).await.ok();
             }
         });
         Ok(taken)
@@ -84,11 +84,11 @@ impl Backups {
     /// # Errors
     /// The errors of a backup.
     pub(crate) async fn hash(self: &Arc<Self>) -> Result<(u32, i64)> {
-        let moment = Moment::pin(self).await?;
+        let pinned = PinnedState::pin(self).await?;
         let mut crc = 0;
         let mut add = |bytes: &[u8]| crc = crc32c::crc32c_append(crc, bytes);
         let (before, behind): (Vec<_>, Vec<_>) =
-            moment.small.iter().partition(|bucket| bucket.name < buckets::KEY);
+            pinned.small.iter().partition(|bucket| bucket.name < buckets::KEY);
         let small = |buckets: Vec<&SmallBucket>, add: &mut dyn FnMut(&[u8])| {
             for bucket in buckets {
                 add(bucket.name.as_bytes());
@@ -100,7 +100,7 @@ impl Backups {
         };
         small(before, &mut add);
         add(buckets::KEY.as_bytes());
-        let mut walk = Walk::new(&moment);
+        let mut walk = Walk::new(&pinned);
         while walk
             .step(|key, parts| {
                 add(key);
@@ -111,12 +111,12 @@ impl Backups {
             yield_now().await;
         }
         small(behind, &mut add);
-        Ok((crc, moment.revision))
+        Ok((crc, pinned.revision))
     }
 }
 
 /// The state at one moment, pinned until this is dropped.
-struct Moment {
+struct PinnedState {
     backups: Arc<Backups>,
     /// All buckets except the one with the records.
     small: Vec<SmallBucket>,
@@ -146,11 +146,11 @@ impl Drop for Counted {
     }
 }
 
-impl Moment {
-    async fn pin(backups: &Arc<Backups>) -> Result<Moment> {
+impl PinnedState {
+    async fn pin(backups: &Arc<Backups>) -> Result<PinnedState> {
         let counted = Counted::enter(backups)?;
         let state = backups.state.between_entries().await;
-        Ok(Moment {
+        Ok(PinnedState {
             small: small_buckets(&state),
             revision: state.store.revision(),
             compacted: state.store.compact_revision(),
@@ -177,7 +177,7 @@ impl Moment {
     fn chunk(&self, from: Revision) -> Result<Chunk> {
         let (mut heads, mut items, mut files) = (Vec::new(), Vec::new(), BTreeMap::new());
         let (mut value_bytes, mut left_out) = (0, None);
-        let bytes_max = CHUNK_PIECES * self.backups.settings.limits.backup_chunk_bytes;
+        let bytes_max = CHUNKS_PER_READ * self.backups.settings.limits.backup_chunk_bytes;
         let next = self.each(from, |record| {
             if heads.len() + value_bytes >= bytes_max {
                 left_out.get_or_insert(record.revision);
@@ -271,15 +271,15 @@ impl Chunk {
 
 /// Reads all records of a moment in order.
 struct Walk<'a> {
-    moment: &'a Moment,
+    pinned: &'a PinnedState,
     from: Revision,
     last_main: i64,
     near: Near,
 }
 
 impl<'a> Walk<'a> {
-    fn new(moment: &'a Moment) -> Walk<'a> {
-        Walk { moment, from: Revision::default(), last_main: 0, near: Near::default() }
+    fn new(pinned: &'a PinnedState) -> Walk<'a> {
+        Walk { pinned, from: Revision::default(), last_main: 0, near: Near::default() }
     }
 
     /// Passes the next chunk of items of the bucket `key` to `take`. Returns false at the end.
@@ -292,11 +292,11 @@ impl<'a> Walk<'a> {
 
     /// The next chunk with its values. If a value is in a damaged run, this waits for its repair.
     async fn read(&mut self) -> Result<(Chunk, Vec<Bytes>)> {
-        let backups = &self.moment.backups;
+        let backups = &self.pinned.backups;
         let until = backups.clock.now() + REPAIR_TIMEOUT;
         loop {
             let round = backups.files.corruption.round();
-            let chunk = self.moment.chunk(self.from)?;
+            let chunk = self.pinned.chunk(self.from)?;
             match chunk.values(&mut self.near).await {
                 Ok(values) => return Ok((chunk, values)),
                 Err(Error::Unreadable) if backups.clock.now() < until => {
@@ -310,7 +310,7 @@ impl<'a> Walk<'a> {
     /// Like `step`, but passes only the lengths of the values.
     fn plan_step(&mut self, mut take: impl FnMut(&[u8], usize)) -> Result<bool> {
         let mut last = None;
-        let next = self.moment.each(self.from, |record| {
+        let next = self.pinned.each(self.from, |record| {
             let (key, len) = record_key(record.revision, record.tombstone);
             take(&key[..len], record_value_len(&record));
             last = Some(record.revision);
@@ -330,7 +330,7 @@ impl<'a> Walk<'a> {
             self.from = next;
             return true;
         }
-        if let Some(key) = self.moment.bumped(self.last_main) {
+        if let Some(key) = self.pinned.bumped(self.last_main) {
             end(key);
         }
         false
@@ -338,17 +338,17 @@ impl<'a> Walk<'a> {
 }
 
 /// Sends the pieces to the reader.
-struct Outlet {
+struct ChunkSender {
     backups: Arc<Backups>,
-    pieces: mpsc::Sender<Result<Piece>>,
+    pieces: mpsc::Sender<Result<BackupChunk>>,
 }
 
-impl Outlet {
+impl ChunkSender {
     /// Sends a piece.
     ///
     /// # Errors
     /// When the reader has disconnected, or takes no piece for too long.
-    async fn give(&self, piece: Result<Piece>) -> Result<()> {
+    async fn give(&self, piece: Result<BackupChunk>) -> Result<()> {
         tokio::select! {
             biased;
             given = self.pieces.send(piece) => given.map_err(|_| Error::Canceled),
@@ -357,23 +357,23 @@ impl Outlet {
     }
 }
 
-async fn run(moment: Moment, outlet: &Outlet) -> Result<()> {
-    let plan = plan(&moment).await?;
-    let throttle = Throttle::new(&outlet.backups.throttler, Pause::UntilApplied);
-    let mut stream = Stream { outlet, throttle, left: plan.bytes(), hash: Sha256::new() };
+async fn run(pinned: PinnedState, sender: &ChunkSender) -> Result<()> {
+    let plan = plan(&pinned).await?;
+    let throttle = Throttle::new(&sender.backups.throttler, Pause::UntilApplied);
+    let mut stream = Stream { sender, throttle, left: plan.bytes(), hash: Sha256::new() };
     let (mut writer, piece) =
-        (Writer::writing(plan), outlet.backups.settings.limits.backup_chunk_bytes);
-    for bucket in &moment.small {
+        (Writer::writing(plan), sender.backups.settings.limits.backup_chunk_bytes);
+    for bucket in &pinned.small {
         writer.begin(bucket.name);
         for (at, (key, value)) in bucket.items.iter().enumerate() {
             writer.push(key, Payload::Parts(&[value]));
-            if at % outlet.backups.settings.limits.backup_chunk_records == 0 {
+            if at % sender.backups.settings.limits.backup_chunk_records == 0 {
                 stream.send(writer.take(piece)).await?;
             }
         }
         writer.end();
     }
-    let mut walk = Walk::new(&moment);
+    let mut walk = Walk::new(&pinned);
     writer.begin(buckets::KEY);
     while walk.step(|key, parts| writer.push(key, Payload::Parts(parts))).await? {
         stream.send(writer.take(piece)).await?;
@@ -383,20 +383,20 @@ async fn run(moment: Moment, outlet: &Outlet) -> Result<()> {
     writer.finish();
     stream.send(writer.take(1)).await?;
     // Compaction need not wait until a slow reader has taken the last pieces.
-    drop(moment);
+    drop(pinned);
     stream.finish().await
 }
 
-async fn plan(moment: &Moment) -> Result<Plan> {
+async fn plan(pinned: &PinnedState) -> Result<Plan> {
     let mut writer = Writer::planning();
-    for bucket in &moment.small {
+    for bucket in &pinned.small {
         writer.begin(bucket.name);
         for (key, value) in &bucket.items {
             writer.push(key, Payload::Length(value.len()));
         }
         writer.end();
     }
-    let (backups, mut walk) = (&moment.backups, Walk::new(moment));
+    let (backups, mut walk) = (&pinned.backups, Walk::new(pinned));
     let mut throttle = Throttle::new(&backups.throttler, Pause::UntilApplied);
     writer.begin(buckets::KEY);
     while walk.plan_step(|key, length| writer.push(key, Payload::Length(length)))? {
@@ -414,7 +414,7 @@ async fn plan(moment: &Moment) -> Result<Plan> {
 
 /// Sends the file in pieces, with its checksum as the last one.
 struct Stream<'a> {
-    outlet: &'a Outlet,
+    sender: &'a ChunkSender,
     throttle: Throttle,
     left: u64,
     hash: Sha256,
@@ -422,13 +422,13 @@ struct Stream<'a> {
 
 impl Stream<'_> {
     async fn send(&mut self, mut bytes: Bytes) -> Result<()> {
-        let most = self.outlet.backups.settings.limits.backup_chunk_bytes;
+        let most = self.sender.backups.settings.limits.backup_chunk_bytes;
         while !bytes.is_empty() {
             let piece = bytes.split_to(most.min(bytes.len()));
-            self.throttle.pass(piece.len(), &self.outlet.backups.throttler).await;
+            self.throttle.pass(piece.len(), &self.sender.backups.throttler).await;
             self.hash.update(&piece);
             self.left -= piece.len() as u64;
-            self.outlet.give(Ok(Piece { remaining: self.left, bytes: piece })).await?;
+            self.sender.give(Ok(BackupChunk { remaining: self.left, bytes: piece })).await?;
         }
         Ok(())
     }
@@ -436,6 +436,6 @@ impl Stream<'_> {
     async fn finish(self) -> Result<()> {
         assert_eq!(self.left, 0, "a backup has the length that was planned");
         let hash = Bytes::copy_from_slice(&self.hash.finalize());
-        self.outlet.give(Ok(Piece { remaining: 0, bytes: hash })).await
+        self.sender.give(Ok(BackupChunk { remaining: 0, bytes: hash })).await
     }
 }

@@ -1,6 +1,6 @@
 //! The calls about a server and its cluster: status, alarms, hashes, backups and downgrades.
 
-use super::backup::{Backups, Pieces};
+use super::backup::{BackupChunks, Backups};
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
@@ -201,7 +201,7 @@ impl MaintenanceService {
     }
 
     /// Starts a backup of this member's current state.
-    pub async fn backup(&self, caller: &Caller) -> Result<Pieces> {
+    pub async fn backup(&self, caller: &Caller) -> Result<BackupChunks> {
         self.permissions.check_admin(caller).await?;
         self.backups.begin().await
     }

@@ -19,7 +19,7 @@ mod queue_key;
 mod watch;
 
 pub use auth::AuthService;
-pub(crate) use backup::{Backups, Piece, Pieces};
+pub(crate) use backup::{BackupChunk, BackupChunks, Backups};
 pub use cluster::ClusterService;
 pub(crate) use consensus::Consensus;
 pub use election::ElectionService;

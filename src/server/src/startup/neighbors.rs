@@ -83,7 +83,7 @@ impl Neighbors {
     }
 
     /// The members of other clusters that have a member at one of these peer URLs.
-    fn rivals<'a>(
+    fn conflicts<'a>(
         &'a self,
         me: WalMetadata,
         own_urls: &'a [String],
@@ -104,7 +104,8 @@ impl Neighbors {
             let is_restored = info.cluster_id != cluster_id(info.members.iter().map(|m| m.id));
             is_restored || info.applied > info.members.len() as u64
         };
-        let Some((url, info)) = self.rivals(me, own_urls).find(|(_, info)| has_data(info)) else {
+        let Some((url, info)) = self.conflicts(me, own_urls).find(|(_, info)| has_data(info))
+        else {
             return Ok(());
         };
         Err(StartError::Config(format!(
@@ -146,7 +147,7 @@ pub(crate) async fn check_restored(
     // A restore without flags records etcd's default URL, not the one at which this member runs.
     let recorded = members.get(me.member_id).map_or(&[][..], |member| &member.peer_urls);
     let own_urls = &[recorded, &config.advertise_peer_urls].concat();
-    let Some((url, info)) = neighbors.rivals(me, own_urls).find(|(_, info)| info.leader != 0)
+    let Some((url, info)) = neighbors.conflicts(me, own_urls).find(|(_, info)| info.leader != 0)
     else {
         return Ok(());
     };

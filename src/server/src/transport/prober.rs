@@ -51,11 +51,11 @@ impl Prober {
                     }
                 };
                 let Some(mut probe) = probe else { continue };
-                let answered = self.ask(id, &mut probe).await;
-                self.note(id, probe.is_connected, answered);
+                let responded = self.ask(id, &mut probe).await;
+                self.note(id, probe.is_connected, responded);
                 // A member that did not answer may have a new address by now, so the connection is
                 // dropped.
-                if answered {
+                if responded {
                     probe.is_connected = true;
                     probes.insert(id, probe);
                 }
@@ -68,7 +68,7 @@ impl Prober {
     async fn ask(&self, id: NodeId, probe: &mut Probe) -> bool {
         let begin = self.clock.now();
         let request = probe.client.info(InfoRequest { header: Some(self.peers.header(id)) });
-        let answered = tokio::select! {
+        let responded = tokio::select! {
             biased;
             response = request => match response {
                 Ok(info) => {
@@ -80,19 +80,19 @@ impl Prober {
             },
             () = self.clock.sleep(self.settings.election_timeout) => false,
         };
-        if answered && probe.is_connected {
+        if responded && probe.is_connected {
             let took = (self.clock.now() - begin).as_secs_f64();
             self.metrics.peer_round_trip_time_seconds.with_label_values(&[&hex(id)]).observe(took);
         }
-        answered
+        responded
     }
 
-    fn note(&self, id: NodeId, was_connected: bool, answered: bool) {
+    fn note(&self, id: NodeId, was_connected: bool, responded: bool) {
         let names = [hex(self.settings.member_id), hex(id)];
         let names = [names[0].as_str(), names[1].as_str()];
-        self.metrics.active_peers.with_label_values(&names).set(i64::from(answered));
+        self.metrics.active_peers.with_label_values(&names).set(i64::from(responded));
         let lost = self.metrics.disconnected_peers_total.with_label_values(&names);
-        if was_connected && !answered {
+        if was_connected && !responded {
             lost.inc();
         }
     }

@@ -55,7 +55,7 @@ impl Transfer {
 }
 
 /// The current values by which `review` judges a transfer.
-pub(crate) struct Moment {
+pub(crate) struct ReviewInput {
     pub(crate) now: Mono,
     /// Bytes of all entries that this member has applied.
     pub(crate) applied_bytes: u64,
@@ -137,7 +137,7 @@ impl Transfers {
     /// the receivers that were given up, each with the reason.
     pub(crate) fn review(
         &self,
-        moment: &Moment,
+        input: &ReviewInput,
         has_arrived: impl Fn(NodeId, Index) -> bool,
     ) -> Vec<(NodeId, &'static str)> {
         let mut given_up = Vec::new();
@@ -146,9 +146,9 @@ impl Transfers {
             if transfer.is_whole && has_arrived(*to, index) {
                 return false;
             }
-            let written = moment.applied_bytes.saturating_sub(transfer.applied_bytes);
-            let is_stuck = moment.now - transfer.taken_at >= moment.timeout + transfer.extra_time();
-            let is_behind = written > transfer.taken_bytes + moment.margin_bytes;
+            let written = input.applied_bytes.saturating_sub(transfer.applied_bytes);
+            let is_stuck = input.now - transfer.taken_at >= input.timeout + transfer.extra_time();
+            let is_behind = written > transfer.taken_bytes + input.margin_bytes;
             if is_stuck {
                 given_up.push((*to, "it has taken nothing for too long"));
             } else if is_behind {
@@ -180,9 +180,9 @@ mod tests {
         Mono::new(Duration::from_secs(secs))
     }
 
-    fn moment(secs: u64, applied_bytes: u64) -> Moment {
+    fn input(secs: u64, applied_bytes: u64) -> ReviewInput {
         let timeout = Duration::from_secs(15);
-        Moment { now: at(secs), applied_bytes, timeout, margin_bytes: 100 }
+        ReviewInput { now: at(secs), applied_bytes, timeout, margin_bytes: 100 }
     }
 
     #[test]
@@ -198,13 +198,13 @@ mod tests {
                 stream = transfers.enter(1, kept, at(secs), 1_000 + 9 * step);
             }
             assert!(transfers.take(1, stream, 10 * step, at(secs)).is_some());
-            transfers.review(&moment(secs + 13, 1_000 + 9 * step), |_, _| false);
+            transfers.review(&input(secs + 13, 1_000 + 9 * step), |_, _| false);
             assert_eq!(transfers.oldest_index(), Some(7), "step {step}");
         }
         transfers.finish(1, stream);
-        transfers.review(&moment(14_000, 9_900), |_, _| false);
+        transfers.review(&input(14_000, 9_900), |_, _| false);
         assert_eq!(transfers.oldest_index(), Some(7), "it has to load it yet");
-        transfers.review(&moment(14_000, 9_900), |to, index| (to, index) == (1, 7));
+        transfers.review(&input(14_000, 9_900), |to, index| (to, index) == (1, 7));
         assert_eq!(transfers.oldest_index(), None);
     }
 
@@ -219,7 +219,7 @@ mod tests {
         transfers.enter(1, large.clone(), at(0), 0);
         transfers.finish(2, transfers.enter(2, large, at(0), 0));
         for (secs, left) in [(14, 2), (15, 1), (64, 1), (65, 0)] {
-            transfers.review(&moment(secs, 0), |_, _| false);
+            transfers.review(&input(secs, 0), |_, _| false);
             assert_eq!(transfers.count(), left, "after {secs} s");
         }
     }
@@ -229,13 +229,13 @@ mod tests {
         let transfers = Transfers::default();
         let stuck = transfers.enter(1, checkpoint(7), at(0), 0);
         let slow = transfers.enter(2, checkpoint(9), at(0), 0);
-        transfers.review(&moment(14, 100), |_, _| true);
+        transfers.review(&input(14, 100), |_, _| true);
         assert_eq!((transfers.count(), transfers.oldest_index()), (2, Some(7)));
         assert!(transfers.take(2, slow, 50, at(14)).is_some());
-        transfers.review(&moment(15, 150), |_, _| true);
+        transfers.review(&input(15, 150), |_, _| true);
         assert_eq!((transfers.count(), transfers.oldest_index()), (1, Some(9)));
         assert!(transfers.take(1, stuck, 10, at(16)).is_none(), "it begins anew");
-        transfers.review(&moment(15, 151), |_, _| true);
+        transfers.review(&input(15, 151), |_, _| true);
         assert!(transfers.take(2, slow, 60, at(16)).is_none());
         // A receiver that opens another stream leaves the old one.
         let old = transfers.enter(1, checkpoint(11), at(20), 0);

@@ -78,7 +78,7 @@ impl Identity {
 
 /// The proofs of identity that a client sends. The token counts before the certificate.
 #[derive(Clone, Debug, Default)]
-pub struct Proof {
+pub struct Credentials {
     /// From the request's metadata.
     pub token: Option<String>,
     /// From the TLS handshake.

@@ -11,7 +11,7 @@ pub(crate) mod stored;
 pub(crate) mod users;
 
 pub use certificate::CertificateName;
-pub use identity::{Fingerprint, Identity, Proof, User};
+pub use identity::{Credentials, Fingerprint, Identity, User};
 pub use signer::Signer;
 pub use stored::{StoredAuth, StoredItem};
 pub use users::AuthStore;

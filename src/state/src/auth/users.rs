@@ -2,7 +2,7 @@
 //!
 //! The rules, the order of the checks and the errors are those of etcd (`server/auth/store.go`).
 
-use super::identity::{ANY_REVISION, Fingerprint, Identity, User as Asker};
+use super::identity::{ANY_REVISION, Fingerprint, Identity, User as Caller};
 use super::ranges::Ranges;
 use super::stored::{StoredAuth, StoredItem};
 use bytes::Bytes;
@@ -96,7 +96,7 @@ impl AuthStore {
         self.checked(who)?.map_or(Ok(()), |user| self.check_revision(user))
     }
 
-    fn check_revision(&self, user: &Asker) -> Result<()> {
+    fn check_revision(&self, user: &Caller) -> Result<()> {
         if user.revision < self.revision() { Err(Error::AuthOldRevision) } else { Ok(()) }
     }
 
@@ -116,7 +116,7 @@ impl AuthStore {
     }
 
     /// The user whose permissions count; `None` if this caller may do everything.
-    fn checked<'a>(&self, who: &'a Identity) -> Result<Option<&'a Asker>> {
+    fn checked<'a>(&self, who: &'a Identity) -> Result<Option<&'a Caller>> {
         match who {
             _ if !self.is_enabled() => Ok(None),
             Identity::Anonymous | Identity::Unchecked(_) => Err(Error::UserEmpty),
@@ -127,7 +127,7 @@ impl AuthStore {
     }
 
     /// Refuses a token whose user is gone, or whose password may have been set since.
-    fn check_password(&self, user: &Asker) -> Result<()> {
+    fn check_password(&self, user: &Caller) -> Result<()> {
         let Some(shown) = user.password else { return Ok(()) };
         let is_recent = self.password_since.get(&*user.name).is_some_and(|at| *at <= user.revision);
         match self.fingerprint_of(&user.name) {
@@ -167,7 +167,7 @@ impl AuthStore {
     /// The permissions of a role. Those who have the role may ask, too.
     pub fn permissions_of(&self, who: &Identity, name: &str) -> Result<Vec<Permission>> {
         self.is_user(who)?;
-        let has_role = |user: &Asker| {
+        let has_role = |user: &Caller| {
             self.users.get(&*user.name).is_some_and(|user| user.roles.iter().any(|r| r == name))
         };
         if !matches!(who, Identity::User(user) if has_role(user)) {
@@ -540,7 +540,7 @@ mod tests {
         let hash = || Bytes::from_static(b"hash");
         let token = |auth: &AuthStore| {
             let (revision, password) = (auth.revision(), auth.fingerprint_of("ann"));
-            Identity::User(Asker { name: "ann".into(), revision, password })
+            Identity::User(Caller { name: "ann".into(), revision, password })
         };
         for is_deleted in [false, true] {
             let mut auth = enabled();

@@ -23,7 +23,7 @@ impl Store {
             return Err(Error::FutureRevision);
         }
         self.plan_compaction_hash(revision);
-        self.killed = self.garbage_totals.compact(revision);
+        self.garbage = self.garbage_totals.compact(revision);
         self.compacted = revision;
         Ok(())
     }

@@ -88,9 +88,9 @@ impl Restore {
         let value = self.store.value(&record.value).expect("a restored value can be read");
         let Record { revision, tombstone, create_revision, version, lease, .. } = record;
         let (key, value) = (&record.key[..], &value[..]);
-        let lent =
+        let borrowed =
             BorrowedRecord { revision, tombstone, key, create_revision, version, lease, value };
-        self.take(lent, lent.digest(), location);
+        self.take(borrowed, borrowed.digest(), location);
     }
 
     /// Adds the next record, with its digest. With a location, the value stays on disk.

@@ -60,7 +60,7 @@ pub struct Store {
     /// The sum of all records ever written, including removed ones.
     pub(super) added: Sum,
     /// The sum of all records that compaction has killed, physically removed or not.
-    pub(super) killed: Sum,
+    pub(super) garbage: Sum,
     pub(super) garbage_totals: GarbageTotals,
     pub(super) compaction_hashes: CompactionHashes,
     pub(super) cold: Option<SharedColdValues>,
@@ -107,7 +107,7 @@ impl Store {
             swept: -1,
             sweep_next: Point { main: 0, sub: 0 },
             added: Sum::default(),
-            killed: Sum::default(),
+            garbage: Sum::default(),
             garbage_totals: GarbageTotals::default(),
             compaction_hashes: CompactionHashes::default(),
             cold: None,
@@ -151,7 +151,7 @@ impl Store {
             return self.live_before;
         }
         let mut live = self.added;
-        live.sub(self.killed);
+        live.sub(self.garbage);
         live
     }
 

@@ -73,8 +73,8 @@ impl GarbageTotals {
             }
             self.pieces.pop_front_if(|piece| piece.is_empty());
         }
-        let mut killed = self.before;
-        killed.sub(spared);
-        killed
+        let mut garbage = self.before;
+        garbage.sub(spared);
+        garbage
     }
 }

@@ -71,7 +71,7 @@ impl Hub {
             }
             self.behind.pop_first();
             let watcher = self.watchers[slot as usize].as_mut().expect("a watcher behind");
-            watcher.state = State::Doomed { compact_revision };
+            watcher.state = State::Compacted { compact_revision };
             self.index.remove(&watcher.range, slot);
             let (serial, id) = (watcher.serial, watcher.stream);
             let stream = self.stream(id);

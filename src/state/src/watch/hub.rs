@@ -550,7 +550,7 @@ impl Hub {
 
     fn end(&mut self, id: StreamId, slot: Slot, serial: u64) -> Option<WatchResponse> {
         let watcher = self.watchers[slot as usize].as_ref().filter(|w| w.serial == serial)?;
-        let State::Doomed { compact_revision } = watcher.state else {
+        let State::Compacted { compact_revision } = watcher.state else {
             panic!("watcher {} ends and is {:?}", watcher.id, watcher.state);
         };
         let mut response = self.response(watcher.id, self.revision);
@@ -609,13 +609,13 @@ impl Hub {
         stream.ids.remove(&watcher.id);
         stream.progress_watchers -= usize::from(watcher.progress_notify);
         match watcher.state {
-            State::Synced | State::Doomed { .. } => {}
+            State::Synced | State::Compacted { .. } => {}
             State::Behind => {
                 assert!(self.behind.remove(&(watcher.next, slot)), "lost at {}", watcher.next);
             }
             State::Parked => stream.parked.retain(|&parked| parked != slot),
         }
-        if !matches!(watcher.state, State::Doomed { .. }) {
+        if !matches!(watcher.state, State::Compacted { .. }) {
             self.index.remove(&watcher.range, slot);
         }
         self.free_watchers.push(slot);

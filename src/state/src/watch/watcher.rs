@@ -24,7 +24,7 @@ pub(crate) enum State {
     Parked,
     /// Nowhere: a revision that it needs is compacted. It is cancelled after the events that still
     /// wait.
-    Doomed { compact_revision: i64 },
+    Compacted { compact_revision: i64 },
 }
 
 /// The changes of one revision that a watcher gets, by their positions.

@@ -33,7 +33,7 @@ pub enum Kind {
 /// Something that went wrong with a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedFault {
-    /// A position in `Cast::names`.
+    /// A position in `Roster::names`.
     pub member: usize,
     /// What went wrong.
     pub kind: Kind,
@@ -45,7 +45,7 @@ pub struct ObservedFault {
 
 /// The members in the recordings: first those that recorded, then those that others name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cast {
+pub struct Roster {
     /// Their names.
     pub names: Vec<String>,
     /// Positions in `names`, by member id.
@@ -54,14 +54,14 @@ pub struct Cast {
     pub recorded: usize,
 }
 
-impl Cast {
+impl Roster {
     /// Finds the members in these recordings.
-    pub fn of(recordings: &[Recording]) -> Cast {
+    pub fn of(recordings: &[Recording]) -> Roster {
         let names = recordings.iter().map(|recording| recording.writer.name.clone()).collect();
-        let mut cast = Cast { names, ids: BTreeMap::new(), recorded: recordings.len() };
+        let mut roster = Roster { names, ids: BTreeMap::new(), recorded: recordings.len() };
         for (member, recording) in recordings.iter().enumerate() {
             if recording.id != 0 {
-                cast.ids.insert(recording.id, member);
+                roster.ids.insert(recording.id, member);
             }
         }
         let lines = recordings
@@ -72,12 +72,12 @@ impl Cast {
         others.sort_unstable();
         others.dedup();
         for id in others {
-            if !cast.ids.contains_key(&id) {
-                cast.ids.insert(id, cast.names.len());
-                cast.names.push(format!("{:.6}", format!("{id:x}")));
+            if !roster.ids.contains_key(&id) {
+                roster.ids.insert(id, roster.names.len());
+                roster.names.push(format!("{:.6}", format!("{id:x}")));
             }
         }
-        cast
+        roster
     }
 }
 
@@ -98,22 +98,27 @@ pub(crate) fn end(recordings: &[Recording]) -> WallMicros {
 }
 
 /// Everything that went wrong, in order.
-pub fn find_faults(recordings: &[Recording], cast: &Cast) -> Vec<ObservedFault> {
+pub fn find_faults(recordings: &[Recording], roster: &Roster) -> Vec<ObservedFault> {
     let mut found = Vec::new();
     for (member, recording) in recordings.iter().enumerate() {
-        downtimes(recordings, cast, member, &mut found);
+        downtimes(recordings, roster, member, &mut found);
         for incarnation in &recording.incarnations {
             of_incarnation(member, incarnation, &mut found);
         }
     }
-    unrecorded(recordings, cast, &mut found);
-    cuts(recordings, cast, &mut found);
+    unrecorded(recordings, roster, &mut found);
+    cuts(recordings, roster, &mut found);
     found.sort_by_key(|fault| (fault.from, fault.member, fault.kind));
     found
 }
 
 /// Finds the times between the processes of a member.
-fn downtimes(recordings: &[Recording], cast: &Cast, member: usize, found: &mut Vec<ObservedFault>) {
+fn downtimes(
+    recordings: &[Recording],
+    roster: &Roster,
+    member: usize,
+    found: &mut Vec<ObservedFault>,
+) {
     let incarnations = &recordings[member].incarnations;
     for (i, incarnation) in incarnations.iter().enumerate() {
         let to = match incarnations.get(i + 1) {
@@ -130,7 +135,7 @@ fn downtimes(recordings: &[Recording], cast: &Cast, member: usize, found: &mut V
         let from = match incarnation.stopped_cleanly() {
             true => last,
             // It died between its last line and the next summary; others may know when.
-            false => lost_by_others(recordings, cast, member, to)
+            false => lost_by_others(recordings, roster, member, to)
                 .find(|at| (last..last + LIVENESS_GAP).contains(at))
                 .unwrap_or(last)
                 .min(to),
@@ -143,11 +148,11 @@ fn downtimes(recordings: &[Recording], cast: &Cast, member: usize, found: &mut V
 /// before `until` does not count.
 fn lost_by_others(
     recordings: &[Recording],
-    cast: &Cast,
+    roster: &Roster,
     member: usize,
     until: WallMicros,
 ) -> impl Iterator<Item = WallMicros> {
-    let is_meant = |peer: &str| cast.ids.get(&id_of(peer)) == Some(&member);
+    let is_meant = |peer: &str| roster.ids.get(&id_of(peer)) == Some(&member);
     let mut moments = Vec::new();
     for incarnation in recordings.iter().flat_map(|recording| &recording.incarnations) {
         let mut lost = None;
@@ -196,19 +201,19 @@ fn of_incarnation(member: usize, incarnation: &Incarnation, found: &mut Vec<Obse
 
 /// Finds the faults of members without a recording. They count as down while the others had lost
 /// contact with them, because from one side this can't be told from a cut.
-fn unrecorded(recordings: &[Recording], cast: &Cast, found: &mut Vec<ObservedFault>) {
+fn unrecorded(recordings: &[Recording], roster: &Roster, found: &mut Vec<ObservedFault>) {
     let end = end(recordings);
-    for member in cast.recorded..cast.names.len() {
+    for member in roster.recorded..roster.names.len() {
         let mut lost: Option<WallMicros> = None;
         for (at, what) in ordered(recordings) {
             match what {
-                What::PeerLost { peer } if cast.ids.get(&id_of(peer)) == Some(&member) => {
+                What::PeerLost { peer } if roster.ids.get(&id_of(peer)) == Some(&member) => {
                     // An election without a winner shows that the member was gone before it was
                     // asked for its vote.
                     let gone = leaderless_since(recordings, at).unwrap_or(at);
                     lost.get_or_insert(gone);
                 }
-                What::PeerBack { peer } if cast.ids.get(&id_of(peer)) == Some(&member) => {
+                What::PeerBack { peer } if roster.ids.get(&id_of(peer)) == Some(&member) => {
                     if let Some(from) = lost.take() {
                         found.push(ObservedFault { member, kind: Kind::Down, from, to: at });
                     }
@@ -256,7 +261,7 @@ fn leaderless_since(recordings: &[Recording], at: WallMicros) -> Option<WallMicr
 }
 
 /// Finds the times in which two running members with recordings had lost contact with each other.
-fn cuts(recordings: &[Recording], cast: &Cast, found: &mut Vec<ObservedFault>) {
+fn cuts(recordings: &[Recording], roster: &Roster, found: &mut Vec<ObservedFault>) {
     let known = found.clone();
     let excused = |member: usize, from: WallMicros, to: WallMicros| {
         known.iter().any(|fault| {
@@ -272,15 +277,15 @@ fn cuts(recordings: &[Recording], cast: &Cast, found: &mut Vec<ObservedFault>) {
             for TimedLine { at, what } in &incarnation.lines {
                 match what {
                     What::PeerLost { peer } => {
-                        if let Some(peer) = cast.ids.get(&id_of(peer)) {
+                        if let Some(peer) = roster.ids.get(&id_of(peer)) {
                             lost.entry(*peer).or_insert(*at);
                         }
                     }
                     What::PeerBack { peer } => {
-                        let peer = cast.ids.get(&id_of(peer)).copied();
+                        let peer = roster.ids.get(&id_of(peer)).copied();
                         let since = peer.and_then(|peer| Some((peer, lost.remove(&peer)?)));
                         if let Some((peer, from)) = since
-                            && peer < cast.recorded
+                            && peer < roster.recorded
                             && *at >= from + CUT_MIN
                             && !excused(peer, from, *at)
                             && !excused(member, from, *at)

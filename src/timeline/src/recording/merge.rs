@@ -3,7 +3,7 @@
 
 use crate::length;
 use crate::record::{Loss, Record, TimedEvent, What};
-use crate::recording::faults::{Cast, Kind, ObservedFault, end};
+use crate::recording::faults::{Kind, ObservedFault, Roster, end};
 use crate::recording::{Recording, WallMicros};
 use crate::utc::utc;
 use detcd_env::flight::line;
@@ -15,7 +15,7 @@ use std::time::Duration;
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// Makes a record of the recordings and the faults that were found in them.
-pub fn merge(recordings: &[Recording], cast: &Cast, faults: &[ObservedFault]) -> Record {
+pub fn merge(recordings: &[Recording], roster: &Roster, faults: &[ObservedFault]) -> Record {
     let incarnations = || recordings.iter().flat_map(|recording| &recording.incarnations);
     let start = incarnations().map(|incarnation| incarnation.from()).min().unwrap_or(0);
     let mut merge = Merge { start, events: Vec::new() };
@@ -27,9 +27,9 @@ pub fn merge(recordings: &[Recording], cast: &Cast, faults: &[ObservedFault]) ->
             }
         }
     }
-    merge.seen_by_others(recordings, cast, faults);
+    merge.seen_by_others(recordings, roster, faults);
     for (number, fault) in faults.iter().enumerate() {
-        merge.fault(number, fault, cast);
+        merge.fault(number, fault, roster);
     }
     let mut events = merge.events;
     events.sort_by_key(|event| event.at);
@@ -37,18 +37,18 @@ pub fn merge(recordings: &[Recording], cast: &Cast, faults: &[ObservedFault]) ->
     let second = |at| format!("{:.19}Z", utc(at));
     let writer = recordings.first().map(|r| r.writer.clone()).unwrap_or_default();
     Record {
-        title: format!("Flight recordings of {}", cast.names[..cast.recorded].join(", ")),
+        title: format!("Flight recordings of {}", roster.names[..roster.recorded].join(", ")),
         facts: vec![
             fact("recorded", format!("{} to {}", second(start), second(end(recordings)))),
-            fact("members", writer.members.max(cast.names.len()).to_string()),
+            fact("members", writer.members.max(roster.names.len()).to_string()),
             fact(
                 "heartbeat, election",
                 format!("{} ms, {} ms", writer.heartbeat_ms, writer.election_ms),
             ),
             fact("faults", faults.len().to_string()),
         ],
-        names: cast.names.clone(),
-        ids: cast.ids.clone(),
+        names: roster.names.clone(),
+        ids: roster.ids.clone(),
         events,
         slow_sync: u64::try_from(SLOW_SYNC.as_nanos()).expect("well below 500 years"),
         end: (end(recordings) - start) * 1_000,
@@ -136,7 +136,12 @@ impl Merge {
 
     /// Adds what the recordings say about members without a recording: who led, and that the others
     /// followed.
-    fn seen_by_others(&mut self, recordings: &[Recording], cast: &Cast, faults: &[ObservedFault]) {
+    fn seen_by_others(
+        &mut self,
+        recordings: &[Recording],
+        roster: &Roster,
+        faults: &[ObservedFault],
+    ) {
         let mut lines: Vec<_> = recordings
             .iter()
             .flat_map(|r| &r.incarnations)
@@ -150,11 +155,11 @@ impl Merge {
             if leader == 0 || std::mem::replace(&mut known, (term, leader)) == (term, leader) {
                 continue;
             }
-            for member in cast.recorded..cast.names.len() {
+            for member in roster.recorded..roster.names.len() {
                 let is_down = faults.iter().any(|fault| {
                     fault.member == member && (fault.from..fault.to).contains(&line.at)
                 });
-                let leads = cast.ids.get(&leader) == Some(&member);
+                let leads = roster.ids.get(&leader) == Some(&member);
                 let role = if leads { RoleName::Leader } else { RoleName::Follower };
                 if !is_down {
                     let event = Event::RoleChanged { role, term, leader };
@@ -164,16 +169,16 @@ impl Merge {
         }
     }
 
-    fn fault(&mut self, number: usize, fault: &ObservedFault, cast: &Cast) {
+    fn fault(&mut self, number: usize, fault: &ObservedFault, roster: &Roster) {
         let member = fault.member;
-        let name = &cast.names[member];
+        let name = &roster.names[member];
         let lasted = length(fault.to - fault.from);
         let (class, words) = match fault.kind {
             Kind::Down => ("down", format!("{name} is down for {lasted}")),
             Kind::Paused => ("pause", format!("{name} does not run for {lasted}")),
             Kind::Stalled => ("fsync-stall", format!("the disk of {name} stalls for {lasted}")),
             Kind::CutFrom(peer) => {
-                ("cut-links", format!("{name} and {} are cut for {lasted}", cast.names[peer]))
+                ("cut-links", format!("{name} and {} are cut for {lasted}", roster.names[peer]))
             }
             Kind::Jumped(ms) => ("wall-jump", format!("the clock of {name} jumps by {ms} ms")),
         };
@@ -181,7 +186,7 @@ impl Merge {
         match fault.kind {
             Kind::Down => {
                 self.push(fault.from, Some(member), What::Ended(Loss::Gone));
-                if member >= cast.recorded {
+                if member >= roster.recorded {
                     self.push(fault.to, Some(member), What::Started);
                 }
             }

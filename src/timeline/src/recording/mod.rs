@@ -11,7 +11,7 @@ pub(crate) mod merge;
 #[cfg(test)]
 mod tests;
 
-pub use faults::{Cast, Kind, ObservedFault, find_faults};
+pub use faults::{Kind, ObservedFault, Roster, find_faults};
 pub use merge::merge;
 
 use detcd_env::Disk;

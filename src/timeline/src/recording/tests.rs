@@ -1,6 +1,6 @@
 //! Tests the way from recordings to faults.
 
-use super::faults::{Cast, Kind, ObservedFault, find_faults};
+use super::faults::{Kind, ObservedFault, Roster, find_faults};
 use super::merge::merge;
 use super::{Incarnation, Recording, TimedLine, WallMicros};
 use crate::fold::fold;
@@ -81,13 +81,13 @@ fn seconds(fault: &ObservedFault) -> (usize, f64, f64) {
 #[test]
 fn all_three_tell_who_was_down_and_how_long_nobody_led() {
     let recordings = outage();
-    let cast = Cast::of(&recordings);
-    let found = find_faults(&recordings, &cast);
+    let roster = Roster::of(&recordings);
+    let found = find_faults(&recordings, &roster);
     assert!(found.iter().all(|fault| fault.kind == Kind::Down), "{found:?}");
     // Both fell silent after 9 s; the stream to m1 broke at 10 s, and nobody had one to m2.
     let found: Vec<_> = found.iter().map(seconds).collect();
     assert_eq!(found, [(2, 9.0, 16.0), (1, 10.0, 16.0)]);
-    let timeline = fold(&merge(&recordings, &cast, &find_faults(&recordings, &cast)));
+    let timeline = fold(&merge(&recordings, &roster, &find_faults(&recordings, &roster)));
     assert_eq!(timeline.longest_gap(), Some((10_000_000, 17_000_000)));
 }
 
@@ -99,21 +99,21 @@ fn a_contact_that_came_back_is_not_the_end_of_a_member() {
     lines.push(TimedLine { at: START + 95 * tenth, what: lost(1) });
     lines.push(TimedLine { at: START + 97 * tenth, what: back(1) });
     lines.sort_by_key(|line| line.at);
-    let cast = Cast::of(&recordings);
-    let timeline = fold(&merge(&recordings, &cast, &find_faults(&recordings, &cast)));
+    let roster = Roster::of(&recordings);
+    let timeline = fold(&merge(&recordings, &roster, &find_faults(&recordings, &roster)));
     assert_eq!(timeline.longest_gap(), Some((10_000_000, 17_000_000)));
 }
 
 #[test]
 fn a_survivor_alone_tells_nearly_the_same() {
     let recordings = outage()[..1].to_vec();
-    let cast = Cast::of(&recordings);
-    assert_eq!(cast.names, ["m0", "a1", "a2"]);
-    let found = find_faults(&recordings, &cast);
+    let roster = Roster::of(&recordings);
+    assert_eq!(roster.names, ["m0", "a1", "a2"]);
+    let found = find_faults(&recordings, &roster);
     let found: Vec<_> = found.iter().map(seconds).collect();
     // The second one was missed only when m0 asked for its vote; it was gone before.
     assert_eq!(found, [(1, 10.0, 16.3), (2, 10.0, 16.2)]);
-    let timeline = fold(&merge(&recordings, &cast, &find_faults(&recordings, &cast)));
+    let timeline = fold(&merge(&recordings, &roster, &find_faults(&recordings, &roster)));
     assert_eq!(timeline.longest_gap(), Some((10_000_000, 17_000_000)));
 }
 
@@ -134,7 +134,7 @@ fn stalls_pauses_and_cuts_are_told_apart() {
     let m1 =
         incarnation(1, 0, 400, &[(115, lost(0)), (152, back(0)), (301, lost(0)), (331, back(0))]);
     let recordings = vec![recording(0, vec![m0]), recording(1, vec![m1])];
-    let found = find_faults(&recordings, &Cast::of(&recordings));
+    let found = find_faults(&recordings, &Roster::of(&recordings));
     let text: Vec<_> = found.iter().map(|t| (t.kind, seconds(t))).collect();
     assert_eq!(
         text,

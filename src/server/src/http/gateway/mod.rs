@@ -100,8 +100,8 @@ impl Gateway {
         }
         let (head, body) = request.into_parts();
         let values = Values::new(body, self.bytes_max, self.budget.clone());
-        let answered = self.call(services, method, &head, values).await;
-        Ok(answered.unwrap_or_else(|status| refusal(status_code(status.code()), &status)))
+        let responded = self.call(services, method, &head, values).await;
+        Ok(responded.unwrap_or_else(|status| refusal(status_code(status.code()), &status)))
     }
 
     async fn call(
