@@ -18,7 +18,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (key, range_end) = (FOLDER.0.into(), FOLDER.1.into());
     let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut changes = client.watch(create).await?;
-    // The first answer says that the watch has begun.
+    // The first response says that the watch has begun.
     changes.message().await?;
 
     let put =

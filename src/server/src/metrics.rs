@@ -19,7 +19,7 @@ pub(crate) fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// The kind of a call with one message and one answer.
+/// The kind of a call with one message and one response.
 const UNARY: &str = "unary";
 const SERVER_STREAM: &str = "server_stream";
 const BIDI_STREAM: &str = "bidi_stream";

@@ -95,7 +95,7 @@ impl PeerService {
     }
 }
 
-/// The answer to a member that was removed.
+/// The response to a member that was removed.
 fn removed(id: NodeId) -> pb::PeerClosed {
     let reason = format!("member {id:x} has been removed from the cluster");
     pb::PeerClosed { reason, removed: true }
@@ -179,8 +179,8 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::InfoRequest>,
     ) -> Result<Response<pb::InfoResponse>, Status> {
-        // A running member would take the answer for that of its peer: after a restore, the ids of
-        // the members are the same. One that is about to start wants to know who is here.
+        // A running member would take the response for that of its peer: after a restore, the ids
+        // of the members are the same. One that is about to start wants to know who is here.
         if let Some(header) = request.into_inner().header
             && let Err(refusal) = self.check_cluster(&header)
             && header.to != 0

@@ -12,7 +12,7 @@
 //! | `node/raft_node` | owns the Raft core; its inbox is the complete input of consensus |
 //! | `node/log_writer` | owns the write-ahead log; makes one batch at a time durable |
 //! | `node/log_remover` | deletes segments of the log that checkpoints have replaced |
-//! | `node/applier` | applies committed entries, notifies watchers, answers callers |
+//! | `node/applier` | applies committed entries, notifies watchers, responds to callers |
 //! | `node/compactor` | removes compacted records from memory |
 //! | `node/ticker` | turns the clock into ticks for the core |
 //! | `node/leave` | only in a removed member: stops it when the others no longer need its vote |
@@ -26,8 +26,8 @@
 //! | `service/backup` | one for each backup, while it is sent |
 //! | `checkpoints/checkpoint_dir` | takes, installs and rewrites checkpoints, one at a time |
 //! | `checkpoints/hint_writer` | writes what the next start needs to know of the values on disk |
-//! | `checkpoints/repair` | fetches damaged values from other members |
-//! | `checkpoints/scrub` | reads all runs again and again to find damage |
+//! | `checkpoints/repair` | fetches corrupt values from other members |
+//! | `checkpoints/scrub` | reads all data files again and again to find corruption |
 //! | `background/publish` | publishes this member's name and client URLs, and then ends |
 //! | `background/publish`, `catch_up` | finds out when this member has caught up |
 //! | `background/versions` | on the leader: raises the cluster version |
@@ -65,15 +65,15 @@
 //! | depth of nested transactions | 32 | `too many operations` |
 //! | operations and compares in a transaction | 4 times `--max-txn-ops` | `too many operations` |
 //! | keys that its compares read | 100,000, and the largest range | `too many operations` |
-//! | bytes of one answer | 2 GiB | a read is refused; a write's answer is cut, with `more` |
+//! | bytes of one response | 2 GiB | a read is refused; a write's response is cut, with `more` |
 //! | entries committed and not yet applied | `Limits`: 50,000 | `too many requests` |
 //! | jobs for `log_writer` | 512 MiB of uncommitted data in the core | the core refuses proposals |
 //! | jobs for `applier` | the entries committed and not yet applied, as above | as above |
 //! | passwords hashed at once | 2 | others wait |
 //! | tokens of users | 100,000 | the one closest to its end is deleted |
 //! | backups at once | 4 | `too many requests` |
-//! | pieces of a backup | 8 | it waits, and ends after a minute without a reader |
-//! | cached blocks of runs | 16 MiB | the least recently used block is dropped |
+//! | chunks of a backup | 8 | it waits, and ends after a minute without a reader |
+//! | cached blocks of data files | 16 MiB | the least recently used block is dropped |
 //! | blocks read from the disk at once | 64 | the next reader waits |
 //! | offers of a snapshot from the leader | 1 | dropped; the leader offers again |
 //! | log kept for a checkpoint in transfer | see `transport/transfers` | the transfer is given up |
@@ -86,9 +86,9 @@
 //!
 //! - Open files and sockets: the limit of the process. Without a free one, the log and the
 //!   checkpoints wait and log a warning.
-//! - Client connections (`detcd_connections`, `permits`): that limit less 310 and the open runs.
-//!   Another 16 may make one plain HTTP request, such as `/metrics`. All further ones are closed
-//!   (`detcd_refused_connections_total`).
+//! - Client connections (`detcd_connections`, `permits`): that limit less 310 and the open data
+//!   files. Another 16 may make one plain HTTP request, such as `/metrics`. All further ones are
+//!   closed (`detcd_refused_connections_total`).
 //! - Connections of members 128, of probes 16 (`permits`). Further ones are closed.
 //! - A connection without a request is closed after a minute (`connection`).
 //! - Request headers: 16 KiB (`http2`); in HTTP/1 64 KiB and 30 seconds (`settings`).
@@ -106,8 +106,8 @@
 //!   `peer_call_body`): 1,000, with 64 KiB and 10 seconds each. Further ones are refused.
 //! - JSON requests (`detcd_gateway_request_bytes`): 64 MiB together, and a minute each. Long ones
 //!   are converted one at a time. Beyond that `too many requests`.
-//! - Answers that clients have not read (`detcd_unsent_answer_bytes`, `response_body`): 512 MiB
-//!   together. Then reads wait up to 5 seconds before `too many requests`, and unread answers are
+//! - Responses that clients have not read (`detcd_unsent_answer_bytes`, `response_body`): 512 MiB
+//!   together. Then reads wait up to 5 seconds before `too many requests`, and unread responses are
 //!   dropped.
 
 use crate::handle::Handle;
@@ -131,7 +131,7 @@ impl Server {
     /// Recovers the state from the disk and starts the tasks.
     ///
     /// # Errors
-    /// When the data directory can't be used or is damaged, or contradicts the configuration.
+    /// When the data directory can't be used or is corrupt, or contradicts the configuration.
     pub async fn start(config: ServerConfig, env: Env) -> Result<Server, StartError> {
         startup::adopt::adopt(&env.disk, &config).await?;
         let recovery = recover(&config, &env).await?;

@@ -1,4 +1,4 @@
-//! Calls of clients on threads of their own, beside the ring, in many orders.
+//! Calls of clients on threads of their own, beside the consensus thread, in many orders.
 //!
 //! Each test starts a whole server, with its tasks on one thread, as in the daemon. Each client has
 //! another thread. Whenever a thread takes a lock, `shuttle` draws which one goes on. So an order
@@ -72,7 +72,7 @@ fn in_many_orders(begin: impl Fn(&World) + Send + Sync + 'static) {
     Runner::new(PctScheduler::new_from_seed(1, DEPTH, ORDERS), config).run(run);
 }
 
-/// The thread of the ring. It never sleeps: its clock moves on whenever all tasks have had a turn.
+/// The consensus thread. It never sleeps: its clock moves on whenever all tasks have had a turn.
 async fn serve(begin: &impl Fn(&World)) {
     let clock = Arc::new(ManualClock::new());
     let disk = Arc::new(MemDisk::new());
@@ -180,7 +180,7 @@ fn a_watcher_gets_each_change_once_wherever_it_begins() {
 }
 
 #[test]
-fn an_event_is_there_when_its_writer_has_the_answer() {
+fn an_event_is_there_when_its_writer_has_the_response() {
     in_many_orders(|world| {
         for key in ["a", "b"] {
             world.client(move |handle| {
@@ -243,11 +243,11 @@ fn a_long_read_shows_one_moment() {
 }
 
 #[test]
-fn a_member_in_quarantine_answers_nobody() {
+fn a_member_in_quarantine_responds_to_nobody() {
     in_many_orders(|world| {
         let (handle, known) = (world.handle.clone(), Arc::new(AtomicBool::new(false)));
         let tell = known.clone();
-        // As a task of the ring does it.
+        // As a task of the node does it.
         tokio::spawn(async move {
             handle.internals.quarantine.set_integrity(Integrity::Quarantined);
             tell.store(true, Ordering::SeqCst);
@@ -332,7 +332,7 @@ fn a_user_without_permission_sees_nothing_more() {
 }
 
 #[test]
-fn every_renewal_is_answered_and_none_saves_a_revoked_lease() {
+fn every_renewal_gets_a_response_and_none_saves_a_revoked_lease() {
     in_many_orders(|world| {
         let revoked = Arc::new(AtomicBool::new(false));
         let grant = api::LeaseGrantRequest { id: 7, ttl: 60 };
@@ -361,7 +361,7 @@ fn every_renewal_is_answered_and_none_saves_a_revoked_lease() {
 }
 
 #[test]
-fn every_call_is_answered_when_the_server_stops() {
+fn every_call_gets_a_response_when_the_server_stops() {
     in_many_orders(|world| {
         world.client(|handle| while put(&handle, "key").is_ok() {});
         world.client(|handle| while block_on(handle.consensus.linearizable_barrier()).is_ok() {});

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-/// Limit for the response to a call that must be answered.
+/// Limit for the response to a call that must get one.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of recent requests that are kept, to find the one that ended a member.
 const RECENT_MAX: usize = 300;
@@ -34,7 +34,7 @@ struct Storm<'a> {
     recent: Mutex<VecDeque<u64>>,
     /// How often each code was returned.
     codes: Mutex<BTreeMap<String, u64>>,
-    /// The number of calls that should have been answered and were not.
+    /// The number of calls that should have got a response and did not.
     silent: AtomicU64,
 }
 

@@ -143,7 +143,7 @@ impl Record {
         self.subject.keys.extend(state.read().lessor.keys(id).map(keys));
     }
 
-    /// Ends the record of a call that was answered, or refused with this status.
+    /// Ends the record of a call that got a response, or refused with this status.
     pub fn end(mut self, refusal: Option<&Status>) {
         self.outcome = Some(refusal.cloned().unwrap_or_else(|| Status::new(Code::Ok, "")));
     }

@@ -17,10 +17,10 @@ use std::sync::Arc;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
-/// Answers longer than this are marked with [`LargeResponse`].
+/// Responses longer than this are marked with [`LargeResponse`].
 pub(crate) const LARGE_RESPONSE_BYTES: usize = 1 << 20;
 
-/// Marks an answer that takes long to encode.
+/// Marks a response that takes long to encode.
 #[derive(Clone, Copy)]
 pub(crate) struct LargeResponse;
 
@@ -215,7 +215,7 @@ impl Interceptor {
         Ok(Caller { who, require_leader })
     }
 
-    /// The last step: records and counts the answer. Returns its encoded length.
+    /// The last step: records and counts the response. Returns its encoded length.
     pub fn end(
         &self,
         call: &Call,

@@ -77,7 +77,7 @@ impl KvApi {
             ));
         }
         if request.count_only {
-            // A stream with a single answer, which holds only the number of keys.
+            // A stream with a single response, which holds only the number of keys.
             let count = self.service.range(&caller, request).await.map_err(to_status)?;
             return Ok(stream::iter([to_response(count)]).boxed());
         }
@@ -156,13 +156,13 @@ impl Frequent for TxnRequest {
 }
 
 /// A range that is sent to a client in chunks, at one revision. Together the chunks contain the
-/// same as the answer to a Range call.
+/// same as the response to a Range call.
 struct Chunks {
     service: Arc<KvService>,
     caller: Caller,
     request: RangeRequest,
     cursor: RangeCursor,
-    /// The header of the whole answer.
+    /// The header of the whole response.
     header: ResponseHeader,
     call: Call,
     /// The chunk that was read but not sent yet. Only the last chunk has a header, and a chunk is

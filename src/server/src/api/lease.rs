@@ -19,7 +19,7 @@ use prost::Message;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The most keep-alives of one stream that are processed at once. The answers are in the order of
+/// The most keep-alives of one stream that are processed at once. The responses are in the order of
 /// the requests.
 const ALIVES_UNDER_WAY: usize = 256;
 
@@ -96,7 +96,8 @@ impl Lease for LeaseApi {
             .buffered(ALIVES_UNDER_WAY)
             .inspect(move |response| match response {
                 Ok(response) => {
-                    // A request contains only the id, so its size can be computed from the answer.
+                    // A request contains only the id, so its size can be computed from the
+                    // response.
                     ended.0.received(LeaseKeepAliveRequest { id: response.id }.encoded_len());
                     ended.0.sent(response.encoded_len());
                 }
@@ -157,8 +158,8 @@ struct KeepAliveStream {
     origin: Origin,
 }
 
-/// Answers one keep-alive. As in etcd, the header is taken before the renewal, so its revision is
-/// never later than the state that the answer describes.
+/// Responds to one keep-alive. As in etcd, the header is taken before the renewal, so its revision
+/// is never later than the state that the response describes.
 async fn keep_alive(
     stream: Arc<KeepAliveStream>,
     request: Result<LeaseKeepAliveRequest, Status>,

@@ -57,7 +57,7 @@ impl MaintenanceApi {
 /// A backup that is being sent to a client.
 struct SnapshotSession {
     state: Arc<State>,
-    /// Must have the role `root` for each piece.
+    /// Must have the role `root` for each chunk.
     caller: Caller,
     pieces: BackupChunks,
     call: Call,

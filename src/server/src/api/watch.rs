@@ -70,7 +70,7 @@ impl Watch for WatchApi {
 /// does both, and the server stops reading requests from a client that does not read responses.
 pub(crate) struct Responses {
     interceptor: Arc<Interceptor>,
-    /// Each new watcher is judged by what the client is permitted then.
+    /// Each new watcher is checked by what the client is permitted then.
     credentials: Credentials,
     origin: Origin,
     session: WatchSession,

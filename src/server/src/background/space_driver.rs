@@ -68,7 +68,7 @@ impl SpaceDriver {
         }
     }
 
-    /// Raises this member's alarm if it is due, and disarms it once there is room again.
+    /// Raises this member's alarm if it is due, and disarms it once there is space again.
     async fn keep_alarm(&self) {
         let action = {
             let state = self.state.read();

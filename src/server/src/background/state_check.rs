@@ -1,12 +1,12 @@
-//! Compares this member's state with the other members', and checks its memory for damage.
+//! Compares this member's state with the other members', and checks its memory for corruption.
 //!
-//! Every member judges only itself. About once a second it asks the others for the hash of their
+//! Every member checks only itself. About once a second it asks the others for the hash of their
 //! state after an entry that it applied some time ago. If a majority of the voters agrees on
-//! another state, this member is damaged. It is then quarantined, transfers leadership if it leads,
+//! another state, this member is corrupt. It is then quarantined, transfers leadership if it leads,
 //! and is rebuilt from a member of that majority.
 //!
-//! A leader that finds damage in its own memory transfers leadership at once. It sends no
-//! checkpoints any more, and the members whose answers it needs may be waiting for one.
+//! A leader that finds corruption in its own memory transfers leadership at once. It sends no
+//! checkpoints any more, and the members whose responses it needs may be waiting for one.
 //!
 //! If no state can get a majority, it is unknown which one is right. Then no member is rebuilt, and
 //! the alarm CORRUPT is raised for the cluster, as in etcd (`etcdserver/corrupt.go`).
@@ -35,7 +35,7 @@ use tonic::transport::Channel;
 /// The time between two comparisons. It is four times shorter while the state is not trusted,
 /// because clients wait for the result.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often the members that have not answered are asked again for the same index.
+/// How often the members that have not responded are asked again for the same index.
 const ROUNDS_MAX: u32 = 3;
 /// The target of a transfer to any member. The core chooses the most up-to-date one.
 const ANYBODY: NodeId = 0;
@@ -55,14 +55,14 @@ pub(crate) enum Verdict {
     Consistent,
     /// A majority of the voters agrees on another state. These members have it.
     Corrupt(Vec<NodeId>),
-    /// No state can get a majority, whatever the missing answers are.
+    /// No state can get a majority, whatever the missing responses are.
     NoMajority,
-    /// Too few members have answered.
+    /// Too few members have responded.
     Open,
 }
 
-/// Judges this member by the voters' hashes at one index. `own` is `None` if it is known to be
-/// damaged.
+/// Checks this member by the voters' hashes at one index. `own` is `None` if it is known to be
+/// corrupt.
 pub(crate) fn verdict_of(
     voters: &[NodeId],
     me: NodeId,
@@ -90,13 +90,13 @@ pub(crate) fn verdict_of(
     if most + unknown >= majority { Verdict::Open } else { Verdict::NoMajority }
 }
 
-/// An index at which hashes are compared, and the answers so far.
+/// An index at which hashes are compared, and the responses so far.
 struct Comparison {
     index: Index,
     own: u64,
     responses: BTreeMap<NodeId, u64>,
     rounds: u32,
-    /// The value of `State::swaps` for the state that the question is about.
+    /// The value of `State::swaps` for the state that the comparison is about.
     swaps: u64,
 }
 
@@ -105,8 +105,8 @@ struct Comparison {
 pub(crate) struct Progress {
     clients: BTreeMap<NodeId, PeerClient<Channel>>,
     comparison: Option<Comparison>,
-    /// The index of the last question, answered or not. The next one is chosen from there: members
-    /// that have restarted since may never be able to answer this one.
+    /// The index of the last comparison, finished or not. The next one is chosen from there:
+    /// members that have restarted since may never be able to respond to this one.
     asked_at: Index,
     /// The last index at which a majority had the same state as this member.
     consistent_at: Index,
@@ -140,7 +140,7 @@ impl StateChecker {
         }
     }
 
-    /// Asks the question of the last round, so that all members have reached its index.
+    /// Repeats the comparison of the last round, so that all members have reached its index.
     async fn round(&mut self) {
         if self.state.read().is_lost() {
             return self.replace_lost().await;
@@ -155,7 +155,7 @@ impl StateChecker {
             let is_corrupt = self.state.read().store.is_corrupt();
             let own = (!is_corrupt).then_some(comparison.own);
             let me = self.settings.member_id;
-            // The state may have been replaced meanwhile; then the answers are about the old one.
+            // The state may have been replaced meanwhile; then the responses are about the old one.
             if comparison.swaps == self.state.swaps() {
                 let verdict = verdict_of(&voters, me, own, &comparison.responses);
                 comparison.rounds += 1;
@@ -216,7 +216,7 @@ impl StateChecker {
         })
     }
 
-    /// The next question; `None` if nothing has changed since the last successful comparison.
+    /// The next comparison; `None` if nothing has changed since the last successful comparison.
     fn choose(&self) -> Option<Comparison> {
         let swaps = self.state.swaps();
         let hashes = self.state.hashes();
@@ -226,7 +226,7 @@ impl StateChecker {
         (!is_known).then(|| Comparison { index, own, responses: BTreeMap::new(), rounds: 0, swaps })
     }
 
-    /// Asks all voters that have not answered yet, in parallel.
+    /// Asks all voters that have not responded yet, in parallel.
     async fn ask(&mut self, voters: &[NodeId], comparison: &mut Comparison) {
         let known: BTreeSet<NodeId> = voters.iter().copied().collect();
         self.progress.clients.retain(|id, _| known.contains(id));
@@ -242,7 +242,7 @@ impl StateChecker {
         let asked =
             asked.into_iter().map(|(id, client)| self.ask_one(id, client, comparison.index));
         for (id, responded) in futures::future::join_all(asked).await {
-            // A member that does not answer may have a new address, so its connection is dropped.
+            // A member that does not respond may have a new address, so its connection is dropped.
             let Some((client, hash)) = responded else { continue };
             self.progress.clients.insert(id, client);
             if let Some(hash) = hash {
@@ -272,8 +272,8 @@ impl StateChecker {
                 }
             }
             Verdict::Open if self.lifecycle.is_quarantined() => {
-                // The members that have not answered may lag and need a checkpoint from their
-                // leader, but a damaged leader sends none.
+                // The members that have not responded may lag and need a checkpoint from their
+                // leader, but a corrupt leader sends none.
                 if self.status.view().is_leader {
                     self.hand_over(ANYBODY).await;
                 }
@@ -300,7 +300,7 @@ impl StateChecker {
     }
 
     /// Asks a member for its state hash at an index. Returns no hash if the member does not know
-    /// it, and no client if the member does not answer.
+    /// it, and no client if the member does not respond.
     async fn ask_one(
         &self,
         id: NodeId,
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn who_knows_itself_to_be_damaged_does_not_vote() {
+    fn who_knows_itself_to_be_corrupt_does_not_vote() {
         assert_eq!(verdict(1, None, &[]), Verdict::NoMajority);
         assert_eq!(verdict(3, None, &[(2, 7)]), Verdict::Open);
         assert_eq!(verdict(3, None, &[(2, 7), (3, 7)]), Verdict::Corrupt(vec![2, 3]));
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_is_judged_and_does_not_vote() {
+    fn a_learner_is_checked_and_does_not_vote() {
         let voters = [2, 3, 4];
         let verdict = |own, hash| {
             let responses = BTreeMap::from([(2, hash), (3, hash)]);

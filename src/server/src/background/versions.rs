@@ -3,9 +3,10 @@
 //! The members ask each other for their versions (`prober`). The leader proposes the cluster
 //! version that follows (etcd, `etcdserver/version/monitor.go`).
 //!
-//! etcd's versions are one thing, and the levels of detcd another: they say what all members can
-//! read. A new cluster begins with the level of its members (`publish`). After an upgrade the level
-//! rises by itself, but late: until then, members can go back to their earlier version.
+//! etcd's versions are one thing, and the feature versions of detcd another: they say what all
+//! members can read. A new cluster begins with the feature version of its members (`publish`).
+//! After an upgrade the feature version rises by itself, but late: until then, members can go back
+//! to their earlier version.
 
 use crate::member::{Lifecycle, RaftStatus, Settings, State};
 use crate::service::{Caller, Proposer, Version};
@@ -30,7 +31,7 @@ fn wanted(current: Version, target: Option<Version>, versions: &[Option<Version>
     known.and_then(|known| known.into_iter().min()).unwrap_or(current).max(current)
 }
 
-/// The task that raises the cluster version and the level.
+/// The task that raises the cluster version and the feature version.
 pub(crate) struct VersionMonitor {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) settings: Arc<Settings>,
@@ -42,11 +43,12 @@ pub(crate) struct VersionMonitor {
 }
 
 impl VersionMonitor {
-    /// Updates the cluster version and the level while this member leads; runs until the server
-    /// stops. The level rises when all members have been upgraded for `rollback_time`.
+    /// Updates the cluster version and the feature version while this member leads; runs until the
+    /// server stops. The feature version rises when all members have been upgraded for
+    /// `rollback_time`.
     pub(crate) async fn run(self, rollback_time: Duration) {
         // Since when this member has led with all members upgraded and the cluster at the old
-        // level.
+        // feature version.
         let mut upgraded_since = None;
         while self.lifecycle.stop_reason().is_none() {
             self.clock.sleep(INTERVAL).await;
@@ -90,7 +92,8 @@ impl VersionMonitor {
         }
     }
 
-    /// Whether every member knows this member's level, and the cluster does not use it yet.
+    /// Whether every member knows this member's feature version, and the cluster does not use it
+    /// yet.
     fn is_upgraded(&self) -> bool {
         let state = self.state.read();
         let knows = |id| {

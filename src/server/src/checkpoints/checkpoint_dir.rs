@@ -1,6 +1,6 @@
-//! The task that owns the directory of runs. It takes checkpoints when they are due, replaces
-//! damaged runs, and installs snapshots: those that the leader offers, and those with which a
-//! damaged state is rebuilt. A single task does all this, so these jobs never run at the same time.
+//! The task that owns the directory of data files. It takes checkpoints when they are due, replaces
+//! corrupt data files, and installs snapshots: those that the leader offers, and those with which a
+//! corrupt state is rebuilt. A single task does all this, so these jobs never run at the same time.
 
 use super::checkpointer::Checkpointer;
 use super::installer;
@@ -39,7 +39,7 @@ pub(crate) async fn run(
             () = handles.checkpoints.woken() => {}
         }
         loop {
-            // A state that is known to be damaged gets no checkpoint, whatever the reason. Neither
+            // A state that is known to be corrupt gets no checkpoint, whatever the reason. Neither
             // does an empty state: a member that fetches a checkpoint takes index 0 to mean that
             // there is none.
             let is_intact =

@@ -1,12 +1,13 @@
 //! Checkpoints: writes the records since the last checkpoint to disk, releases the log that they
-//! cover, evicts values from memory, and rewrites runs that hold mostly dead records.
+//! cover, evicts values from memory, and rewrites data files that hold mostly dead records.
 //!
-//! A checkpoint is a set of runs, which are files of records in revision order, and a manifest. The
-//! records since the last checkpoint become a new run. The manifest names all runs and holds the
-//! rest of the state. So the cost depends on what changed, not on the size of the database.
+//! A checkpoint is a set of data files, which hold records in revision order, and a manifest. The
+//! records since the last checkpoint become a new data file. The manifest names all data files and
+//! holds the rest of the state. So the cost depends on what changed, not on the size of the
+//! database.
 //!
-//! One task owns the directory of runs, so that checkpoints, rewrites and installs of a leader's
-//! snapshot never run at the same time.
+//! One task owns the directory of data files, so that checkpoints, rewrites and installs of a
+//! leader's snapshot never run at the same time.
 
 use crate::data_files::hint_file;
 use crate::data_files::load::positions;
@@ -45,9 +46,9 @@ const LOOK_RECORDS: usize = 4096;
 /// and rewriting must then keep up, and the writers wait for the disk anyway.
 const SOON: Duration = Duration::from_secs(4);
 /// After this many rewrites, a checkpoint that is due comes first. A compaction can leave hundreds
-/// of runs to rewrite, and no value leaves memory without a checkpoint.
+/// of data files to rewrite, and no value leaves memory without a checkpoint.
 const REWRITES_IN_A_ROW: usize = 8;
-/// A rewrite reads only the live values if they are less than `1 / SPARSE` of the run.
+/// A rewrite reads only the live values if they are less than `1 / SPARSE` of the data file.
 const SPARSE: u64 = 8;
 /// How long background work runs between two pauses when the write rate is high.
 const BUSY_BURST: Duration = Duration::from_millis(2);
@@ -81,18 +82,19 @@ pub(crate) struct CheckpointHandles {
     pub(crate) peers: Arc<Peers>,
 }
 
-/// Takes checkpoints, and owns the directory of runs.
+/// Takes checkpoints, and owns the directory of data files.
 pub(crate) struct Checkpointer {
     pub(super) handles: Arc<CheckpointHandles>,
     pub(super) dir: PathBuf,
     pub(super) next: NextNumbers,
-    /// The newest checkpoint: its last entry, and the revision up to which the runs hold the
+    /// The newest checkpoint: its last entry, and the revision up to which the data files hold the
     /// records.
     pub(super) index: Index,
     pub(super) revision: i64,
-    /// Runs were rewritten since the newest manifest, which does not name the new ones yet.
+    /// Data files were rewritten since the newest manifest, which does not name the new ones yet.
     rewritten: bool,
-    /// Up to this revision, all values that runs hold are evicted from memory. It may be too low.
+    /// Up to this revision, all values that data files hold are evicted from memory. It may be too
+    /// low.
     pub(super) evicted: Revision,
     /// The time and the applied bytes when the last checkpoint was started. At first, when this
     /// `Checkpointer` was created.
@@ -126,12 +128,12 @@ impl Checkpointer {
         }
     }
 
-    /// Whether to take a checkpoint now. A state that is known to be damaged gets none.
+    /// Whether to take a checkpoint now. A state that is known to be corrupt gets none.
     pub(crate) fn is_due(&self) -> bool {
         !self.handles.lifecycle.is_quarantined() && self.handles.checkpoints.is_due()
     }
 
-    /// Takes a checkpoint, and a second one if runs were rewritten after it.
+    /// Takes a checkpoint, and a second one if data files were rewritten after it.
     pub(crate) async fn checkpoint(&mut self) -> Result<(), StorageError> {
         let is_frequent = self.handles.clock.now() - self.begun.0 < SOON;
         self.choose_burst();
@@ -183,15 +185,15 @@ impl Checkpointer {
         *self.awaited.get_or_insert(compacted) == compacted && !is_urgent
     }
 
-    /// The next runs to rewrite. A damaged run must be repaired first.
+    /// The next data files to rewrite. A corrupt data file must be repaired first.
     fn next_rewrite(&self) -> Option<Range<usize>> {
         let metas = self.handles.files.metas();
         let is_corrupt = |meta: &DataFileMeta| self.handles.files.corruption.is_corrupt(meta.id);
         next_rewrite(&metas).filter(|range| !metas[range.clone()].iter().any(is_corrupt))
     }
 
-    /// The oldest run that was written before this cluster could compress, or was restored from a
-    /// backup. Only one is rewritten after each checkpoint, because it may be long.
+    /// The oldest data file that was written before this cluster could compress, or was restored
+    /// from a backup. Only one is rewritten after each checkpoint, because it may be long.
     fn next_to_compress(&self) -> Option<usize> {
         let (files, format) = (&self.handles.files, self.format());
         let is_older =
@@ -200,7 +202,8 @@ impl Checkpointer {
         files.metas().iter().position(is_next).filter(|_| format == Format::Compressed)
     }
 
-    /// How runs are written. Other members may ask for them, so all must be able to read them.
+    /// How data files are written. Other members may ask for them, so all must be able to read
+    /// them.
     pub(super) fn format(&self) -> Format {
         match self.handles.state.read().members.feature_version() >= COMPRESSED_CHECKPOINTS {
             true => Format::Compressed,
@@ -230,14 +233,15 @@ impl Checkpointer {
                 Written::Corruption => {
                     drop(pin);
                     // The unfinished file has a temporary name and does no harm. All records are
-                    // checked before anything else, because a checkpoint of a damaged state is
+                    // checked before anything else, because a checkpoint of a corrupt state is
                     // useless.
                     self.handles.quarantine.recheck_once().await;
                     return Ok(());
                 }
             }
         }
-        // This is set even if storing the manifest fails: the next manifest names the new run.
+        // This is set even if storing the manifest fails: the next manifest names the new data
+        // file.
         self.revision = image.revision;
         drop(pin);
         let manifest = Manifest { files: self.handles.files.metas(), ..self.manifest(&image) };
@@ -282,7 +286,7 @@ impl Checkpointer {
         self.next.file - 1
     }
 
-    /// The next manifest for this image. Its list of runs is still empty.
+    /// The next manifest for this image. Its list of data files is still empty.
     pub(super) fn manifest(&mut self, image: &Image) -> Manifest {
         self.next.manifest += 1;
         Manifest {
@@ -301,7 +305,7 @@ impl Checkpointer {
         }
     }
 
-    /// Writes the records since the last checkpoint as a run, and opens it.
+    /// Writes the records since the last checkpoint as a data file, and opens it.
     async fn write_file(&mut self, image: &Image) -> Result<Written, StorageError> {
         assert!(self.handles.removal.pins() > 0, "revision {} is not pinned", image.revision);
         let mut next = Some(Revision::new(self.revision + 1, 0));
@@ -352,7 +356,7 @@ impl Checkpointer {
     }
 
     /// Some records of the image, from a revision on, and the revision at which to continue. They
-    /// include tombstones that a compaction has removed, as long as an older run may hold the
+    /// include tombstones that a compaction has removed, as long as an older data file may hold the
     /// deleted key. Returns `None` if one of the records has changed in memory since it was written
     /// there.
     fn records(&self, from: Revision, image: &Image) -> Option<(Vec<Record>, Option<Revision>)> {
@@ -390,7 +394,7 @@ impl Checkpointer {
     async fn evict(&mut self) -> Result<(), StorageError> {
         let budget = self.handles.checkpoints.options.resident_bytes;
         while self.handles.state.read().store.resident_bytes() > budget {
-            // Runs without a value in memory are not read. After a start, that may be all.
+            // Data files without a value in memory are not read. After a start, that may be all.
             let Some(from) = self.first_resident().await else { break };
             let metas = self.handles.files.metas();
             let position = metas.partition_point(|meta| to_revision(meta.last) < from);
@@ -426,7 +430,7 @@ impl Checkpointer {
         None
     }
 
-    /// Merges neighbouring runs into one, and leaves out dead records.
+    /// Merges neighbouring data files into one, and leaves out dead records.
     async fn rewrite(&mut self, range: Range<usize>) -> Result<(), StorageError> {
         let metas: Vec<DataFileMeta> = self.handles.files.metas()[range.clone()].to_vec();
         let open =
@@ -437,7 +441,7 @@ impl Checkpointer {
         let is_oldest = range.start == 0;
         let handles = self.handles.clone();
         // Keeps the records that the store may still read. A tombstone also hides older versions of
-        // its key in older runs, so it can go only if there is no older run.
+        // its key in older data files, so it can go only if there is no older data file.
         let keep = |record: &stored::Record| {
             let must_hide = record.tombstone && !is_oldest;
             let revision = Revision::new(record.main, record.sub);
@@ -467,8 +471,9 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Tells the store that the values which are not in memory are now in this run. If the run
-    /// can't be read to its end, only some values have moved, and the run is kept open for them.
+    /// Tells the store that the values which are not in memory are now in this data file. If the
+    /// data file can't be read to its end, only some values have moved, and the data file is kept
+    /// open for them.
     pub(super) async fn moved(&self, id: u64) -> Result<(), StorageError> {
         let moved = |records: &mut WriteGuard<Records>, revision, location| {
             records.moved(revision, location);
@@ -481,8 +486,8 @@ impl Checkpointer {
         done.map(|_to_the_end| ())
     }
 
-    /// Reads a run in steps, from a revision on, and passes the location of each value to `take`
-    /// until that returns `Break`. Returns what it returned last.
+    /// Reads a data file in steps, from a revision on, and passes the location of each value to
+    /// `take` until that returns `Break`. Returns what it returned last.
     async fn move_values(
         &self,
         id: u64,

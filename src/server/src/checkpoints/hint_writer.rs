@@ -1,5 +1,5 @@
-//! Writes the outlines of new files, and removes those of runs that are gone. No checkpoint waits
-//! for this, and a failure only makes the next start slower.
+//! Writes the hint files of new files, and removes those of data files that are gone. No checkpoint
+//! waits for this, and a failure only makes the next start slower.
 
 use crate::data_files::hint_file;
 use crate::data_files::table::DataFileTable;
@@ -9,7 +9,7 @@ use detcd_storage::StorageError;
 use detcd_storage::data_file::DataFileMeta;
 use std::sync::Arc;
 
-/// The task that writes outlines.
+/// The task that writes hint files.
 pub(crate) struct HintWriter {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) disk: Arc<dyn Disk>,
@@ -42,7 +42,7 @@ impl HintWriter {
         let least = self.checkpoints.options.hint_file_bytes;
         let is_worth_it = |file: &&DataFileMeta| file.bytes >= file.records * least;
         for meta in files.iter().filter(|file| !present.contains(&file.id)).filter(is_worth_it) {
-            // A run that is missing was rewritten meanwhile.
+            // A data file that is missing was rewritten meanwhile.
             let Some(file) = self.files.get(meta.id) else { continue };
             if !self.files.corruption.is_corrupt(meta.id) && !self.space.is_disk_full() {
                 hint_file::write(disk, dir, &file, &mut pace).await?;

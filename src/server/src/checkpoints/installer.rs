@@ -2,7 +2,7 @@
 //!
 //! The order of the steps makes a crash at any point harmless:
 //!
-//! 1. The runs are received under temporary names and verified.
+//! 1. The data files are received under temporary names and verified.
 //! 2. A durable manifest names them.
 //! 3. The state machine is replaced between two entries.
 //! 4. The log starts over.
@@ -10,8 +10,8 @@
 //! After a crash before step 2 the old state remains. After a later crash the next start completes
 //! the install (`storage/checkpoint.rs`, `finish_install`).
 //!
-//! Each run is loaded into the new state as soon as it has arrived. So the sender sees progress
-//! until nearly the end, and it keeps its log only for a receiver that makes progress.
+//! Each data file is loaded into the new state as soon as it has arrived. So the sender sees
+//! progress until nearly the end, and it keeps its log only for a receiver that makes progress.
 
 use super::checkpointer::{CheckpointHandles, Checkpointer};
 use crate::background::state_check::Rebuild;
@@ -42,7 +42,7 @@ const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 enum Broken {
     /// The connection failed, or the received data was wrong. Another attempt may succeed.
     Transfer(String),
-    /// The sender's copy is damaged. It will offer another one.
+    /// The sender's copy is corrupt. It will offer another one.
     Sender(String),
     /// This member's own disk failed.
     Storage(StorageError),
@@ -51,7 +51,7 @@ enum Broken {
 impl From<StorageError> for Broken {
     fn from(error: StorageError) -> Broken {
         match error {
-            // Only the received data is damaged. This member still has its own state.
+            // Only the received data is corrupt. This member still has its own state.
             StorageError::Corrupt { .. } => Broken::Transfer(error.to_string()),
             error => Broken::Storage(error),
         }
@@ -88,13 +88,14 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
     let (reply, allowed) = oneshot::channel();
     let asked = owner.handles.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
     if !asked || allowed.await != Ok(true) {
-        // The log caught up first, or the server is stopping. The next cleanup deletes the runs.
+        // The log caught up first, or the server is stopping. The next cleanup deletes the data
+        // files.
         return Ok(());
     }
     swap(owner, received, metas).await
 }
 
-/// Replaces this member's damaged state with that of another member.
+/// Replaces this member's corrupt state with that of another member.
 ///
 /// The log and the votes of this member stay. Entries that it had applied after the other member's
 /// checkpoint are applied again from its own log. Meanwhile no entries are applied, but all are
@@ -147,8 +148,8 @@ struct Source {
     index_min: Index,
 }
 
-/// Receives a whole checkpoint and opens its runs. `None` after `attempts` tries without progress,
-/// or if its state is wrong.
+/// Receives a whole checkpoint and opens its data files. `None` after `attempts` tries without
+/// progress, or if its state is wrong.
 async fn receive(
     owner: &Checkpointer,
     source: Source,
@@ -203,14 +204,14 @@ struct Transfer {
     /// Bytes of the manifest and its length, until it is complete.
     head: BytesMut,
     manifest: Option<Manifest>,
-    /// It exists once the manifest is complete, and has the records of `runs`.
+    /// It exists once the manifest is complete, and has the records of `files`.
     loader: Option<Loader>,
     files: Vec<Arc<DataFile>>,
     receiver: Option<DataFileReceiver>,
 }
 
 impl Transfer {
-    /// Processes the next piece.
+    /// Processes the next chunk.
     async fn take(&mut self, owner: &Checkpointer, mut data: Bytes) -> Result<(), Broken> {
         self.received += data.len() as u64;
         while !data.is_empty() {
@@ -343,8 +344,8 @@ async fn fetch(
     }
 }
 
-/// Opens the runs of a whole transfer, and returns its state. `None` if the sender's copy is
-/// damaged.
+/// Opens the data files of a whole transfer, and returns its state. `None` if the sender's copy is
+/// corrupt.
 fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMachine> {
     let (received, loader) = transfer.manifest.zip(transfer.loader).expect("it is whole");
     assert_eq!(transfer.files.len(), received.files.len(), "data files received, and named");

@@ -1,5 +1,5 @@
 //! Checkpoints: writing, sending, receiving and repairing them. One task, `checkpoint_dir`, owns
-//! the directory of runs.
+//! the directory of data files.
 
 pub(crate) mod checkpoint_dir;
 pub(crate) mod checkpointer;

@@ -1,6 +1,7 @@
-//! Repairs damaged runs: fetches the lost values from other members, and then writes a new run.
+//! Repairs corrupt data files: fetches the lost values from other members, and then writes a new
+//! data file.
 //!
-//! Keys, revisions and leases are in memory, so a damaged block loses only values. A damaged block
+//! Keys, revisions and leases are in memory, so a corrupt block loses only values. A corrupt block
 //! is never served. A client that reads one of its values waits. Apply waits too, if an entry
 //! depends on the value.
 //!
@@ -9,9 +10,9 @@
 //! 1. A task fetches the values from other members into memory. It never waits for other tasks of
 //!    this member. Memory holds a digest of each value, and only a value that matches it is
 //!    accepted.
-//! 2. The owner of the directory writes a new run, which replaces the damaged run and all older
-//!    ones. The new run is the oldest, so it needs no tombstones that memory has already dropped
-//!    and that the damaged block may have held.
+//! 2. The owner of the directory writes a new data file, which replaces the corrupt data file and
+//!    all older ones. The new data file is the oldest, so it needs no tombstones that memory has
+//!    already dropped and that the corrupt block may have held.
 //!
 //! If apply waits for a value that every other member has compacted, the value is lost. Then this
 //! member gives up its whole state and takes another member's, as in `lost_state`.
@@ -42,7 +43,7 @@ const CHUNK_RECORDS: usize = 256;
 const ASKED_MAX: usize = 1024;
 /// The longest pause between two attempts to fetch lost values, in election timeouts.
 const PAUSE_MAX_ELECTIONS: u32 = 4;
-/// An answer ends once its values reach this size.
+/// A response ends once its values reach this size.
 const RESPONSE_BYTES: usize = 1 << 20;
 /// A compaction revision before all records, so that every record in memory is included.
 const NOTHING_COMPACTED: i64 = -1;
@@ -122,7 +123,7 @@ impl Repairer {
         self.quarantine.set_integrity(Integrity::Quarantined);
     }
 
-    /// Fetches the unreadable values of one run, and returns what is still missing.
+    /// Fetches the unreadable values of one data file, and returns what is still missing.
     async fn heal(&self, id: u64) -> Missing {
         let Some(file) = self.files.get(id) else {
             self.files.corruption.forget(id);
@@ -156,7 +157,7 @@ impl Repairer {
         Missing { values: wanted.len(), gone: error.filter(|_| is_gone) }
     }
 
-    /// The values of a run that can't be read, and the first error.
+    /// The values of a data file that can't be read, and the first error.
     async fn unreadable(&self, file: &DataFile) -> (Vec<Wanted>, Option<StorageError>) {
         let DataFileMeta { id, first, last, .. } = *file.meta();
         let mut next = Some(Revision::new(first.main, first.sub));
@@ -224,18 +225,18 @@ impl Repairer {
 /// The values that could not be fetched.
 struct Missing {
     values: usize,
-    /// The damage behind a value that every other member has compacted.
+    /// The corruption behind a value that every other member has compacted.
     gone: Option<StorageError>,
 }
 
-/// A value that should be in a run and can't be read.
+/// A value that should be in a data file and can't be read.
 struct Wanted {
     revision: Revision,
     /// How many members have compacted it.
     gone: usize,
 }
 
-/// The answer to another member that asks for values, up to the size limit.
+/// The response to another member that asks for values, up to the size limit.
 pub(crate) async fn values(
     state: &State,
     files: &DataFileTable,
@@ -259,10 +260,10 @@ pub(crate) async fn values(
 }
 
 impl Checkpointer {
-    /// Replaces damaged runs whose values are all in memory again.
+    /// Replaces corrupt data files whose values are all in memory again.
     ///
     /// # Errors
-    /// When the disk fails for another reason than damage.
+    /// When the disk fails for another reason than corruption.
     pub(crate) async fn repair(&mut self) -> Result<(), StorageError> {
         let handles = self.handles.clone();
         let corruption = &handles.files.corruption;
@@ -271,8 +272,8 @@ impl Checkpointer {
             if let Some(position) = position {
                 let rebuilt = self.rebuild(position).await;
                 if !self.is_whole(rebuilt)? {
-                    // An older run must be healed first. This run goes back to the fetching task,
-                    // which pauses, so that the repair is not repeated at once.
+                    // An older data file must be healed first. This data file goes back to the
+                    // fetching task, which pauses, so that the repair is not repeated at once.
                     corruption.report(id);
                     return Ok(());
                 }
@@ -284,7 +285,8 @@ impl Checkpointer {
         self.take().await
     }
 
-    /// Reports the damaged run if `done` is an error about damage, and then returns false.
+    /// Reports the corrupt data file if `done` is an error about corruption, and then returns
+    /// false.
     pub(super) fn is_whole(&self, done: Result<(), StorageError>) -> Result<bool, StorageError> {
         match done {
             Ok(()) => Ok(true),
@@ -300,15 +302,16 @@ impl Checkpointer {
         }
     }
 
-    /// Replaces this run and all older ones by a new run with the records that memory knows.
+    /// Replaces this data file and all older ones by a new data file with the records that memory
+    /// knows.
     async fn rebuild(&mut self, position: usize) -> Result<(), StorageError> {
         let up_to = self.handles.files.metas()[position].last.main;
         let id = self.next_file();
         let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format())?;
         let mut next = Some(Revision::default());
         let mut near = Near::default();
-        // Without the pin, a compaction could remove a record from memory before the new run is
-        // written, while a reader still needs it.
+        // Without the pin, a compaction could remove a record from memory before the new data file
+        // is written, while a reader still needs it.
         let pin = {
             let _state = self.handles.state.read();
             self.handles.removal.pin()

@@ -1,5 +1,5 @@
-//! The scrub: slowly reads all runs and manifests, again and again, so that damage is found while
-//! other members still have the data.
+//! The scrub: slowly reads all data files and manifests, again and again, so that corruption is
+//! found while other members still have the data.
 
 use crate::data_files::table::DataFileTable;
 use crate::member::Checkpointing;
@@ -23,7 +23,7 @@ pub(crate) struct Scrubber {
 }
 
 impl Scrubber {
-    /// Reads all runs and manifests in a loop; runs until the server stops.
+    /// Reads all data files and manifests in a loop; runs until the server stops.
     pub(crate) async fn run(self) {
         if self.checkpoints.options.scrub_bytes_per_second == 0 {
             return;
@@ -31,7 +31,7 @@ impl Scrubber {
         loop {
             let next = self.clock.now() + self.checkpoints.options.scrub_interval;
             for meta in self.files.metas() {
-                // A run that is missing was rewritten meanwhile.
+                // A data file that is missing was rewritten meanwhile.
                 let Some(file) = self.files.get(meta.id) else { continue };
                 if self.files.corruption.is_corrupt(meta.id) {
                     continue;
@@ -53,7 +53,7 @@ impl Scrubber {
         self.recorder.record(&recorder::Event::ScrubFound);
     }
 
-    /// Reads a whole run, at the configured speed.
+    /// Reads a whole data file, at the configured speed.
     async fn scrub(&self, file: &DataFile) -> Result<(), StorageError> {
         let mut read = file.verify_ends().await?;
         let mut next = 0;
@@ -73,7 +73,7 @@ impl Scrubber {
         self.clock.sleep(pause).await;
     }
 
-    /// Checks the manifests. A damaged one is useless, and the next checkpoint replaces it.
+    /// Checks the manifests. A corrupt one is useless, and the next checkpoint replaces it.
     async fn scrub_manifests(&self) {
         let (disk, dir) = (&*self.disk, &*self.checkpoints.checkpoint_dir);
         // A manifest that is missing was deleted meanwhile.

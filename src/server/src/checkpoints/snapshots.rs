@@ -1,9 +1,9 @@
 //! Sends a checkpoint to a member whose log is too far behind.
 //!
-//! The transfer is one stream of bytes: the length of the manifest, the manifest, and its runs one
-//! after the other. It is cut into pieces with a checksum each. To resume an interrupted transfer,
-//! the receiver names the checkpoint and the number of bytes that it has. While a checkpoint is
-//! being sent, its files and the log after it are kept (`transport/transfers.rs`).
+//! The transfer is one stream of bytes: the length of the manifest, the manifest, and its data
+//! files one after the other. It is cut into chunks with a checksum each. To resume an interrupted
+//! transfer, the receiver names the checkpoint and the number of bytes that it has. While a
+//! checkpoint is being sent, its files and the log after it are kept (`transport/transfers.rs`).
 
 use crate::data_files::table::DataFileTable;
 use crate::member::{Checkpointing, Event, Lifecycle, Pause, Settings, Throttle, Throttler};
@@ -39,7 +39,7 @@ impl Snapshots {
     /// Waits for a checkpoint that includes the entry `index`; one is taken if necessary.
     ///
     /// # Errors
-    /// When this member's state is known to be damaged, or has not reached `index` within the
+    /// When this member's state is known to be corrupt, or has not reached `index` within the
     /// request timeout.
     #[allow(clippy::result_large_err, reason = "a status is what the transport takes")]
     pub(crate) async fn await_checkpoint(&self, index: Index) -> Result<(), Status> {
@@ -55,7 +55,7 @@ impl Snapshots {
         }
     }
 
-    /// The newest undamaged checkpoint.
+    /// The newest intact checkpoint.
     async fn newest(&self) -> Result<Option<Checkpoint>, StorageError> {
         let (disk, dir) = (&*self.disk, &*self.checkpoints.checkpoint_dir);
         let mut corrupt = None;
@@ -76,8 +76,8 @@ impl Snapshots {
         corrupt.map_or(Ok(None), Err)
     }
 
-    /// Reports damage for repair. Otherwise the next receiver of this checkpoint would get the same
-    /// error.
+    /// Reports corruption for repair. Otherwise the next receiver of this checkpoint would get the
+    /// same error.
     fn report(&self, error: &StorageError) {
         let StorageError::Corrupt { path, .. } = error else { return };
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
@@ -112,7 +112,7 @@ impl Outgoing {
     /// Opens the newest checkpoint, or the one that the receiver has already begun.
     ///
     /// # Errors
-    /// `NotFound` before the first checkpoint, `DataLoss` when all checkpoints are damaged,
+    /// `NotFound` before the first checkpoint, `DataLoss` when all checkpoints are corrupt,
     /// `Internal` when they can't be read.
     pub(crate) async fn open(
         source: &Arc<Snapshots>,
@@ -148,7 +148,7 @@ impl Outgoing {
         Ok(Outgoing { source, to, stream, head, offset, total, ended, begun, throttle })
     }
 
-    /// The next piece; `None` at the end.
+    /// The next chunk; `None` at the end.
     pub(crate) async fn next_chunk(&mut self) -> Option<Result<SnapshotChunk, Status>> {
         if self.ended {
             return None;
@@ -159,7 +159,7 @@ impl Outgoing {
             self.ended = true;
             return Some(Err(Status::aborted("this transfer was given up: begin anew")));
         };
-        // An empty piece marks the end of the transfer.
+        // An empty chunk marks the end of the transfer.
         self.ended = self.offset == self.total;
         if self.ended {
             self.source.peers.transfers.finish(self.to, self.stream);
@@ -188,7 +188,7 @@ impl Outgoing {
         for file in &checkpoint.files {
             let end = start + file.meta().bytes;
             if self.offset < end {
-                // Damaged data must not be sent, and it must be reported on this member for repair.
+                // Corrupt data must not be sent, and it must be reported on this member for repair.
                 return file.piece(self.offset - start, piece).await;
             }
             start = end;

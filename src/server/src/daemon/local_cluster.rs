@@ -106,7 +106,7 @@ fn typed(command: &Command) -> String {
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
-/// How to call the client that belongs to this program.
+/// How to call the client that belongs to this binary.
 pub(crate) fn client_command() -> String {
     const CLIENT: &str = "detcdctl";
     let client = std::env::current_exe().unwrap_or_default().with_file_name(CLIENT);

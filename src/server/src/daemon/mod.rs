@@ -390,7 +390,7 @@ impl OpenPorts {
                 let mut dropped = dropped.clone();
                 let shutdown = async move { drop(dropped.changed().await) };
                 let task = tokio::spawn(http::serve(listener, port.clone(), shutdown));
-                // The streams of other members never end, and nothing on them needs an answer.
+                // The streams of other members never end, and nothing on them needs a response.
                 tasks.extend(Some(task).filter(|_| !Arc::ptr_eq(port, &peers)));
             }
         }
@@ -398,7 +398,7 @@ impl OpenPorts {
         OpenPorts { clients, alive, tasks }
     }
 
-    /// Closes the ports, and waits until the last answers to clients have left.
+    /// Closes the ports, and waits until the last responses to clients have left.
     async fn close(self) {
         drop(self.alive);
         futures::future::join_all(self.tasks).await;
@@ -464,7 +464,7 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
     }
 }
 
-/// Says whether permissions are checked, and warns of what is left open to strangers.
+/// Says whether permissions are checked, and warns of what is left open to unauthenticated clients.
 fn tell_who_may_enter(handle: &Handle, config: &Config) {
     let checks = handle.state.read().auth.is_enabled();
     tracing::info!(authentication = if checks { "on" } else { "off" }, "users and roles");

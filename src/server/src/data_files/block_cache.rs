@@ -1,12 +1,13 @@
-//! A cache of the blocks of runs that were read last. Neighbouring keys often have their values in
-//! the same block, and a range over values that are not in memory reads them one after the other.
+//! A cache of the blocks of data files that were read last. Neighbouring keys often have their
+//! values in the same block, and a range over values that are not in memory reads them one after
+//! the other.
 
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
 use lru::LruCache;
 
-/// Identifies a block by the id of its run and its number in the run. Run ids are never reused, so
-/// the cache can't be out of date.
+/// Identifies a block by the id of its data file and its number in the data file. File ids are
+/// never reused, so the cache can't be out of date.
 pub(crate) type BlockId = (u64, usize);
 
 /// The most bytes of blocks in the cache.
@@ -37,7 +38,7 @@ impl BlockCache {
         self.lock().blocks.get(&id).cloned()
     }
 
-    /// Adds a block. The least recently used blocks are dropped to make room.
+    /// Adds a block. The least recently used blocks are dropped to make space.
     pub(crate) fn keep(&self, id: BlockId, block: Bytes) {
         let mut inner = self.lock();
         inner.bytes += block.len();

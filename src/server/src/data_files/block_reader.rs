@@ -1,4 +1,5 @@
-//! Reads blocks of runs while the caller holds the state lock, without ever waiting for the disk.
+//! Reads blocks of data files while the caller holds the state lock, without ever waiting for the
+//! disk.
 //!
 //! The state lock blocks all other tasks. So if a block is not in the page cache, the read fails
 //! and the block is noted. The reader then releases the lock, fetches the noted blocks, and tries
@@ -49,7 +50,7 @@ thread_local! {
     static NEEDS: RefCell<Option<NeededBlocks>> = const { RefCell::new(None) };
 }
 
-/// Reads blocks from the cache and from the runs.
+/// Reads blocks from the cache and from the data files.
 pub(crate) struct BlockReader {
     cache: BlockCache,
     fetches: Semaphore,
@@ -97,7 +98,7 @@ impl BlockReader {
         Ok(block)
     }
 
-    /// Fetches the blocks that the last attempt missed. `find` returns an open run by its id.
+    /// Fetches the blocks that the last attempt missed. `find` returns an open data file by its id.
     pub(crate) async fn fetch(
         &self,
         needs: &mut NeededBlocks,
@@ -105,7 +106,7 @@ impl BlockReader {
     ) {
         needs.holds = true;
         let missing = std::mem::take(&mut needs.missing);
-        // A closed run was rewritten, and its values are in another run now.
+        // A closed data file was rewritten, and its values are in another data file now.
         let open = missing.into_iter().filter_map(|id| Some((id, find(id.0)?)));
         let fetched = open.map(|(id, file)| async move { (id, self.wait_for(&file, id).await) });
         needs.held.extend(futures::future::join_all(fetched).await);

@@ -1,20 +1,20 @@
-//! The known damage to this member's checkpoints, and the tasks that wait for its repair.
+//! The known corruption of this member's checkpoints, and the tasks that wait for its repair.
 
 use detcd_env::Signal;
 use detcd_env::locks::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::Notify;
 
-/// The progress of the repair of one run.
+/// The progress of the repair of one data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// Some of its values may be unreadable.
     Found,
-    /// All unreadable values are in memory again, so a new run may replace this one.
+    /// All unreadable values are in memory again, so a new data file may replace this one.
     Healed,
 }
 
-/// The damage that was found and is not repaired yet.
+/// The corruption that was found and is not repaired yet.
 #[derive(Default)]
 pub struct Corruption {
     inner: Mutex<Inner>,
@@ -27,7 +27,7 @@ pub struct Corruption {
 #[derive(Default)]
 struct Inner {
     files: BTreeMap<u64, Stage>,
-    /// The damaged runs that have not been logged yet.
+    /// The corrupt data files that have not been logged yet.
     unreported: BTreeSet<u64>,
     manifest: bool,
     /// The entry that can't be applied until a value is repaired.
@@ -39,7 +39,7 @@ impl Corruption {
         self.inner.lock().expect("no holder of this lock panics and goes on")
     }
 
-    /// Notes that a part of a run is damaged.
+    /// Notes that a part of a data file is corrupt.
     pub fn report(&self, file: u64) {
         let mut inner = self.lock();
         if inner.files.insert(file, Stage::Found).is_none() {
@@ -60,7 +60,7 @@ impl Corruption {
         self.lock().apply_waits
     }
 
-    /// Notes that a manifest is damaged.
+    /// Notes that a manifest is corrupt.
     pub(crate) fn report_manifest(&self) {
         self.lock().manifest = true;
     }
@@ -69,17 +69,17 @@ impl Corruption {
         self.lock().files.contains_key(&file)
     }
 
-    /// The number of damaged runs.
+    /// The number of corrupt data files.
     pub fn files(&self) -> usize {
         self.lock().files.len()
     }
 
-    /// The damaged runs that were found since the last call.
+    /// The corrupt data files that were found since the last call.
     pub(crate) fn take_unreported(&self) -> BTreeSet<u64> {
         std::mem::take(&mut self.lock().unreported)
     }
 
-    /// The runs with unreadable values. Waits until there are some.
+    /// The data files with unreadable values. Waits until there are some.
     pub async fn wait(&self) -> Vec<u64> {
         loop {
             let found = self.in_stage(Stage::Found);
@@ -95,7 +95,7 @@ impl Corruption {
         inner.files.iter().filter(|(_, at)| **at == stage).map(|(file, _)| *file).collect()
     }
 
-    /// Notes that all unreadable values of this run are in memory again.
+    /// Notes that all unreadable values of this data file are in memory again.
     pub(crate) fn healed(&self, file: u64) {
         if let Some(stage) = self.lock().files.get_mut(&file) {
             *stage = Stage::Healed;
@@ -118,7 +118,7 @@ impl Corruption {
         self.rounds.wait_for(|now| *now != round).await;
     }
 
-    /// A run that is ready to be replaced.
+    /// A data file that is ready to be replaced.
     pub(crate) fn next_healed(&self) -> Option<u64> {
         self.in_stage(Stage::Healed).first().copied()
     }
@@ -129,17 +129,17 @@ impl Corruption {
         manifest || self.next_healed().is_some()
     }
 
-    /// Notes that a manifest was written, which replaces a damaged one.
+    /// Notes that a manifest was written, which replaces a corrupt one.
     pub(crate) fn manifest_written(&self) {
         self.lock().manifest = false;
     }
 
-    /// Forgets a run that no longer belongs to the state.
+    /// Forgets a data file that no longer belongs to the state.
     pub(crate) fn forget(&self, file: u64) {
         self.lock().files.remove(&file);
     }
 
-    /// Forgets all runs for which `open` returns false.
+    /// Forgets all data files for which `open` returns false.
     pub fn retain(&self, open: impl Fn(u64) -> bool) {
         self.lock().files.retain(|file, _| open(*file));
     }

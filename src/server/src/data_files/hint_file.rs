@@ -1,8 +1,9 @@
-//! Outlines: the records of a run without their values. With them, a start takes as long as the
-//! keys need, however large the values are, and a rewrite need not read dead values.
+//! Hint files: the records of a data file without their values. With them, a start takes as long as
+//! the keys need, however large the values are, and a rewrite need not read dead values.
 //!
-//! An outline is a run of its own, in the directory `outlines`. In place of a value it has a
-//! `summary`. Outlines only save time: a run whose outline is missing or damaged is read itself.
+//! A hint file is a data file of its own, in the directory `outlines`. In place of a value it has a
+//! `summary`. Hint files only save time: a data file whose hint file is missing or corrupt is read
+//! itself.
 
 use super::load::{Loaded, parts};
 use super::table::to_position;
@@ -23,12 +24,12 @@ use std::sync::Arc;
 const DIR: &str = "outlines";
 const SUMMARY_BYTES: usize = 28;
 
-/// The outlines that a start may use.
+/// The hint files that a start may use.
 pub(crate) struct HintFiles {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) checkpoint_dir: PathBuf,
-    /// The runs whose values need not be read. If a value of another run is damaged, the start can
-    /// still go back to the checkpoint before, whose log it has.
+    /// The data files whose values need not be read. If a value of another data file is corrupt,
+    /// the start can still go back to the checkpoint before, whose log it has.
     pub(crate) files: BTreeSet<u64>,
 }
 
@@ -41,7 +42,7 @@ impl HintFiles {
     }
 }
 
-/// The outline of a run, if it has one.
+/// The hint file of a data file, if it has one.
 pub(crate) async fn open(
     disk: &dyn Disk,
     checkpoint_dir: &Path,
@@ -54,7 +55,7 @@ pub(crate) async fn open(
     fits.then(|| Arc::new(hints))
 }
 
-/// The bytes that stand for a value in an outline.
+/// The bytes that stand for a value in a hint file.
 fn summary(file: &DataFile, location: Location, digest: u64) -> Bytes {
     let mut out = BytesMut::with_capacity(SUMMARY_BYTES);
     out.put_u32_le(file.meta().fingerprint);
@@ -65,7 +66,7 @@ fn summary(file: &DataFile, location: Location, digest: u64) -> Bytes {
     out.freeze()
 }
 
-/// Reads a record of the outline of `run`.
+/// Reads a record of the hint file of `file`.
 pub(crate) fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageError> {
     if stored.record.value.is_empty() {
         return Ok(Loaded::new(stored));
@@ -86,7 +87,7 @@ pub(crate) fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageErr
     }
 }
 
-/// Writes the outline of a run.
+/// Writes the hint file of a data file.
 pub(crate) async fn write(
     disk: &Arc<dyn Disk>,
     checkpoint_dir: &Path,
@@ -111,8 +112,8 @@ pub(crate) async fn write(
     writer.finish().await.map(|_| ())
 }
 
-/// Rewrites one run like `data_file_writer::rewrite`, but reads only the values that it keeps.
-/// After a compaction, most runs keep few or none.
+/// Rewrites one data file like `data_file_writer::rewrite`, but reads only the values that it
+/// keeps. After a compaction, most data files keep few or none.
 pub(crate) async fn rewrite(
     mut writer: DataFileWriter,
     (file, hints): (&DataFile, &DataFile),
@@ -138,19 +139,19 @@ pub(crate) async fn rewrite(
             pace.rest().await;
         }
     }
-    // The rest of the outline is damaged.
+    // The rest of the hint file is corrupt.
     let keep = |record: &Record| Some(record.revision()) > done && keep(record);
     data_file_writer::rewrite(writer, &[file], keep, pace).await
 }
 
-/// The runs that have an outline. Creates the directory if it is missing.
+/// The data files that have a hint file. Creates the directory if it is missing.
 pub(crate) fn list(disk: &dyn Disk, checkpoint_dir: &Path) -> io::Result<BTreeSet<u64>> {
     let dir = checkpoint_dir.join(DIR);
     disk.create_dir_all(&dir)?;
     Ok(disk.list(&dir)?.iter().filter_map(|name| data_file::parse_name(name)).collect())
 }
 
-/// Removes the outline of a run.
+/// Removes the hint file of a data file.
 pub(crate) async fn remove(disk: &dyn Disk, checkpoint_dir: &Path, id: u64) -> io::Result<()> {
     disk.remove_long(&checkpoint_dir.join(DIR).join(data_file::file_name(id))).await
 }

@@ -1,5 +1,5 @@
-//! Reads whole runs. Other threads verify the blocks and compute what depends on the values, while
-//! the caller takes the records before them.
+//! Reads whole data files. Other threads verify the blocks and compute what depends on the values,
+//! while the caller takes the records before them.
 
 use detcd_env::spawn_blocking;
 use detcd_state::mvcc::{BorrowedRecord, Location, Revision};
@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, StorageError>;
 
-/// A record of a run, with what depends on its value.
+/// A record of a data file, with what depends on its value.
 pub(crate) struct Loaded {
-    /// Without its value, if it comes from an outline.
+    /// Without its value, if it comes from a hint file.
     pub(crate) record: Record,
     /// None for an empty value. It takes no memory and is not moved by a rewrite, so it stays in
     /// memory.
@@ -38,8 +38,8 @@ fn location(stored: &Stored) -> Option<Location> {
     })
 }
 
-/// Where the values of a run are, from a revision on, and perhaps of some records before it. Empty
-/// values have no place.
+/// Where the values of a data file are, from a revision on, and perhaps of some records before it.
+/// Empty values have no position.
 pub(crate) fn positions(
     file: &Arc<DataFile>,
     from: RecordRevision,
@@ -51,8 +51,8 @@ pub(crate) fn positions(
     parts(file, from, 1, position)
 }
 
-/// Reads a run from a revision on, and perhaps some records before it. `load` runs on other
-/// threads, for up to `ahead` parts of the run at the same time.
+/// Reads a data file from a revision on, and perhaps some records before it. `load` runs on other
+/// threads, for up to `ahead` parts of the data file at the same time.
 pub(super) fn parts<T: Send + 'static>(
     file: &Arc<DataFile>,
     from: RecordRevision,

@@ -1,5 +1,5 @@
-//! Reads values that are on the disk and not in memory. They are in files of records, the "runs",
-//! which the newest checkpoint names.
+//! Reads values that are on the disk and not in memory. They are in data files, which the newest
+//! checkpoint names.
 
 pub(crate) mod block_cache;
 pub(crate) mod block_reader;

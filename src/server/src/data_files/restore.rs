@@ -1,4 +1,4 @@
-//! Fills a store from the runs of a checkpoint.
+//! Fills a store from the data files of a checkpoint.
 
 use super::hint_file::{self, HintFiles};
 use super::load::{Loaded, parts, to_borrowed};
@@ -12,14 +12,14 @@ use futures::{Stream, StreamExt};
 use std::pin::pin;
 use std::sync::Arc;
 
-/// Parts of a run that are read and prepared at the same time.
+/// Parts of a data file that are read and prepared at the same time.
 const PARTS_AHEAD: usize = 4;
 
-/// Fills a store from open runs. If the runs together exceed `budget_bytes`, the values stay on
-/// disk; then they are not even read where an outline tells enough.
+/// Fills a store from open data files. If the data files together exceed `budget_bytes`, the values
+/// stay on disk; then they are not even read where a hint file tells enough.
 ///
 /// # Errors
-/// When a run is damaged or can't be read.
+/// When a data file is corrupt or can't be read.
 pub(crate) async fn restore(
     table: &Arc<DataFileTable>,
     files: &[DataFileMeta],
@@ -37,24 +37,24 @@ pub(crate) async fn restore(
     Ok(loader.finish(restored))
 }
 
-/// Fills a store with one run after the other.
+/// Fills a store with one data file after the other.
 pub(crate) struct Loader {
     restore: Restore,
-    /// How many more bytes of runs may have their values in memory.
+    /// How many more bytes of data files may have their values in memory.
     space_bytes: u64,
 }
 
 impl Loader {
-    /// `least_bytes` is what all runs together are known to hold. It may be too low.
+    /// `least_bytes` is what all data files together are known to hold. It may be too low.
     pub(crate) fn new(table: &Arc<DataFileTable>, least_bytes: u64, budget_bytes: u64) -> Loader {
         let space_bytes = if least_bytes > budget_bytes { 0 } else { budget_bytes };
         Loader { restore: Restore::new(Some(table.clone())), space_bytes }
     }
 
-    /// Enters the records of the next run.
+    /// Enters the records of the next data file.
     ///
     /// # Errors
-    /// When the run is damaged or can't be read. The loader is then useless.
+    /// When the data file is corrupt or can't be read. The loader is then useless.
     pub(crate) async fn add(
         &mut self,
         file: &Arc<DataFile>,
@@ -82,7 +82,7 @@ impl Loader {
         Ok(())
     }
 
-    /// The store. All its runs must be open in the table by now.
+    /// The store. All its data files must be open in the table by now.
     pub(crate) fn finish(self, restored: Restored) -> Store {
         self.restore.finish(restored)
     }
@@ -169,7 +169,7 @@ mod tests {
             self.disk.set_contents(&path, bytes);
         }
 
-        /// Rewrites the run by its outline, and checks that the wanted records are left.
+        /// Rewrites the data file by its hint file, and checks that the wanted records are left.
         async fn rewrite(&self, keep: fn(&Record) -> bool) -> Result<(), StorageError> {
             let hints = hint_file::open(&self.disk, &self.dir, &self.file).await.expect("it fits");
             let writer =
@@ -184,7 +184,7 @@ mod tests {
             Ok(())
         }
 
-        /// The state hash after a start that may use the outlines of these runs.
+        /// The state hash after a start that may use the hint files of these data files.
         async fn start(&self, files: &[u64]) -> Result<u64, StorageError> {
             let (disk, checkpoint_dir) = (Arc::new(self.disk.clone()), self.dir.clone());
             let hint_files =
@@ -203,11 +203,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_outline_gives_the_same_state_as_its_run() {
+    async fn a_hint_file_gives_the_same_state_as_its_data_file() {
         let member = Member::new(1).await;
         let from_file = member.start(&[]).await.expect("it is whole");
         assert_eq!(member.start(&[1]).await.expect("it is whole"), from_file);
-        // Of a damaged outline, the records before the damage are used. That of another run is not.
+        // Of a corrupt hint file, the records before the corruption are used. That of another data
+        // file is not.
         member.corrupt_file(Path::new("outlines"));
         assert_eq!(member.start(&[1]).await.expect("it is whole"), from_file);
         let other = Member::new(2).await;
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_run_that_holds_more_than_was_known_stays_within_the_budget() {
+    async fn a_data_file_that_holds_more_than_was_known_stays_within_the_budget() {
         let (member, table) = (Member::new(1).await, Arc::new(DataFileTable::new(Vec::new())));
         table.open(member.file.clone());
         let bytes = member.file.plain_bytes();
@@ -241,14 +242,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rewrite_goes_on_with_the_run_where_the_outline_is_damaged() {
+    async fn a_rewrite_goes_on_with_the_data_file_where_the_hint_file_is_corrupt() {
         let member = Member::new(1).await;
         member.corrupt_file(Path::new("outlines"));
         member.rewrite(|record| record.main % 3 != 0).await.expect("the run is whole");
     }
 
     #[tokio::test]
-    async fn a_run_with_an_outline_is_not_read() {
+    async fn a_data_file_with_a_hint_file_is_not_read() {
         let member = Member::new(1).await;
         let file = member.file.clone();
         let (disk, checkpoint_dir) = (Arc::new(member.disk.clone()), member.dir.clone());

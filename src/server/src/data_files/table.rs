@@ -1,4 +1,5 @@
-//! The table of the open runs that hold the state on disk, and how much of each run is still live.
+//! The table of the open data files that hold the state on disk, and how much of each data file is
+//! still live.
 
 use super::block_reader::{BlockReader, Corrupt, NeededBlocks};
 use super::corruption::Corruption;
@@ -14,20 +15,20 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The approximate size of a record in a run, without its key and its value.
+/// The approximate size of a record in a data file, without its key and its value.
 const RECORD_OVERHEAD_BYTES: u64 = 12;
 
-/// The open runs of one state. Values that are not in memory are read through this table.
+/// The open data files of one state. Values that are not in memory are read through this table.
 ///
 /// Invariants:
-/// - `current` ascends: all revisions of a run are before those of the next run.
-/// - Every value that the store holds as cold is in a run of `open`.
+/// - `current` ascends: all revisions of a data file are before those of the next data file.
+/// - Every value that the store holds as cold is in a data file of `open`.
 pub struct DataFileTable {
     inner: Mutex<Inner>,
-    /// The damage found in the runs.
+    /// The corruption found in the data files.
     pub corruption: Corruption,
     blocks: BlockReader,
-    /// The number of values read from runs so far.
+    /// The number of values read from data files so far.
     reads: AtomicU64,
 }
 
@@ -35,21 +36,23 @@ pub struct DataFileTable {
 struct Inner {
     open: BTreeMap<u64, Arc<DataFile>>,
     current: Vec<Counted>,
-    /// Runs that do not belong to the state, although some of its values can be read only there.
+    /// Data files that do not belong to the state, although some of its values can be read only
+    /// there.
     held: BTreeSet<u64>,
-    /// Tombstones that memory has dropped, and that are newer than the last run.
+    /// Tombstones that memory has dropped, and that are newer than the last data file.
     dropped_tombstones: Vec<(Revision, Bytes)>,
 }
 
-/// A run of the state, and how many of its bytes a rewrite would save.
+/// A data file of the state, and how many of its bytes a rewrite would save.
 #[derive(Clone, Copy)]
 struct Counted {
     meta: DataFileMeta,
-    /// The length of the run if nothing was compressed. The dead bytes are counted in this way.
+    /// The length of the data file if nothing was compressed. The dead bytes are counted in this
+    /// way.
     plain_bytes: u64,
     /// Bytes of dead records that a rewrite can always drop.
     dead: u64,
-    /// Bytes of dead tombstones, which a rewrite can drop only if there is no older run.
+    /// Bytes of dead tombstones, which a rewrite can drop only if there is no older data file.
     dead_tombstones: u64,
 }
 
@@ -70,7 +73,7 @@ impl Counted {
 }
 
 impl DataFileTable {
-    /// Creates a table of these runs, which must be in the order of their revisions.
+    /// Creates a table of these data files, which must be in the order of their revisions.
     pub fn new(files: Vec<DataFile>) -> DataFileTable {
         let mut inner = Inner::default();
         for file in files {
@@ -89,13 +92,13 @@ impl DataFileTable {
         self.inner.lock().expect("no holder of the runs panics and goes on")
     }
 
-    /// The runs in order, each with the number of bytes that a rewrite would keep.
+    /// The data files in order, each with the number of bytes that a rewrite would keep.
     pub fn metas(&self) -> Vec<DataFileMeta> {
         let inner = self.lock();
         inner.current.iter().enumerate().map(|(n, file)| file.meta(n == 0)).collect()
     }
 
-    /// The number of open runs. Each uses a file descriptor.
+    /// The number of open data files. Each uses a file descriptor.
     pub(crate) fn open_count(&self) -> usize {
         self.lock().open.len()
     }
@@ -104,20 +107,20 @@ impl DataFileTable {
         self.lock().open.get(&id).cloned()
     }
 
-    /// Makes a run readable that does not belong to the state yet.
+    /// Makes a data file readable that does not belong to the state yet.
     pub fn open(&self, file: impl Into<Arc<DataFile>>) {
         let file = file.into();
         self.lock().open.insert(file.meta().id, file);
     }
 
-    /// Keeps a run open until another state is installed. The run was to join the state, but it was
-    /// found damaged after some values had been moved to it. On the disk, those values are still at
-    /// their old places too.
+    /// Keeps a data file open until another state is installed. The data file was to join the
+    /// state, but it was found corrupt after some values had been moved to it. On the disk, those
+    /// values are still at their old positions too.
     pub fn hold(&self, id: u64) {
         self.lock().held.insert(id);
     }
 
-    /// Adds an open run after all others.
+    /// Adds an open data file after all others.
     pub fn append(&self, id: u64) {
         let mut inner = self.lock();
         let file = Counted::new(&inner.open[&id]);
@@ -128,7 +131,7 @@ impl DataFileTable {
         inner.dropped_tombstones.retain(|(revision, _)| *revision > to_revision(file.meta.last));
     }
 
-    /// Sets the runs of the state. They must be open already.
+    /// Sets the data files of the state. They must be open already.
     pub(crate) fn set_current(&self, files: &[DataFileMeta]) {
         let mut inner = self.lock();
         let open =
@@ -138,14 +141,15 @@ impl DataFileTable {
         inner.held.clear();
     }
 
-    /// Replaces some runs by an open run or by nothing. They stay readable until `close_others`.
+    /// Replaces some data files by an open data file or by nothing. They stay readable until
+    /// `close_others`.
     pub fn replace(&self, range: Range<usize>, id: Option<u64>) {
         let mut inner = self.lock();
         let new = id.map(|id| Counted::new(&inner.open[&id]));
         inner.current.splice(range, new);
     }
 
-    /// Closes all runs that the state does not need.
+    /// Closes all data files that the state does not need.
     pub(crate) fn close_others(&self) {
         let mut inner = self.lock();
         let mut needed: BTreeSet<u64> = inner.current.iter().map(|file| file.meta.id).collect();
@@ -154,7 +158,7 @@ impl DataFileTable {
         self.corruption.retain(|id| needed.contains(&id));
     }
 
-    /// The number of values read from runs so far.
+    /// The number of values read from data files so far.
     pub fn reads(&self) -> u64 {
         self.reads.load(Ordering::Relaxed)
     }
@@ -171,7 +175,7 @@ impl DataFileTable {
     }
 
     /// Repeats `read` until no value has to be fetched from the disk. It may still fail because of
-    /// damage.
+    /// corruption.
     pub(crate) async fn when_fetched<T>(&self, mut read: impl FnMut() -> T) -> T {
         let mut needs = NeededBlocks::default();
         loop {
@@ -183,7 +187,7 @@ impl DataFileTable {
         }
     }
 
-    /// Waits until a repair round after `round` has brought back damaged values, or until `until`.
+    /// Waits until a repair round after `round` has brought back corrupt values, or until `until`.
     pub(crate) async fn repaired_since(&self, round: u64, clock: &dyn Clock, until: Mono) {
         tokio::select! {
             biased;
@@ -203,14 +207,14 @@ impl DataFileTable {
                 (Some(file), Some(_)) => file.dead_tombstones += bytes,
                 (Some(file), None) => file.dead += bytes,
                 (None, Some(key)) if !is_first => inner.dropped_tombstones.push((revision, key)),
-                // A record that is in no run yet will never be written to one.
+                // A record that is in no data file yet will never be written to one.
                 (None, _) => {}
             }
         }
     }
 
     /// The tombstones up to revision `up_to`, in order, that memory has dropped and that are in no
-    /// run yet, although older runs may still hold the deleted keys.
+    /// data file yet, although older data files may still hold the deleted keys.
     pub(crate) fn dropped_tombstones(&self, up_to: i64) -> Vec<(Revision, Bytes)> {
         let mut dropped_tombstones = self.lock().dropped_tombstones.clone();
         dropped_tombstones.retain(|(revision, _)| revision.main <= up_to);
@@ -258,7 +262,7 @@ mod tests {
     use std::path::Path;
     use std::time::Duration;
 
-    /// A table with one run of these records.
+    /// A table with one data file of these records.
     async fn table_of(disk: &MemDisk, records: Vec<stored::Record>) -> Arc<DataFileTable> {
         let dir = Path::new("/runs");
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -322,7 +326,7 @@ mod tests {
         let (read, attempts) = read_all(&table, &store, LAST).await;
         assert_eq!(read.as_ref(), Ok(&values));
         assert!(attempts > 1, "the disk was asked under the hold");
-        // A damaged block must not be fetched again and again.
+        // A corrupt block must not be fetched again and again.
         let path = Path::new("/runs").join(file_name(1));
         let mut bytes = disk.contents(&path).expect("it was written");
         bytes[50_000] ^= 1;
@@ -333,21 +337,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_empty_value_needs_no_run() {
+    async fn an_empty_value_needs_no_data_file() {
         let table = table_of_one().await;
         let restored = Restored { revision: 3, compact_revision: -1 };
         let store = restore(&table, &table.metas(), restored, 0, None).await.expect("a whole run");
         let value = |key: &str| store.value_at(key.as_bytes(), 3).expect("it is there").value;
         assert_eq!(store.resident_bytes(), 0);
         assert_eq!((value("key 2"), value("key 3")), (Bytes::new(), Bytes::from("some")));
-        // A rewrite replaces the run, and moves only values that are on disk, so no empty ones.
+        // A rewrite replaces the data file, and moves only values that are on disk, so no empty
+        // ones.
         table.set_current(&[]);
         table.close_others();
         assert_eq!(value("key 2"), Bytes::new());
     }
 
     #[test]
-    fn a_run_that_is_held_stays_open_until_another_state_comes() {
+    fn a_data_file_that_is_held_stays_open_until_another_state_comes() {
         let table = block_on(table_of_one());
         let is_open = || table.get(1).is_some();
         table.hold(1);

@@ -1,4 +1,4 @@
-//! Answers the requests of one connection. In HTTP/2 each call is a task.
+//! Responds to the requests of one connection. In HTTP/2 each call is a task.
 
 use crate::api::kv::Frequent;
 use crate::http::handshake::shown;
@@ -40,7 +40,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Answers any request.
+    /// Responds to any request.
     pub(crate) async fn respond(&self, mut request: Request<Body>) -> Response<Body> {
         *request.extensions_mut() = self.extensions.clone();
         self.listener.respond(request, self.is_secure).await
@@ -95,7 +95,7 @@ impl Client {
         call.respond(response).await;
     }
 
-    /// Answers a request that is no gRPC call, and adds what the library adds in HTTP/1.
+    /// Responds to a request that is no gRPC call, and adds what the library adds in HTTP/1.
     async fn serve_page(&self, request: Request<Body>) -> Response<Body> {
         let wants_body = request.method() != Method::HEAD;
         let (mut head, body) = self.respond(request).await.into_parts();

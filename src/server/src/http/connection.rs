@@ -25,8 +25,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::watch;
 use tonic::body::Body;
 
-/// How long the last answers may take to leave after the server has stopped, and how long a client
-/// may take to notice that its connection is closing.
+/// How long the last responses may take to leave after the server has stopped, and how long a
+/// client may take to notice that its connection is closing.
 pub(crate) const DRAIN: Duration = Duration::from_secs(1);
 /// The time for the first request. An idle client can connect again when it needs to.
 const FIRST_REQUEST: Duration = Duration::from_secs(60);
@@ -105,7 +105,7 @@ async fn serve_http1(
             let is_call =
                 is_grpc(request.headers()) || behind_prefix(request.uri().path()).is_some();
             let _busy = match is_call {
-                // After an error, the library closes the connection without an answer.
+                // After an error, the library closes the connection without a response.
                 true => Some(client.listener.admit().await.ok_or("this member serves no clients")?),
                 false => None,
             };
@@ -165,12 +165,12 @@ async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Cl
     }
     clock.sleep(DRAIN).await;
     lock(session).close();
-    // The last call that was accepted has got an answer by then, if only that it has timed out.
+    // The last call that was accepted has got a response by then, if only that it has timed out.
     let until = clock.now() + listener.settings.request_timeout() + DRAIN / 2;
     while clock.now() < until && lock(session).open_streams() > 0 {
         clock.sleep(DRAIN / 10).await;
     }
-    // The last answers leave meanwhile.
+    // The last responses leave meanwhile.
     clock.sleep(DRAIN / 10).await;
 }
 
@@ -208,14 +208,14 @@ impl Ending<'_> {
         }
     }
 
-    /// Completes if no request was on its way either. Such a request is still answered.
+    /// Completes if no request was on its way either. Such a request still gets a response.
     async fn stays_silent(&self, was_asked: impl Fn() -> bool) {
         silence(self.clock, self.clock.now() + DRAIN, was_asked).await;
     }
 }
 
-/// Answers one plain HTTP request on a connection beyond the limit, such as `/metrics`, and closes
-/// it.
+/// Responds to one plain HTTP request on a connection beyond the limit, such as `/metrics`, and
+/// closes it.
 pub(crate) async fn serve_late(
     accepted: Accepted,
     listener: Arc<HttpListener>,

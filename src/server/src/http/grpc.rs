@@ -52,7 +52,7 @@ pub struct Services {
     clock: Arc<dyn Clock>,
 }
 
-/// How long a call waits while unread answers use up the memory for answers.
+/// How long a call waits while unread responses use up the memory for responses.
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Services {
@@ -90,7 +90,7 @@ impl Services {
     }
 }
 
-/// Answers one gRPC request, from the network or from the JSON gateway.
+/// Responds to one gRPC request, from the network or from the JSON gateway.
 pub async fn respond(services: &Services, request: Request<Body>) -> Response<Body> {
     if services.responses.is_full()
         && let Err(refusal) = wait_for_budget(services, request.uri().path()).await
@@ -118,8 +118,8 @@ pub async fn respond(services: &Services, request: Request<Body>) -> Response<Bo
     offload::encode(reword(uri.path(), response)).await
 }
 
-/// Waits while unread answers use up the memory for answers, if the answer to this call may be
-/// long.
+/// Waits while unread responses use up the memory for responses, if the response to this call may
+/// be long.
 async fn wait_for_budget(services: &Services, path: &str) -> Result<(), Status> {
     let method = path.rsplit('/').next().unwrap_or("");
     let may_be_long = ["Range", "RangeStream", "Txn", "DeleteRange"].contains(&method);

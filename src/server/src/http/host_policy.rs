@@ -48,7 +48,7 @@ impl HostPolicy {
         self.refusal(request).filter(|_| host != "localhost" && host.parse::<IpAddr>().is_err())
     }
 
-    /// Adds the CORS headers to an answer, if a page of the origin `from` may read it.
+    /// Adds the CORS headers to a response, if a page of the origin `from` may read it.
     pub(crate) fn allow(&self, from: Option<&HeaderValue>, headers: &mut HeaderMap) {
         let allowed = if self.origins.is_empty() {
             HeaderValue::from_static("*")

@@ -146,7 +146,7 @@ impl HttpListener {
     }
 
     /// Admits a gRPC connection or a JSON call; `None` if the member serves no clients. Such a
-    /// connection must be closed without an answer: clients then try another member, which many do
+    /// connection must be closed without a response: clients then try another member, which many do
     /// not after an error.
     pub async fn admit(&self) -> Option<Busy<'_>> {
         if self.calls() == Calls::Delayed {
@@ -201,8 +201,8 @@ impl HttpListener {
         }
     }
 
-    /// Answers a request of a connection with TLS or without. The boxes keep the future of a gRPC
-    /// call small.
+    /// Responds to a request of a connection with TLS or without. The boxes keep the future of a
+    /// gRPC call small.
     pub async fn respond(&self, request: Request<Body>, is_secure: bool) -> Response<Body> {
         // A web page can send any content type in HTTP/1, but no HTTP/2 without TLS.
         let is_call = is_grpc(request.headers()) && request.version() == Version::HTTP_2;
@@ -241,8 +241,8 @@ impl HttpListener {
         response
     }
 
-    /// Answers a request that may come from a web page: a JSON call if `calls` is given, or a plain
-    /// HTTP request.
+    /// Responds to a request that may come from a web page: a JSON call if `calls` is given, or a
+    /// plain HTTP request.
     pub(crate) async fn serve_page(
         &self,
         calls: Option<(&Services, &Gateway)>,
@@ -290,7 +290,7 @@ impl HttpListener {
             && self.state.read().auth.is_enabled()
     }
 
-    /// Counts the bytes of an answer until its client has read it.
+    /// Counts the bytes of a response until its client has read it.
     pub(crate) fn counted(&self, response: Response<Body>) -> Response<Body> {
         let (responses, clock) = (self.budgets.responses.clone(), self.clock.clone());
         response.map(|body| Body::new(ResponseBody::new(body, responses, clock)))

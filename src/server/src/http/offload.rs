@@ -1,5 +1,5 @@
-//! Encodes long answers on a separate thread. A million keys take a tenth of a second or more, and
-//! the current thread must send heartbeats meanwhile.
+//! Encodes long responses on a separate thread. A million keys take a tenth of a second or more,
+//! and the current thread must send heartbeats meanwhile.
 
 use crate::api::interceptor::LargeResponse;
 use crate::http::resumed::resumed;
@@ -9,7 +9,7 @@ use hyper::Response;
 use tonic::Status;
 use tonic::body::Body;
 
-/// Encodes an answer that is marked as long. All others are encoded when they are sent.
+/// Encodes a response that is marked as long. All others are encoded when they are sent.
 pub(crate) async fn encode(response: Response<Body>) -> Response<Body> {
     if response.extensions().get::<LargeResponse>().is_none() {
         return response;

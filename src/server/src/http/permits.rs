@@ -1,9 +1,9 @@
 //! Limits the number of connections, so that file descriptors are always left for the disk and for
 //! the other members.
 //!
-//! Clients may use the descriptors of the process except `RESERVED` and one for each run of the
-//! checkpoint. The other ports have their own limits within the reserve, so that clients never use
-//! up the connections of members and probes.
+//! Clients may use the descriptors of the process except `RESERVED` and one for each data file of
+//! the checkpoint. The other ports have their own limits within the reserve, so that clients never
+//! use up the connections of members and probes.
 
 use crate::metrics::Metrics;
 use prometheus::IntGauge;
@@ -60,7 +60,7 @@ pub(crate) fn peer_call(metrics: &Metrics) -> Option<ConnectionPermit> {
     ConnectionPermit::take(metrics.opening_peer_calls.clone(), PEER_CALLS_MAX)
 }
 
-/// Counts a TLS handshake that begins on the port `port`, and tells whether half of the places are
+/// Counts a TLS handshake that begins on the port `port`, and tells whether half of the permits are
 /// taken; `None` if all are.
 pub(crate) fn handshake(
     metrics: &Metrics,
@@ -72,7 +72,8 @@ pub(crate) fn handshake(
     ConnectionPermit::take(taken, most).map(|permit| (permit, is_busy))
 }
 
-/// The most client connections, given the descriptors of the process and the number of open runs.
+/// The most client connections, given the descriptors of the process and the number of open data
+/// files.
 pub(crate) fn clients_max(descriptors: u64, files: usize) -> i64 {
     let left = descriptors.saturating_sub(RESERVED + files as u64);
     i64::try_from(left.max(CLIENTS_MIN)).unwrap_or(i64::MAX)

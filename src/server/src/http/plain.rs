@@ -19,7 +19,7 @@ const PLAIN: &str = "text/plain; charset=UTF-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// Answers one request. Its body is ignored.
+/// Responds to one request. Its body is ignored.
 pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
     if request.method() == Method::OPTIONS {
         return reply(StatusCode::OK, JSON, String::new());
@@ -41,7 +41,7 @@ pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<
     }
 }
 
-/// Answers for the member `name` while it loads its data.
+/// Responds for the member `name` while it loads its data.
 pub(crate) fn serve_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
     let state = MemberState::Starting;
     let reason = health::not_serving(state).unwrap_or_default();
@@ -59,7 +59,7 @@ pub(crate) fn serve_starting<B>(name: &str, request: &Request<B>) -> Response<Bo
     })
 }
 
-/// Answers on the peer port.
+/// Responds on the peer port.
 pub(crate) fn serve_peer<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
     match request.uri().path() {
         "/version" => get(request, || reply(StatusCode::OK, JSON, version(pages))),
@@ -186,7 +186,7 @@ fn variables(pages: &Pages) -> String {
 /// All metrics. Some are updated only here, when they are requested.
 fn metrics(pages: &Pages) -> String {
     let metrics = &pages.metrics;
-    // Another thread may answer the same request. Half of its values would be missing here.
+    // Another thread may respond to the same request. Half of its values would be missing here.
     let _alone = metrics.page.lock().expect("no holder of the page panics and goes on");
     {
         let state = pages.state.read();
@@ -234,7 +234,7 @@ fn metrics(pages: &Pages) -> String {
     metrics.render()
 }
 
-/// Answers `/health`, the oldest probe.
+/// Responds to `/health`, the oldest probe.
 async fn health(pages: &Pages, query: &Query<'_>) -> Response<Body> {
     let excluded: Vec<String> = query.all("exclude").collect();
     let serializable = query.all("serializable").next().as_deref() == Some("true");
@@ -259,7 +259,7 @@ fn unhealthy(reason: &str) -> Response<Body> {
     reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
 }
 
-/// Answers `/livez`, `/readyz` and their single checks.
+/// Responds to `/livez`, `/readyz` and their single checks.
 async fn probe(
     pages: &Pages,
     kind: &'static str,

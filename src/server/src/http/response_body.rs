@@ -1,9 +1,9 @@
-//! Limits the memory for answers that clients have not read yet.
+//! Limits the memory for responses that clients have not read yet.
 //!
-//! A client may read slowly, and its answer stays in memory until then. So the unsent bytes of all
-//! calls are counted. When they exceed the budget, new calls that may have long answers wait for
-//! room. Answers whose clients read nothing are then dropped, so that a client that has stopped
-//! reading delays others for `STALLED` at most.
+//! A client may read slowly, and its response stays in memory until then. So the unsent bytes of
+//! all calls are counted. When they exceed the budget, new calls that may have long responses wait
+//! for space. Responses whose clients read nothing are then dropped, so that a client that has
+//! stopped reading delays others for `STALLED` at most.
 
 use crate::member::{Budget, Share};
 use bytes::Bytes;
@@ -16,14 +16,14 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::body::Body;
 
-/// Shorter parts of an answer are not counted, because the call itself takes as much memory.
+/// Shorter parts of a response are not counted, because the call itself takes as much memory.
 pub(crate) const COUNTED_BYTES_MIN: usize = 4 << 10;
 /// Bytes passed to the connection at once. It keeps them until they are sent.
 const CHUNK_BYTES: usize = 64 << 10;
 /// When memory is scarce, a client must read something within this time.
 const STALLED: Duration = Duration::from_secs(10);
 
-/// The body of an answer.
+/// The body of a response.
 pub(crate) struct ResponseBody {
     body: Body,
     part: Option<Arc<Mutex<Part>>>,
@@ -31,7 +31,7 @@ pub(crate) struct ResponseBody {
     clock: Arc<dyn Clock>,
 }
 
-/// A part of an answer that the service has produced and the client has not read.
+/// A part of a response that the service has produced and the client has not read.
 struct Part {
     rest: Bytes,
     /// `None` once the part was dropped.
@@ -58,7 +58,7 @@ impl ResponseBody {
         ResponseBody { body, part: None, budget, clock }
     }
 
-    /// Counts a new part from the service, and returns its first piece.
+    /// Counts a new part from the service, and returns its first chunk.
     fn begin(&mut self, data: Bytes) -> Bytes {
         if data.len() < COUNTED_BYTES_MIN {
             return data;
@@ -77,7 +77,7 @@ impl ResponseBody {
         first
     }
 
-    /// The next piece of the current part; `None` at its end.
+    /// The next chunk of the current part; `None` at its end.
     fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(part) = &self.part else { return Ok(None) };
         let mut part = lock(part);
@@ -89,7 +89,7 @@ impl ResponseBody {
     }
 }
 
-/// Drops an answer that its client does not read while others wait for memory.
+/// Drops a response that its client does not read while others wait for memory.
 async fn give_up_if_stalled(part: Weak<Mutex<Part>>, budget: Arc<Budget>, clock: Arc<dyn Clock>) {
     loop {
         clock.sleep(STALLED).await;
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_counts_until_its_last_piece_was_taken() {
+    async fn a_response_counts_until_its_last_chunk_was_taken() {
         let (budget, clock) = (Budget::new(1 << 20), ManualClock::default());
         let mut long = respond(CHUNK_BYTES + 10, &budget, &clock);
         assert_eq!(long.size_hint().exact(), Some(CHUNK_BYTES as u64 + 10));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_nobody_reads_makes_room_for_others() {
+    async fn a_response_that_nobody_reads_makes_space_for_others() {
         let (budget, clock) = (Budget::new(1 << 20), ManualClock::default());
         let memory = Bytes::from(vec![7; 2 << 20]);
         let body = Body::new(Full::new(memory.clone()));

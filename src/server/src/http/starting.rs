@@ -1,4 +1,4 @@
-//! Answers probes while a member loads its data, before there is a server to ask.
+//! Responds to probes while a member loads its data, before there is a server to ask.
 
 use crate::http::gateway::paths::behind_prefix;
 use crate::http::handshake::handshake;
@@ -22,8 +22,8 @@ const DELAY: Duration = Duration::from_secs(1);
 /// The time for the handshake and the one request of a connection.
 const TIME: Duration = Duration::from_secs(2);
 
-/// Answers plain HTTP/1 requests for the member `name`, and closes the connections of all calls.
-/// It never completes; the caller drops it when the server has started.
+/// Responds to plain HTTP/1 requests for the member `name`, and closes the connections of all
+/// calls. It never completes; the caller drops it when the server has started.
 pub(crate) async fn serve<'a>(
     clients: &'a [Listener],
     probes: &'a [Listener],

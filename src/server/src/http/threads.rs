@@ -1,8 +1,8 @@
 //! The threads that serve the connections of clients: their sockets, TLS, HTTP and calls.
 //!
 //! Each thread has a runtime of its own, and a call runs where its connection is. It reads the
-//! state under a lock, and reaches the tasks of the ring through their queues. So reads,
-//! permissions, and the encoding of answers and events do not delay consensus.
+//! state under a lock, and reaches the tasks of the node through their queues. So reads,
+//! permissions, and the encoding of responses and events do not delay consensus.
 //!
 //! The section "Threads" in `server.rs` says what calls and tasks may rely on.
 

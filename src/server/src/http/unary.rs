@@ -36,11 +36,11 @@ pub(crate) enum Rest {
     Nothing,
     /// The request is unusual. This is its whole body, and its head is unchanged.
     Request(Body),
-    /// An error or a long answer must still be sent.
+    /// An error or a long response must still be sent.
     Response(Box<Response<Body>>),
 }
 
-/// Answers a call whose request is a `T`. `from` says who the client is.
+/// Responds to a call whose request is a `T`. `from` says who the client is.
 pub(crate) async fn respond<T: Frequent>(
     kv: &KvApi,
     from: &Extensions,

@@ -1,4 +1,4 @@
-//! A memory limit that all callers share for one purpose, such as answers that are not sent yet.
+//! A memory limit that all callers share for one purpose, such as responses that are not sent yet.
 
 use super::settings::Limits;
 use detcd_env::Signal;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 /// The memory limits of the client port.
 pub struct Budgets {
-    /// The budget for answers that clients have not read yet.
+    /// The budget for responses that clients have not read yet.
     pub responses: Arc<Budget>,
-    /// The budget for JSON requests that are being read or answered.
+    /// The budget for JSON requests that are being read or served.
     pub(crate) json_requests: Arc<Budget>,
-    /// The memory for gRPC requests that are still arriving (`http/arriving`).
+    /// The memory for gRPC requests that are still arriving (`http/request_body`).
     pub arriving_requests: Arc<Budget>,
     /// The memory for open calls (`http/calls`).
     pub open_calls: Arc<Budget>,
@@ -60,7 +60,7 @@ impl Budget {
         self.held() >= self.bytes_max / 2
     }
 
-    /// Completes once there is room.
+    /// Completes once there is space.
     pub(crate) async fn has_space(&self) {
         self.held.wait_for(|held| *held < self.bytes_max).await;
     }

@@ -1,5 +1,5 @@
 //! When the next checkpoint is due. The applier notes its progress here, tasks that need a
-//! checkpoint ask for it here, and `checkpoints/run_dir` takes it.
+//! checkpoint ask for it here, and `checkpoints/checkpoint_dir` takes it.
 
 use detcd_env::Signal;
 use detcd_env::locks::{Mutex, MutexGuard};
@@ -20,14 +20,14 @@ pub struct CheckpointOptions {
     pub keep_entries: u64,
     /// The most bytes that these entries may take.
     pub keep_bytes: u64,
-    /// Bytes of values that may stay in memory although runs on the disk hold them.
+    /// Bytes of values that may stay in memory although data files hold them.
     pub resident_bytes: u64,
-    /// Write an outline of a run if its records have this many bytes on average. Shorter ones are
-    /// read as fast as a start can enter them into memory.
+    /// Write a hint file of a data file if its records have this many bytes on average. Shorter
+    /// ones are read as fast as a start can enter them into memory.
     pub hint_file_bytes: u64,
-    /// Bytes of one piece of a checkpoint that is sent to another member.
+    /// Bytes of one chunk of a checkpoint that is sent to another member.
     pub piece_bytes: usize,
-    /// How fast the scrub reads the runs; 0 turns it off.
+    /// How fast the scrub reads the data files; 0 turns it off.
     pub scrub_bytes_per_second: u64,
     /// The least time between the starts of two scrubs.
     pub scrub_interval: Duration,
@@ -51,7 +51,7 @@ impl Default for CheckpointOptions {
 
 pub struct Checkpointing {
     pub options: CheckpointOptions,
-    /// The directory of the runs and manifests.
+    /// The directory of the data files and manifests.
     pub(crate) checkpoint_dir: PathBuf,
     due: Notify,
     /// The last entry in the newest checkpoint.

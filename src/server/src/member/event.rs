@@ -20,8 +20,8 @@ pub(crate) enum Event {
     },
     /// A membership change. Its outcome comes from apply, or at once if it is refused.
     ProposeConfChange(Box<MemberChange>),
-    /// A linearizable read. The caller gets its answer once this member has applied everything that
-    /// was committed when it asked.
+    /// A linearizable read. The caller gets its response once this member has applied everything
+    /// that was committed when it asked.
     Read(oneshot::Sender<Result<Index>>),
     /// Messages from one peer, in order.
     Peer(Vec<Message>),
@@ -48,14 +48,14 @@ pub(crate) enum Event {
         index: Index,
         releasable: Index,
     },
-    /// Stop applying entries, because another member's state will replace this one's. The answer is
-    /// the least index that the other state must include. A leader refuses with `None` and
+    /// Stop applying entries, because another member's state will replace this one's. The response
+    /// is the least index that the other state must include. A leader refuses with `None` and
     /// continues. `Install` or `AbortInstall` follows.
     HoldApply {
         reply: oneshot::Sender<Option<Index>>,
     },
-    /// A complete snapshot up to this index was received. The answer says whether to install it; if
-    /// so, `Install` or `AbortInstall` follows.
+    /// A complete snapshot up to this index was received. The response says whether to install it;
+    /// if so, `Install` or `AbortInstall` follows.
     PrepareInstall {
         index: Index,
         reply: oneshot::Sender<bool>,
@@ -87,7 +87,7 @@ pub(crate) struct MemberChange {
 /// A state machine that is to replace the current one.
 pub(crate) struct Swap {
     pub(crate) state: StateMachine,
-    /// The runs that hold its records. They are already open in the run table.
+    /// The data files that hold its records. They are already open in the table of data files.
     pub(crate) files: Vec<DataFileMeta>,
     pub(crate) done: oneshot::Sender<()>,
 }

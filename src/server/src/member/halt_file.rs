@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// The most bytes of the file that are shown.
 const TEXT_BYTES_MAX: u64 = 4096;
 
-/// The file `halted` beside the log of a member. It holds the cause and the cure as text.
+/// The file `halted` beside the log of a member. It holds the cause and the remedy as text.
 #[derive(Clone, Debug)]
 pub(crate) struct HaltFile {
     dir: PathBuf,

@@ -16,7 +16,7 @@ pub enum StopReason {
     Removed,
     /// The disk failed. Writes that were not acknowledged may be lost; acknowledged writes are not.
     Disk(String),
-    /// The log of this member can't be trusted or applied. The text gives the cause and the cure.
+    /// The log of this member can't be trusted or applied. The text gives the cause and the remedy.
     Failed(String),
 }
 
@@ -82,7 +82,7 @@ impl Lifecycle {
         self.integrity() == Integrity::Trusted
     }
 
-    /// Refuses to go on with a call, if the data was found damaged since the call began.
+    /// Refuses to go on with a call, if the data was found corrupt since the call began.
     pub(crate) fn check_trusted(&self) -> Result<()> {
         if self.is_trusted() { Ok(()) } else { Err(Error::NotServing) }
     }

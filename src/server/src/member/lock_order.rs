@@ -1,6 +1,6 @@
 //! Checks the order in which a thread takes locks that it holds at the same time.
 //!
-//! The calls of clients run on other threads than the ring. Two threads that take two locks in
+//! The calls of clients run on other threads than consensus. Two threads that take two locks in
 //! different orders can wait for each other forever. So can a thread that locks the state for
 //! reading twice, if another one waits to write in between. Neither happens while one thread does
 //! everything, as in the simulator. So the simulator and all debug builds check the order itself.

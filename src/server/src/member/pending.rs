@@ -62,7 +62,7 @@ pub struct Pending {
 
 impl Pending {
     /// `first_id` is random for each start of the process, so that an entry proposed before a
-    /// restart can't answer a caller after it.
+    /// restart can't respond to a caller after it.
     pub fn new(first_id: u64, count_max: usize, bytes_max: usize) -> Pending {
         Pending { waiting: BTreeMap::new(), bytes: 0, next_id: first_id, count_max, bytes_max }
     }
@@ -96,7 +96,7 @@ impl Pending {
     }
 
     /// Takes back the requests that earlier leaders have lost. Call it when an entry of `term` is
-    /// applied, and all before it: what was sent in an earlier term and is not answered by now will
+    /// applied, and all before it: what was sent in an earlier term and has no response by now will
     /// never be in the log.
     pub(crate) fn take_lost(&mut self, term: Term) -> Vec<(u64, Bytes)> {
         let mut lost = Vec::new();
@@ -127,12 +127,12 @@ impl Pending {
         self.waiting.contains_key(&id)
     }
 
-    /// Answers the caller of this request, if the request came from this member.
+    /// Responds to the caller of this request, if the request came from this member.
     pub fn respond(&mut self, id: u64, result: Result<Response>) {
         if let Some(waiting) = self.waiting.remove(&id) {
             self.bytes -= waiting.bytes;
             assert!(self.bytes == 0 || !self.is_empty(), "{} bytes of no request", self.bytes);
-            // The caller may be gone; then the answer is dropped.
+            // The caller may be gone; then the response is dropped.
             let _gone = waiting.reply.send(result);
         }
     }
@@ -141,8 +141,8 @@ impl Pending {
         responses.into_iter().for_each(|(id, result)| self.respond(id, result));
     }
 
-    /// Answers all callers that have timed out: with `NoLeader` if the request was never sent, with
-    /// `Timeout` if its outcome is unknown. Returns their number.
+    /// Responds to all callers that have timed out: with `NoLeader` if the request was never sent,
+    /// with `Timeout` if its outcome is unknown. Returns their number.
     pub(crate) fn expire(&mut self, now: Mono) -> usize {
         let mut expired = 0;
         while let Some((&id, waiting)) = self.waiting.first_key_value() {
@@ -156,7 +156,7 @@ impl Pending {
         expired
     }
 
-    /// Answers all callers, because the server stops.
+    /// Responds to all callers, because the server stops.
     pub fn stop(&mut self) {
         while let Some((&id, _)) = self.waiting.first_key_value() {
             self.respond(id, Err(Error::Stopped));

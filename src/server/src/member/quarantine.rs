@@ -63,7 +63,7 @@ impl Quarantine {
         }
     }
 
-    /// Checks all records once. Damage that is found also changes the state hash.
+    /// Checks all records once. Corruption that is found also changes the state hash.
     pub(crate) async fn recheck_once(&self) {
         let swaps = self.state.swaps();
         let mut next = Some(Revision::default());
@@ -89,7 +89,7 @@ impl Quarantine {
             if corruption == 0 {
                 return;
             }
-            // The hashes noted so far are not those of the damaged data in memory.
+            // The hashes noted so far are not those of the corrupt data in memory.
             let mut hashes = self.state.hashes();
             hashes.clear();
             if !state.is_within_entry() {

@@ -31,7 +31,7 @@ impl Settings {
     }
 }
 
-/// Limits on requests and their answers.
+/// Limits on requests and their responses.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// The most operations in one list of a transaction.
@@ -51,11 +51,11 @@ pub struct Limits {
     pub max_apply_lag: u64,
     /// The most keys read or changed in one step, while the state is locked.
     pub apply_step_keys: usize,
-    /// The most bytes of keys and values in one answer.
+    /// The most bytes of keys and values in one response.
     pub max_response_bytes: usize,
-    /// The most bytes of answers that clients have not read yet, over all calls.
+    /// The most bytes of responses that clients have not read yet, over all calls.
     pub max_unsent_bytes: usize,
-    /// The most bytes of JSON requests that are being read or answered, over all clients.
+    /// The most bytes of JSON requests that are being read or served, over all clients.
     pub max_json_bytes: usize,
     /// The most bytes of long gRPC requests that are still arriving, over all calls.
     pub max_arriving_bytes: usize,
@@ -67,7 +67,7 @@ pub struct Limits {
     pub catch_up_changes: usize,
     /// Records of a backup that are read in one step, while the state is locked.
     pub backup_chunk_records: usize,
-    /// Bytes of one piece of a backup.
+    /// Bytes of one chunk of a backup.
     pub backup_chunk_bytes: usize,
     /// Unary requests that take longer are logged.
     pub slow_request: Duration,
@@ -95,7 +95,7 @@ impl Default for Limits {
             watch_queue_items: 1_024,
             catch_up_changes: 250,
             backup_chunk_records: 128,
-            // The size of the pieces that etcd sends.
+            // The size of the chunks that etcd sends.
             backup_chunk_bytes: 32 << 10,
             slow_request: Duration::from_millis(300),
             slow_apply: Duration::from_millis(100),

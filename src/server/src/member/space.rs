@@ -2,14 +2,14 @@
 //!
 //! The two are handled separately. An exceeded quota raises an alarm. The alarm is replicated, so
 //! all members refuse writes from the same entry on. The member that raised it disarms it once
-//! there is room again.
+//! there is space again.
 //!
 //! A full disk concerns only its own member. That member refuses requests that take space, with the
 //! same error, and transfers leadership, and the other members continue without it. The log may
 //! then use the reserved space, so that deletes, compactions and the checkpoints after them still
 //! work.
 //!
-//! The reserve is for an operator who deletes data to make room. It must hold the log of the
+//! The reserve is for an operator who deletes data to make space. It must hold the log of the
 //! deletes and the files of a checkpoint. While there is little data, there is little to delete, so
 //! the reserve starts small and grows with the log and the data.
 
@@ -92,7 +92,7 @@ impl Space {
         self.lock().disk_full
     }
 
-    /// Refuses a request from a caller of this member if there is no room for it.
+    /// Refuses a request from a caller of this member if there is no space for it.
     pub(crate) fn admit(&self, live_bytes: u64, cost_bytes: u64) -> Result<()> {
         if cost_bytes == 0 {
             return Ok(());
@@ -178,7 +178,7 @@ impl Space {
         self.changed.notified().await;
     }
 
-    /// Checks the free space on the disk, and restores the reserve if there is room for it.
+    /// Checks the free space on the disk, and restores the reserve if there is space for it.
     pub(crate) fn look_at_disk(&self) {
         let before = self.lock().disk_full;
         let free = match self.disk.free_bytes(&self.dir) {
@@ -188,7 +188,7 @@ impl Space {
                 return;
             }
         };
-        // Beside the reserve there must be room for one new segment, or for two if the disk was
+        // Beside the reserve there must be space for one new segment, or for two if the disk was
         // full.
         let segments = if before { 2 } else { 1 };
         let reserve = self.wanted_reserve();

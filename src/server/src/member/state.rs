@@ -113,7 +113,7 @@ pub enum Change {
     Joined,
     /// It has applied everything that a leader had committed a moment ago.
     CaughtUp,
-    /// Its data was compared with that of the others, replaced, or found damaged.
+    /// Its data was compared with that of the others, replaced, or found corrupt.
     Data(Integrity),
     Removed,
     /// It was told to stop.

@@ -48,7 +48,7 @@ impl Throttle {
         Throttle { pause, applied_bytes, sent_bytes: 0, step_end: 0 }
     }
 
-    /// Must be awaited for each piece of the transfer.
+    /// Must be awaited for each chunk of the transfer.
     pub(crate) async fn pass(&mut self, bytes: usize, writes: &Throttler) {
         if !self.may_pause(bytes as u64, writes.checkpoints.applied_bytes()) {
             return;
@@ -65,7 +65,7 @@ impl Throttle {
             () = applied, if self.pause == Pause::UntilApplied => {}
             () = writes.clock.sleep(PAUSE_MAX) => {}
         }
-        // The first turn encodes the answers, and the second sends them.
+        // The first turn encodes the responses, and the second sends them.
         yield_now().await;
         yield_now().await;
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most tokens that a member holds. Then the one that would end first makes room.
+/// The most tokens that a member holds. Then the one that would end first makes space.
 const TOKENS_MAX: usize = 100_000;
 
 /// The valid tokens, as far as this member knows.

@@ -1,4 +1,4 @@
-//! Applies committed entries in order, answers callers, and notifies watchers.
+//! Applies committed entries in order, responds to callers, and notifies watchers.
 
 use super::apply_metrics;
 use crate::data_files::block_reader::NeededBlocks;
@@ -190,7 +190,7 @@ impl Applier {
             if self.lifecycle.is_trusted() {
                 hub.snapshot_installed(state.store.revision());
             } else {
-                // The damaged state may have been at a later revision, so its watchers can't
+                // The corrupt state may have been at a later revision, so its watchers can't
                 // continue.
                 hub.end_all(state.store.revision());
             }
@@ -324,8 +324,8 @@ impl Applier {
         }
     }
 
-    /// Notifies the watchers. Returns the answer, if a caller of this member waits for it: the
-    /// event is queued when the caller sees its answer.
+    /// Notifies the watchers. Returns the response, if a caller of this member waits for it: the
+    /// event is queued when the caller sees its response.
     fn deliver(
         &self,
         outcome: Outcome,
@@ -345,7 +345,7 @@ impl Applier {
         let Outcome { request_id, touches_data, result, revisions, .. } = outcome;
         let is_awaited = request_id != 0 && self.pending.lock().contains(request_id);
         let response = is_awaited.then(|| {
-            // The answer of a damaged state may be wrong, but the other members have applied the
+            // The response of a corrupt state may be wrong, but the other members have applied the
             // request.
             let is_doubtful = touches_data && !self.lifecycle.is_trusted();
             let mut result = if is_doubtful { Err(Error::Timeout) } else { result };
@@ -362,7 +362,7 @@ impl Applier {
         response
     }
 
-    /// Notes a change of users or permissions, before anybody gets another answer or event.
+    /// Notes a change of users or permissions, before anybody gets another response or event.
     fn note_auth(&self, fact: &AuthFact, state: &StateMachine) {
         match fact {
             AuthFact::SignedIn { user, token, issued_at_ms } => {
@@ -444,7 +444,7 @@ async fn forget(changes: Arc<Vec<Change>>, step: usize) {
     }
 }
 
-/// Starts to read an answer. Most are short and complete at once; the caller reads the rest of a
+/// Starts to read a response. Most are short and complete at once; the caller reads the rest of a
 /// long one.
 fn begin_response(response: &mut PendingResponse, state: &mut StateMachine, budget: &mut usize) {
     // A value that can't be read now must not delay the next entries.

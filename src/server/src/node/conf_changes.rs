@@ -1,5 +1,5 @@
 //! Proposes changes of the members, one at a time. Only the leader knows which members are
-//! connected and how much of the log a learner has, so only the leader judges a change.
+//! connected and how much of the log a learner has, so only the leader checks a change.
 
 use super::reconfig_check::{Health, MembershipOptions, check};
 use crate::member::MemberChange;
@@ -65,7 +65,7 @@ fn propose(
     if !core.is_leader() {
         return Err(Error::NotLeader);
     }
-    // A leader with damaged data can't tell who is permitted, and is about to hand over.
+    // A leader with corrupt data can't tell who is permitted, and is about to hand over.
     let known = handles.state.known().filter(|_| !handles.lifecycle.is_quarantined());
     known.ok_or(Error::NotLeader)?.authorizer(who).check(&Needs::Admin)?;
     let progress = core.progress();

@@ -133,13 +133,13 @@ impl LogWriter {
     }
 
     /// Waits until another attempt makes sense after `obstacle`. Until then this member
-    /// acknowledges no writes. On a full disk, a checkpoint makes room when it releases part of the
-    /// log.
+    /// acknowledges no writes. On a full disk, a checkpoint makes space when it releases part of
+    /// the log.
     async fn wait_for_space(&mut self, obstacle: StorageError) -> Result<(), StorageError> {
         if !matches!(obstacle, StorageError::NoSpace { .. }) {
             tracing::warn!(%obstacle, "cannot write to the log now; trying again");
         } else if self.space.free_reserve_for_log() {
-            // There is room for another try.
+            // There is space for another try.
             return Ok(());
         }
         let pause = self.clock.sleep(self.settings.election_timeout / 4);
@@ -163,7 +163,7 @@ impl LogWriter {
     }
 }
 
-/// Separates a temporary obstacle, which leaves the log unchanged, from success and failure.
+/// Separates a temporary failure, which leaves the log unchanged, from success and failure.
 fn passing(done: Result<(), StorageError>) -> Result<Option<StorageError>, StorageError> {
     match done {
         Ok(()) => Ok(None),

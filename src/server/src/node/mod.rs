@@ -1,4 +1,4 @@
-//! The tasks that propose, write and apply log entries. They form a ring: `node` owns the consensus
+//! The tasks that propose, write and apply log entries. They form a loop: `node` owns the consensus
 //! core and hands entries to `log_writer`, which owns the log, and to `applier`, which changes the
 //! state machine by them. Both report back to `node`.
 

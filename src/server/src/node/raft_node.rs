@@ -166,7 +166,7 @@ impl Node {
             Event::Read(reply)
                 if self.reads.count() >= self.handles.settings.limits.max_waiting_reads =>
             {
-                // The caller may be gone; then the answer is dropped.
+                // The caller may be gone; then the response is dropped.
                 let _gone = reply.send(Err(Error::TooManyRequests));
             }
             Event::Read(reply) => {
@@ -213,7 +213,8 @@ impl Node {
     }
 
     fn receive(&mut self, message: Message) {
-        // A first member that starts on an empty disk founds its cluster again, with the same ids.
+        // A first member that starts on an empty disk bootstraps its cluster again, with the same
+        // ids.
         if matches!(message.payload, Payload::Heartbeat { .. } | Payload::Append { .. })
             && self.core.is_only_voter()
             && !self.handles.state.read().members.is_removed(message.from)
@@ -289,7 +290,7 @@ impl Node {
                 self.leader_transfers.push((target, deadline, done));
             }
             Err(error) => {
-                // The caller may be gone; then the answer is dropped.
+                // The caller may be gone; then the response is dropped.
                 let _gone = done.send(Err(error));
             }
         }

@@ -42,7 +42,7 @@ pub(crate) struct Reads {
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 impl Reads {
-    /// `first_ctx` is random for each start of the process, so that a late answer from before a
+    /// `first_ctx` is random for each start of the process, so that a late response from before a
     /// restart can't confirm a round after it.
     pub(crate) fn new(first_ctx: u64) -> Reads {
         let next_ctx = first_ctx >> 1;
@@ -110,7 +110,8 @@ impl Reads {
         }
     }
 
-    /// Answers the readers that have timed out before they got a read index. Returns their number.
+    /// Responds to the readers that have timed out before they got a read index. Returns their
+    /// number.
     pub(crate) fn expire(&mut self, now: Mono, error: &Error) -> usize {
         let mut expired = 0;
         let round = self.round.iter_mut().map(|round| &mut round.readers);
@@ -135,7 +136,7 @@ impl Reads {
     }
 }
 
-/// Sends the answer. The reader may be gone; then the answer is dropped.
+/// Sends the response. The reader may be gone; then the response is dropped.
 fn respond(reply: Reply, result: Result<Index>) {
     let _gone = reply.send(result);
 }
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_round_is_asked_again_under_a_new_number_and_its_late_answer_is_ignored() {
+    fn a_lost_round_is_asked_again_under_a_new_number_and_its_late_response_is_ignored() {
         let mut reads = Reads::new(7);
         let mut response = reader(&mut reads);
         let lost = reads.begin(at(0)).expect("a reader waits");

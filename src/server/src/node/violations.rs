@@ -45,7 +45,7 @@ impl Violations {
         self.lifecycle.stop(StopReason::Failed(text));
     }
 
-    /// The cause and the cure.
+    /// The cause and the remedy.
     fn explain(&self, violation: Violation) -> String {
         match violation {
             Violation::LostEntries { leader, acknowledged, last_index } => format!(

@@ -14,9 +14,9 @@ use detcd_state::auth::{AuthStore, Credentials, Fingerprint, Identity, User};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the answer to a wrong password is held back, so that guessing takes long.
+/// How long the response to a wrong password is held back, so that guessing takes long.
 const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(1);
-/// A stranger chooses the name that is logged with a wrong password.
+/// An untrusted peer chooses the name that is logged with a wrong password.
 const LOGGED_NAME_BYTES_MAX: usize = 256;
 /// The letters before the dot of a token.
 const TOKEN_LETTERS: usize = 16;

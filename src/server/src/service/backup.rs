@@ -27,23 +27,23 @@ use tokio::sync::mpsc;
 
 /// The most backups that one member sends at once.
 const BACKUPS_MAX: usize = 4;
-/// The most pieces that wait for their reader.
+/// The most chunks that wait for their reader.
 const CHUNKS_MAX: usize = 8;
-/// A chunk ends once its records fill this many pieces, because a value may have megabytes.
+/// A chunk ends once its records fill this many chunks, because a value may have megabytes.
 const CHUNKS_PER_READ: usize = 2;
-/// A reader that takes no piece for this long is disconnected, because compaction waits for it.
+/// A reader that takes no chunk for this long is disconnected, because compaction waits for it.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for the repair of a value in a damaged run.
+/// How long to wait for the repair of a value in a corrupt data file.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One piece of a backup.
+/// One chunk of a backup.
 pub struct BackupChunk {
-    /// The bytes of the file after this piece, without the checksum at the end.
+    /// The bytes of the file after this chunk, without the checksum at the end.
     pub remaining: u64,
     pub bytes: Bytes,
 }
 
-/// The pieces of a backup, as its reader receives them.
+/// The chunks of a backup, as its reader receives them.
 pub(crate) type BackupChunks = mpsc::Receiver<Result<BackupChunk>>;
 
 /// Makes backups, and hashes what they would contain.
@@ -63,7 +63,7 @@ impl Backups {
     /// Starts a backup of the current state.
     ///
     /// # Errors
-    /// When too many backups are running, or the state is known to be damaged.
+    /// When too many backups are running, or the state is known to be corrupt.
     pub(crate) async fn begin(self: &Arc<Self>) -> Result<BackupChunks> {
         self.lifecycle.check_running()?;
         self.lifecycle.check_trusted()?;
@@ -173,7 +173,7 @@ impl PinnedState {
         Ok(state.store.each_record_at(from, up_to, compacted, count, each))
     }
 
-    /// The next records, starting at `from`, with the runs that hold their values.
+    /// The next records, starting at `from`, with the data files that hold their values.
     fn chunk(&self, from: Revision) -> Result<Chunk> {
         let (mut heads, mut items, mut files) = (Vec::new(), Vec::new(), BTreeMap::new());
         let (mut value_bytes, mut left_out) = (0, None);
@@ -223,7 +223,7 @@ struct Item {
     lease: i64,
 }
 
-/// Some records in order. Their runs stay readable even if they are replaced meanwhile.
+/// Some records in order. Their data files stay readable even if they are replaced meanwhile.
 struct Chunk {
     backups: Arc<Backups>,
     /// The encoded bytes before each value, one after the other.
@@ -290,7 +290,8 @@ impl<'a> Walk<'a> {
         Ok(self.go_on(last, chunk.next, |key| take(&key, &[])))
     }
 
-    /// The next chunk with its values. If a value is in a damaged run, this waits for its repair.
+    /// The next chunk with its values. If a value is in a corrupt data file, this waits for its
+    /// repair.
     async fn read(&mut self) -> Result<(Chunk, Vec<Bytes>)> {
         let backups = &self.pinned.backups;
         let until = backups.clock.now() + REPAIR_TIMEOUT;
@@ -337,17 +338,17 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Sends the pieces to the reader.
+/// Sends the chunks to the reader.
 struct ChunkSender {
     backups: Arc<Backups>,
     pieces: mpsc::Sender<Result<BackupChunk>>,
 }
 
 impl ChunkSender {
-    /// Sends a piece.
+    /// Sends a chunk.
     ///
     /// # Errors
-    /// When the reader has disconnected, or takes no piece for too long.
+    /// When the reader has disconnected, or takes no chunk for too long.
     async fn give(&self, piece: Result<BackupChunk>) -> Result<()> {
         tokio::select! {
             biased;
@@ -382,7 +383,7 @@ async fn run(pinned: PinnedState, sender: &ChunkSender) -> Result<()> {
     writer.end();
     writer.finish();
     stream.send(writer.take(1)).await?;
-    // Compaction need not wait until a slow reader has taken the last pieces.
+    // Compaction need not wait until a slow reader has taken the last chunks.
     drop(pinned);
     stream.finish().await
 }
@@ -412,7 +413,7 @@ async fn plan(pinned: &PinnedState) -> Result<Plan> {
     Ok(writer.finish())
 }
 
-/// Sends the file in pieces, with its checksum as the last one.
+/// Sends the file in chunks, with its checksum as the last one.
 struct Stream<'a> {
     sender: &'a ChunkSender,
     throttle: Throttle,

@@ -173,7 +173,7 @@ impl ClusterService {
         let (mut client, header) =
             self.peers.leader_client(self.status.view().leader).ok_or(Error::NotLeader)?;
         let hello = raftpb::InfoRequest { header: Some(header.clone()) };
-        // If the answer to a change is lost, the change may have been made, so it is never sent
+        // If the response to a change is lost, the change may have been made, so it is never sent
         // twice. A harmless request goes first, so that most connection failures happen before the
         // change is sent.
         tokio::select! {
@@ -205,7 +205,7 @@ impl ClusterService {
         }
     }
 
-    /// Makes a change that another member has forwarded, and returns the answer to that member.
+    /// Makes a change that another member has forwarded, and returns the response to that member.
     pub(crate) async fn serve_forwarded(
         &self,
         change: ConfChange,

@@ -166,7 +166,7 @@ impl KeyQueues {
         let (queues, queue) = (self.clone(), prefix.clone());
         let who = caller.clone();
         // This runs in its own task, so that the key does not stay behind if the caller disconnects
-        // while it is being written. The guard either comes back with the answer, or is dropped
+        // while it is being written. The guard either comes back with the response, or is dropped
         // here.
         tokio::spawn(async move {
             let entered = queues.join_queue(&who, &queue, lease, value).await;

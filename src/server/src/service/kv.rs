@@ -73,7 +73,7 @@ impl KvService {
         }
     }
 
-    /// Reads an answer at one revision, and returns both. A read of the latest revision may start
+    /// Reads a response at one revision, and returns both. A read of the latest revision may start
     /// again at a later one. `open` authorizes the caller before it looks at anything else.
     async fn read(
         &self,
@@ -103,11 +103,11 @@ impl KvService {
         }
     }
 
-    /// Reads the rest of an answer, in steps between which other tasks run. A reader is refused
+    /// Reads the rest of a response, in steps between which other tasks run. A reader is refused
     /// once permissions have changed.
     ///
-    /// The answer to a write has no `reader`. It is cut when it gets too long, never refused: after
-    /// an error the client would believe that its write was not applied.
+    /// The response to a write has no `reader`. It is cut when it gets too long, never refused:
+    /// after an error the client would believe that its write was not applied.
     async fn read_on(
         &self,
         mut response: PendingResponse,
@@ -131,7 +131,7 @@ impl KvService {
             share.grow(bytes - std::mem::replace(&mut counted, bytes));
             let too_much = match () {
                 () if bytes > self.settings.limits.max_response_bytes => Error::AnswerTooLarge,
-                // A single answer may take the whole memory budget for answers.
+                // A single response may take the whole memory budget for responses.
                 () if self.budgets.responses.is_full_beside(&share) => Error::TooManyRequests,
                 () => continue,
             };
@@ -142,7 +142,7 @@ impl KvService {
         }
     }
 
-    /// Opens a range that is read in chunks. The header is that of the whole answer.
+    /// Opens a range that is read in chunks. The header is that of the whole response.
     pub(crate) async fn open_range(
         &self,
         caller: &Caller,
@@ -183,7 +183,7 @@ impl KvService {
 
     /// Repeats `read` until all values that it needs are readable, for at most the request timeout.
     /// A value may have to be fetched from the disk, or from another member if its block is
-    /// damaged.
+    /// corrupt.
     ///
     /// # Errors
     /// The errors of `read`; `Timeout` when the disk took too long.
@@ -282,7 +282,7 @@ impl KvService {
         }
     }
 
-    /// Writes keys, and reads the previous or current values that the answer contains.
+    /// Writes keys, and reads the previous or current values that the response contains.
     async fn write(&self, caller: &Caller, op: Op) -> Result<response_op::Response> {
         let Response::Written(response) = self.proposer.propose(caller, op).await? else {
             unreachable!("a write of keys is answered as one")

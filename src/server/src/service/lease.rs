@@ -89,7 +89,7 @@ impl LeaseService {
     /// while the client waited.
     ///
     /// # Errors
-    /// `NoLeader` or `Timeout` when no leader has answered within the request timeout.
+    /// `NoLeader` or `Timeout` when no leader has responded within the request timeout.
     pub async fn renew(&self, caller: &Caller, id: i64) -> Result<i64> {
         self.permissions.check(caller, |authorizer| authorizer.check(&Needs::Lease(id))).await?;
         let deadline = self.clock.now() + self.settings.request_timeout();
@@ -142,7 +142,7 @@ impl LeaseService {
             state.authorizer(&caller.who).check_lease_keys(request.id)?;
             match state.lessor.time_to_live(request.id, Duration::ZERO) {
                 Some(found) => response.keys = found.keys,
-                // The lease has ended since the leader answered.
+                // The lease has ended since the leader responded.
                 None => (response.ttl, response.granted_ttl) = (-1, 0),
             }
         }
@@ -199,7 +199,7 @@ impl LeaseService {
                 let renewed = self.renew_batch(&ids).await;
                 for (n, (_, reply)) in batch.into_iter().enumerate() {
                     let response = renewed.as_ref().map(|ttls| ttls[n]).map_err(Clone::clone);
-                    // The caller may be gone; then the answer is dropped.
+                    // The caller may be gone; then the response is dropped.
                     let _gone = reply.send(response);
                 }
             }

@@ -32,7 +32,7 @@ const EXPIRE_BATCH: usize = 256;
 /// costs almost nothing.
 const CHECKPOINT_BATCH: usize = 1000;
 
-/// The answer for a lease that is being revoked. The caller should ask again, or find it gone.
+/// The response for a lease that is being revoked. The caller should ask again, or find it gone.
 pub(crate) const EXPIRING: i64 = -1;
 
 /// The leader's side of leases.
@@ -128,7 +128,7 @@ impl LeaseDriver {
     /// Renews leases on this member, which must be the leader. It confirms its leadership once for
     /// all of them.
     ///
-    /// The answers are in the order of the ids: the TTL, 0 if the lease does not exist, or
+    /// The responses are in the order of the ids: the TTL, 0 if the lease does not exist, or
     /// `EXPIRING` if it is being revoked.
     ///
     /// # Errors
@@ -137,7 +137,7 @@ impl LeaseDriver {
         let term = self.lead().ok_or(Error::NotLeader)?;
         // The barrier confirms leadership after the callers have asked. It also waits until
         // everything committed before is applied, so that every acknowledged lease is found. If
-        // this member leads the same term before and after it, it has answered the read index
+        // this member leads the same term before and after it, it has responded to the read index
         // itself.
         self.consensus.linearizable_barrier().await?;
         let mut ttls = Vec::with_capacity(ids.len());

@@ -99,8 +99,8 @@ impl Permissions {
     }
 }
 
-/// Must be awaited between two steps of a call that look at shared data. Calls run on other
-/// threads than the ring, so that data may change in between. The simulator changes it here.
+/// Must be awaited between two steps of a call that look at shared data. Calls run on other threads
+/// than consensus, so that data may change in between. The simulator changes it here.
 ///
 /// The tasks of this member share a thread, and their proposals enter the log in the order in
 /// which they decide on them (`lease_driver`). So they are not interrupted.

@@ -1,7 +1,7 @@
 //! Checks a request, proposes it, and waits until this member has applied it.
 //!
 //! A new kind of operation goes into the log only once every member knows it, so that members can
-//! be upgraded one by one. The levels are in `apply/operations.rs`.
+//! be upgraded one by one. The feature versions are in `apply/operations.rs`.
 
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions, next_step};
@@ -56,8 +56,8 @@ impl Proposer {
         if caller.who.has_token() && !is_of_keys {
             Box::pin(self.consensus.linearizable_barrier()).await?;
         }
-        // Apply decides. This keeps strangers from the log, and from the checks below: their
-        // errors depend on the data, and the quota raises an alarm.
+        // Apply decides. This keeps unauthorized callers from the log, and from the checks below:
+        // their errors depend on the data, and the quota raises an alarm.
         let is_permitted = |authorizer: &Authorizer| {
             authorizer.check(&operation.needs)?;
             // Apply lets anybody run a transaction that names no key.
@@ -74,7 +74,7 @@ impl Proposer {
     }
 
     /// Proposes a request of this member itself, without the checks of `propose` for learners,
-    /// overload, damaged state, the quota and permissions.
+    /// overload, corrupt state, the quota and permissions.
     pub(crate) async fn propose_own(&self, op: Op) -> Result<Response> {
         admission::admit(&op, self.settings.limits.max_txn_ops)?;
         self.propose_checked(&Identity::Server, op).await
@@ -90,7 +90,7 @@ impl Proposer {
     async fn propose_once(&self, who: &Identity, op: Op) -> Result<Response> {
         self.lifecycle.check_running()?;
         let feature_version = operations::of(&op).feature_version;
-        // Every version knows the operations of level 1.
+        // Every version knows the operations of feature version 1.
         if feature_version > 1 {
             Box::pin(self.await_feature_version(feature_version)).await?;
         }
@@ -139,7 +139,8 @@ impl Proposer {
 
     pub(crate) fn enter(&self, bytes: usize) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
         let mut pending = self.pending.lock();
-        // A server that stops answers everybody in this table once, so nobody may enter it later.
+        // A server that stops responds to everybody in this table once, so nobody may enter it
+        // later.
         self.lifecycle.check_running()?;
         // Read under the lock, so that a later request never has an earlier deadline.
         let deadline = self.clock.now() + self.settings.request_timeout();
@@ -153,11 +154,11 @@ impl Proposer {
         self.metrics.request_duration_seconds.with_label_values(&labels).observe(took);
     }
 
-    /// Makes sure that every member knows the operations of a level. If the cluster has not noted
-    /// that yet, the others are asked now.
+    /// Makes sure that every member knows the operations of a feature version. If the cluster has
+    /// not noted that yet, the others are asked now.
     ///
     /// # Errors
-    /// `NotCapable` when a member is older than that, or does not answer.
+    /// `NotCapable` when a member is older than that, or does not respond.
     pub(crate) async fn await_feature_version(&self, feature_version: u32) -> Result<()> {
         if self.settings.feature_version < feature_version {
             return Err(Error::NotCapable);
@@ -182,13 +183,13 @@ impl Proposer {
         Box::pin(self.propose_checked(&Identity::Server, raise)).await.map(|_| ())
     }
 
-    /// The highest level that every member knows; 0 if one of them does not answer.
+    /// The highest feature version that every member knows; 0 if one of them does not respond.
     pub(crate) async fn common_feature_version(&self) -> u32 {
         let others = self.ask_feature_versions().await.into_iter();
         others.map(|(_, known)| known.unwrap_or(0)).fold(self.settings.feature_version, u32::min)
     }
 
-    /// The level that each other member knows; `None` for one that does not answer.
+    /// The feature version that each other member knows; `None` for one that does not respond.
     async fn ask_feature_versions(&self) -> Vec<(NodeId, Option<u32>)> {
         let me = self.settings.member_id;
         let others: Vec<NodeId> = {
@@ -199,7 +200,7 @@ impl Proposer {
         others.into_iter().zip(responses).collect()
     }
 
-    /// The level that another member knows; `None` if it does not answer.
+    /// The feature version that another member knows; `None` if it does not respond.
     async fn ask_feature_version(&self, other: NodeId) -> Option<u32> {
         let mut client = self.peers.client(other)?;
         let request = client.info(InfoRequest { header: Some(self.peers.header(other)) });

@@ -1,10 +1,10 @@
-//! The places in a queue of keys (for locks and elections), and the claims that callers abandoned.
+//! The keys in a queue (for locks and elections), and the claims that callers abandoned.
 
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-/// A place in a queue, which is a key.
+/// A key in a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueKey {
     pub key: Bytes,
@@ -12,8 +12,8 @@ pub struct QueueKey {
     pub revision: i64,
 }
 
-/// The write with which one call got its place. A lease has only one place in a queue, so a call
-/// that is repeated writes the key of the first call again.
+/// The write with which one call got its key. A lease has only one key in a queue, so a call that
+/// is repeated writes the key of the first call again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub key: Bytes,

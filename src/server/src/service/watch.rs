@@ -118,8 +118,8 @@ impl WatchService {
 
     /// Reads history in steps until every watcher with queue space is up to date. While a watcher
     /// is far behind, there is a pause after each step, so that a million revisions take at most
-    /// half of the processor. Other tasks encode and send the events before the pause, and their
-    /// work counts too.
+    /// half of the CPU. Other tasks encode and send the events before the pause, and their work
+    /// counts too.
     async fn catch_up_all(&self) {
         let (mut pace, mut needs) = (None, NeededBlocks::default());
         while self.next_step(&mut needs).await {
@@ -231,7 +231,7 @@ impl WatchSession {
             return Poll::Ready(Some(Err(Error::NotServing)));
         };
         if behind {
-            // This response may have made room in the queue for watchers that lag behind.
+            // This response may have made space in the queue for watchers that lag behind.
             self.service.watchers.wake();
         }
         if let Some(mut response) = response {

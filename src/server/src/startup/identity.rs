@@ -2,8 +2,8 @@
 //!
 //! The member id is in the log, so the directory decides which member runs, not `--name`. etcd
 //! accepts any name and publishes it, so members can be renamed. But it also starts `m3` on the
-//! data of `m2`. Then `m2` answers at an address where the others expect `m3`. This is refused here
-//! if the settings name both members.
+//! data of `m2`. Then `m2` responds at an address where the others expect `m3`. This is refused
+//! here if the settings name both members.
 
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
@@ -18,7 +18,7 @@ pub(crate) fn check(config: &ServerConfig, me: u64, members: &Members) -> Result
     let owner = match recorded {
         Some(member) if member.name == config.name => return Ok(()),
         Some(member) => Some(member.name.as_str()),
-        // The member has not published its name yet. The id of a founder tells it.
+        // The member has not published its name yet. The id of an initial member tells it.
         None => initial_member(config, me).filter(|name| *name != config.name),
     };
     let Some(owner) = owner else { return Ok(()) };
@@ -43,7 +43,7 @@ pub(crate) fn check(config: &ServerConfig, me: u64, members: &Members) -> Result
     }
 }
 
-/// The name of the founder with this id, if the settings still name it.
+/// The name of the initial member with this id, if the settings still name it.
 fn initial_member(config: &ServerConfig, id: u64) -> Option<&str> {
     let token = &config.initial_cluster_token;
     let mut initial_members = config.initial_cluster.iter();

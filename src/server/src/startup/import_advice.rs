@@ -10,7 +10,7 @@ use detcd_storage::etcd_wal::InitialMember;
 use detcd_storage::{BackupFile, initial_cluster};
 use std::path::Path;
 
-/// The steps for this machine. `database` is etcd's file, which may be missing or damaged.
+/// The steps for this machine. `database` is etcd's file, which may be missing or corrupt.
 pub(crate) fn import_advice(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
     let voters = BackupFile::open(disk, database, true).and_then(|file| file.voters());
     advice(config, database, &voters.unwrap_or_default())

@@ -1,5 +1,6 @@
-//! Questions that a member without data asks the other members. Before it founds a cluster, it asks
-//! whether it has been a member before. Before it joins a cluster, it asks for its member id.
+//! Requests that a member without data sends to the other members. Before it bootstraps a cluster,
+//! it asks whether it has been a member before. Before it joins a cluster, it asks for its member
+//! id.
 //!
 //! The rules and the error texts are etcd's (`server/etcdserver/bootstrap.go`,
 //! `api/membership/cluster.go`).
@@ -13,7 +14,7 @@ use detcd_state::membership::{Members, member_id};
 use detcd_storage::WalMetadata;
 use std::collections::BTreeSet;
 
-/// The answer of the cluster to a joining member.
+/// The response of the cluster to a joining member.
 pub(crate) struct Joined {
     pub(crate) metadata: WalMetadata,
     /// The members of the cluster, including this one.
@@ -21,7 +22,7 @@ pub(crate) struct Joined {
 }
 
 /// Refuses to found a cluster that already knows this member. Without its data this member could
-/// vote twice in a term, and would lack entries that it has acknowledged. Also refuses to found
+/// vote twice in a term, and would lack entries that it has acknowledged. Also refuses to bootstrap
 /// one in the place of another cluster.
 pub(crate) async fn check_bootstrap(
     config: &ServerConfig,
@@ -86,7 +87,7 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
 }
 
 /// Asks the other members of the initial cluster for the members of this member's cluster. Returns
-/// `None` if no member of that cluster answers.
+/// `None` if no member of that cluster responds.
 ///
 /// # Errors
 /// When this member was removed.
@@ -148,7 +149,7 @@ fn sorted(urls: &[String]) -> Vec<String> {
     urls
 }
 
-/// The id of this member if it is a founder.
+/// The id of this member if it is an initial member.
 pub(crate) fn initial_member_id(config: &ServerConfig) -> Result<u64, StartError> {
     Ok(member_id(&own_urls(config)?, &config.initial_cluster_token, None))
 }

@@ -1,4 +1,4 @@
-//! Starts a member whose checkpoints are all damaged. Its log is whole, so its votes and
+//! Starts a member whose checkpoints are all corrupt. Its log is whole, so its votes and
 //! acknowledgements still hold. Its state must come from another member.
 //!
 //! The member starts with an empty state, placed after an entry that is known to be committed, and
@@ -16,8 +16,8 @@ use detcd_state::membership::{Members, cluster_id};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{Base, DataDir, StorageError, Wal, WalMetadata, WalOptions, WalState};
 
-/// Run ids that are skipped if no manifest says which were used. Other members may still hold runs
-/// of this member that it no longer has.
+/// File ids that are skipped if no manifest says which were used. Other members may still hold data
+/// files of this member that it no longer has.
 pub(crate) const FILE_IDS_SKIPPED: u64 = 1 << 16;
 
 /// The result of opening a member without a usable checkpoint.
@@ -28,11 +28,12 @@ pub(crate) struct LostState {
     pub(crate) log: WalState,
 }
 
-/// Opens the log of a member whose checkpoints are damaged, if other members can provide a state.
+/// Opens the log of a member whose checkpoints are corrupt, if other members can provide a state.
 ///
 /// # Errors
-/// The damage, when there are no other members or they are not known. Another error when the log is
-/// damaged too, or lacks entries that it had: then this member can't know what it has promised.
+/// The corruption, when there are no other members or they are not known. Another error when the
+/// log is corrupt too, or lacks entries that it had: then this member can't know what it has
+/// promised.
 pub(crate) async fn open(
     data_dir: &DataDir,
     options: WalOptions,
@@ -62,7 +63,7 @@ pub(crate) async fn open(
     Ok(LostState { state, wal, log })
 }
 
-/// The undamaged manifests, newest first. Only their runs are damaged.
+/// The intact manifests, newest first. Only their data files are corrupt.
 async fn readable_manifests(data_dir: &DataDir) -> Result<Vec<Manifest>, StorageError> {
     let (disk, dir) = (&**data_dir.disk(), data_dir.checkpoint_dir());
     let mut readable = Vec::new();
@@ -109,8 +110,8 @@ fn position(base: Base, log: &WalState, own: &[Position]) -> Option<Position> {
 }
 
 /// The members, as far as they can be known without a state: from a manifest, or from the other
-/// members, or from the settings that founded the cluster. The changes in the log are then applied.
-/// The list only serves to find the other members. It is empty if no source fits.
+/// members, or from the settings that bootstrapped the cluster. The changes in the log are then
+/// applied. The list only serves to find the other members. It is empty if no source fits.
 async fn members(
     readable: &[Manifest],
     log: &WalState,
@@ -136,8 +137,9 @@ async fn members(
     Ok(members)
 }
 
-/// The founders of this member's cluster, if the settings still name them. The id of a restored
-/// cluster does not tell that, but the id of a founder depends on its URLs and the token.
+/// The initial members of this member's cluster, if the settings still name them. The id of a
+/// restored cluster does not tell that, but the id of an initial member depends on its URLs and the
+/// token.
 fn initial_members(config: &ServerConfig, ours: WalMetadata) -> Members {
     let initial_members =
         Members::bootstrap(&config.initial_cluster, &config.initial_cluster_token);
@@ -149,7 +151,7 @@ fn initial_members(config: &ServerConfig, ours: WalMetadata) -> Members {
     }
 }
 
-/// The error for damage that no other member can repair.
+/// The error for corruption that no other member can repair.
 pub(crate) fn alone(corruption: StorageError) -> StorageError {
     match corruption {
         StorageError::Corrupt { path, offset, what } => {

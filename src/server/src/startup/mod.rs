@@ -1,4 +1,4 @@
-//! Everything that happens before the tasks run: a member reads its disk, founds or joins a
+//! Everything that happens before the tasks run: a member reads its disk, bootstraps or joins a
 //! cluster, or converts a directory of etcd's tools.
 
 pub(crate) mod adopt;

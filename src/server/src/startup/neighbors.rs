@@ -1,7 +1,7 @@
 //! Asks who runs at the peer URLs of the other members, before this member starts. A start that
 //! could destroy or replace a running cluster is refused.
 //!
-//! A member that does not answer counts as absent: after a disaster, that is the usual case.
+//! A member that does not respond counts as absent: after a disaster, that is the usual case.
 
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
@@ -15,7 +15,7 @@ use futures::future::{join, join_all};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Those that have answered, each with its peer URL.
+/// Those that have responded, each with its peer URL.
 #[derive(Default)]
 pub(crate) struct Neighbors {
     pub(crate) members: Vec<(String, InfoResponse)>,
@@ -99,7 +99,8 @@ impl Neighbors {
         me: WalMetadata,
         own_urls: &[String],
     ) -> Result<(), StartError> {
-        // A founder with other settings has nothing to lose, and must not keep the rest down.
+        // An initial member with other settings has nothing to lose, and must not keep the rest
+        // down.
         let has_data = |info: &InfoResponse| {
             let is_restored = info.cluster_id != cluster_id(info.members.iter().map(|m| m.id));
             is_restored || info.applied > info.members.len() as u64
@@ -127,7 +128,8 @@ pub(crate) async fn check_restored(
     me: WalMetadata,
     members: &Members,
 ) -> Result<(), StartError> {
-    // Empty founders that start at the same moment wait longer, so they get this member's answer.
+    // Empty initial members that start at the same moment wait longer, so they get this member's
+    // response.
     let timeout = Duration::from_millis(config.election_ms) / 2;
     let urls = other_urls(config, me, members);
     let neighbors = Neighbors::ask(config, env, Some(me), urls, timeout).await;

@@ -41,7 +41,7 @@ pub(crate) struct Recovery {
     /// If the state is lost, this has no configuration, so that this member never stands for
     /// election.
     pub(crate) core: Recovered,
-    /// The runs of the checkpoint that the state was loaded from.
+    /// The data files of the checkpoint that the state was loaded from.
     pub(crate) files: Arc<DataFileTable>,
     pub(crate) next: NextNumbers,
     /// The members that a joining member knows before it has applied its own addition.
@@ -207,8 +207,8 @@ impl Found {
     }
 }
 
-/// Loads the newest checkpoint. If one of its runs is damaged, an older checkpoint is tried, as
-/// long as the log reaches back to it without a gap.
+/// Loads the newest checkpoint. If one of its data files is corrupt, an older checkpoint is tried,
+/// as long as the log reaches back to it without a gap.
 async fn newest_state(
     data_dir: &DataDir,
     options: WalOptions,
@@ -220,7 +220,8 @@ async fn newest_state(
     loop {
         let found = checkpoint::recover_before(data_dir, options, before).await;
         let checkpoint::Recovery { checkpoint, wal, log, notes } = match (found, corrupt.take()) {
-            // The log does not reach back to the older checkpoint, so the first damage is reported.
+            // The log does not reach back to the older checkpoint, so the first corruption is
+            // reported.
             (Err(StorageError::Missing { .. }), Some(first)) => return Err(first.into()),
             (found, first) => {
                 corrupt = first;
@@ -255,7 +256,7 @@ async fn newest_state(
     }
 }
 
-/// The outlines of the runs that the checkpoint before this one also has.
+/// The hint files of the data files that the checkpoint before this one also has.
 async fn hint_files(manifest: &Manifest, data_dir: &DataDir) -> Result<HintFiles, StorageError> {
     let (disk, checkpoint_dir) = (data_dir.disk().clone(), data_dir.checkpoint_dir());
     let mut files = BTreeSet::new();
@@ -318,8 +319,9 @@ fn is_corrupt(
     Err(StorageError::corrupt(&path, 0, what).into())
 }
 
-/// The first records in the log of a founding member: its ids, and the founders as committed
-/// entries of term 1. They are the same on every founder, as in etcd (`etcdserver/bootstrap.go`).
+/// The first records in the log of an initial member: its ids, and the initial members as committed
+/// entries of term 1. They are the same on every initial member, as in etcd
+/// (`etcdserver/bootstrap.go`).
 fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartError> {
     let token = &config.initial_cluster_token;
     let members = Members::bootstrap(&config.initial_cluster, token);

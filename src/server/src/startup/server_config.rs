@@ -24,7 +24,7 @@ pub struct ServerConfig {
     /// The members of the new cluster, or of the cluster to join: the name and the peer URLs of
     /// each.
     pub initial_cluster: Vec<(String, Vec<String>)>,
-    /// A member without data joins a running cluster instead of founding a new one.
+    /// A member without data joins a running cluster instead of bootstrapping a new one.
     pub joins: bool,
     /// Make this member the only one of a new cluster, with the data that it has.
     pub force_new_cluster: bool,

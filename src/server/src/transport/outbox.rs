@@ -72,7 +72,8 @@ fn lock(borrowed: &Mutex<BorrowedQueue>) -> MutexGuard<'_, BorrowedQueue> {
 }
 
 impl Outbox {
-    /// Lends a queue to a stream that starts with `opening`, followed by `first` if there is one.
+    /// Lends a queue to a stream that starts with `first_batch`, followed by `first` if there is
+    /// one.
     pub(crate) fn open(
         queue: mpsc::Receiver<Message>,
         first_batch: PeerBatch,

@@ -53,7 +53,7 @@ impl Prober {
                 let Some(mut probe) = probe else { continue };
                 let responded = self.ask(id, &mut probe).await;
                 self.note(id, probe.is_connected, responded);
-                // A member that did not answer may have a new address by now, so the connection is
+                // A member that did not respond may have a new address by now, so the connection is
                 // dropped.
                 if responded {
                     probe.is_connected = true;
@@ -64,7 +64,7 @@ impl Prober {
         }
     }
 
-    /// Sends one request. Returns whether the member answered within an election timeout.
+    /// Sends one request. Returns whether the member responded within an election timeout.
     async fn ask(&self, id: NodeId, probe: &mut Probe) -> bool {
         let begin = self.clock.now();
         let request = probe.client.info(InfoRequest { header: Some(self.peers.header(id)) });

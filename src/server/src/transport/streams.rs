@@ -31,7 +31,7 @@ pub(crate) const PROTOCOL_VERSION: u32 = 1;
 /// The least time between two log lines about members that refuse each other.
 pub(crate) const REFUSALS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The error with which a member that has lost its state answers the others.
+/// The error with which a member that has lost its state responds to the others.
 pub(crate) const NO_STATE: &str = "this member has no state yet";
 
 /// The most messages that wait for one peer. The core's in-flight limits keep it far below this.
@@ -49,7 +49,7 @@ struct Peer {
     lost: bool,
     /// The peer's address refused the connection, and the peer has not been heard from since.
     gone: bool,
-    /// When the oldest unanswered heartbeat was sent.
+    /// When the oldest unacknowledged heartbeat was sent.
     asked: Option<Mono>,
     /// Since when the peer has been connected without a longer silence; `None` if never.
     connected_since: Option<Mono>,
@@ -77,8 +77,8 @@ pub(crate) struct Peers {
     handles: PeerHandles,
     dialer: Dialer,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
-    /// The versions of the other members, as far as they are known, and the level that each knows
-    /// (`apply/operations.rs`).
+    /// The versions of the other members, as far as they are known, and the feature version that
+    /// each knows (`apply/operations.rs`).
     versions: Mutex<BTreeMap<NodeId, (String, u32)>>,
     /// The last connection for calls to a leader.
     leader: Mutex<Option<(NodeId, PeerClient<Channel>)>>,
@@ -92,7 +92,7 @@ impl Peers {
         Arc::new(Peers { handles, dialer, peers, versions, leader, transfers })
     }
 
-    /// The version of a member and the level that it knows, once it has told them.
+    /// The version of a member and the feature version that it knows, once it has told them.
     pub(crate) fn version(&self, id: NodeId) -> Option<(String, u32)> {
         self.versions.lock().expect("no holder of the versions panics").get(&id).cloned()
     }
@@ -227,8 +227,8 @@ impl Peers {
         }
     }
 
-    /// Notes that a peer was heard from, which heartbeat it answers, and whether it waits for the
-    /// next commit. Returns false if there is no such peer.
+    /// Notes that a peer was heard from, which heartbeat it responds to, and whether it waits for
+    /// the next commit. Returns false if there is no such peer.
     pub(crate) fn heard(&self, id: NodeId, messages: &[Message], awaits: bool) -> bool {
         let now = self.handles.clock.now();
         let responses = |m: &Message| matches!(m.payload, Payload::HeartbeatResponse { .. });
@@ -435,8 +435,8 @@ impl Link {
         }
     }
 
-    /// Asks why a stream ended. This member may have been removed, and the answer that says so may
-    /// be lost. Or the peer's process has ended, and then a new connection is refused.
+    /// Asks why a stream ended. This member may have been removed, and the response that says so
+    /// may be lost. Or the peer's process has ended, and then a new connection is refused.
     fn ask_after_it(&mut self) {
         if self.request.as_ref().is_some_and(|request| !request.is_finished()) {
             return;

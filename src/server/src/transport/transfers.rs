@@ -20,9 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A receiver must take a piece within this many election timeouts.
+/// A receiver must take a chunk within this many election timeouts.
 pub(crate) const TIMEOUT_ELECTIONS: u32 = 15;
-/// After the last piece, the receiver gets this much more time for each record. It has to remove
+/// After the last chunk, the receiver gets this much more time for each record. It has to remove
 /// the compacted ones, and to free its old state.
 const MICROS_PER_RECORD: u64 = 5;
 
@@ -44,7 +44,7 @@ struct Transfer {
 }
 
 impl Transfer {
-    /// The time that the receiver may need without taking a piece, because the state is large.
+    /// The time that the receiver may need without taking a chunk, because the state is large.
     fn extra_time(&self) -> Duration {
         if !self.is_whole {
             return Duration::ZERO;
@@ -54,7 +54,7 @@ impl Transfer {
     }
 }
 
-/// The current values by which `review` judges a transfer.
+/// The current values by which `review` checks a transfer.
 pub(crate) struct ReviewInput {
     pub(crate) now: Mono,
     /// Bytes of all entries that this member has applied.
@@ -68,7 +68,7 @@ impl Transfers {
         self.inner.lock().expect("no holder of this lock panics and goes on")
     }
 
-    /// The runs of these checkpoints, which must not be deleted.
+    /// The data files of these checkpoints, which must not be deleted.
     pub(crate) fn files(&self) -> BTreeSet<u64> {
         let inner = self.lock();
         let files = inner.values().flat_map(|transfer| &transfer.checkpoint.manifest.files);
@@ -110,7 +110,7 @@ impl Transfers {
         stream
     }
 
-    /// Notes that the receiver takes the piece at `offset`. `None` if the transfer was given up.
+    /// Notes that the receiver takes the chunk at `offset`. `None` if the transfer was given up.
     pub(crate) fn take(
         &self,
         to: NodeId,
@@ -192,7 +192,7 @@ mod tests {
         let mut stream = transfers.enter(1, begun.clone(), at(0), 1_000);
         for step in 0..1_000 {
             let secs = 14 * step;
-            // Every other piece comes over a new stream.
+            // Every other chunk comes over a new stream.
             if step % 2 == 0 {
                 let kept = transfers.begun(1, 7).expect("it goes on");
                 stream = transfers.enter(1, kept, at(secs), 1_000 + 9 * step);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_state_gets_more_time_after_its_last_piece() {
+    fn a_large_state_gets_more_time_after_its_last_chunk() {
         let ((first, last), records) = (Default::default(), 10_000_000);
         let file =
             DataFileMeta { id: 1, first, last, records, bytes: 0, live_bytes: 0, fingerprint: 0 };

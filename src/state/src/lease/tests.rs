@@ -214,7 +214,7 @@ struct Model {
 
 proptest! {
     #[test]
-    fn agrees_with_a_dumb_twin(steps in prop::collection::vec(step(), 1..80)) {
+    fn agrees_with_a_reference_model(steps in prop::collection::vec(step(), 1..80)) {
         let mut lessor = Lessor::new(1);
         let mut model: BTreeMap<i64, Model> = BTreeMap::new();
         let (mut now, mut primary) = (0u64, false);

@@ -400,7 +400,7 @@ impl Harness {
         }
     }
 
-    /// What HashKV answered before a compaction at its revision is kept.
+    /// What HashKV returned before a compaction at its revision is kept.
     fn check_compaction_hashes(&mut self) {
         for (revision, (hash, compact_revision)) in &self.hashes {
             if let Some(kept) = self.store.hash_before_compaction(*revision) {

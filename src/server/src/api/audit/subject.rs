@@ -55,7 +55,7 @@ pub trait Audited {
 
 impl Subject {
     fn of<const N: usize>(area: Area, names: [(&'static str, String); N]) -> Subject {
-        // Strangers choose these names, and may make them as long as a request.
+        // Untrusted clients choose these names, and may make them as long as a request.
         let names = names.into_iter().map(|(name, value)| (name, text(value.as_bytes())));
         Subject { area, keys: Vec::new(), names: names.collect(), lease: None }
     }

@@ -214,11 +214,11 @@ where
     }
 }
 
-/// The messages with which a call answers, and its status.
+/// The messages with which a call responds, and its status.
 pub(crate) struct Responses {
     body: Body,
     bytes: BytesMut,
-    /// The status from the headers, if the answer has no messages, or from the trailers.
+    /// The status from the headers, if the response has no messages, or from the trailers.
     status: Option<Status>,
 }
 

@@ -1,11 +1,11 @@
 //! The JSON gateway: turns a POST request with JSON into the gRPC call that its path names, and the
-//! answer back into JSON (`etcd/server/embed/serve.go`, grpc-gateway).
+//! response back into JSON (`etcd/server/embed/serve.go`, grpc-gateway).
 //!
 //! It passes gRPC frames to the same service objects within this process. So limits, metrics and
 //! errors are the same as for gRPC. The message types of each call come from the descriptors that
 //! `build.rs` generates from `proto/`.
 //!
-//! A call with a single answer returns one JSON object. A streaming call returns one line
+//! A call with a single response returns one JSON object. A streaming call returns one line
 //! `{"result":...}` per message. If the client streams too, it sends one object after the other,
 //! and the call continues after the last one.
 
@@ -81,7 +81,7 @@ impl Gateway {
         Some(format!("{}/{}", method.parent_service().full_name(), method.name()))
     }
 
-    /// Answers a request if its path belongs to the gateway. Otherwise returns the request.
+    /// Responds to a request if its path belongs to the gateway. Otherwise returns the request.
     pub(crate) async fn respond(
         &self,
         services: &Services,
@@ -114,7 +114,7 @@ impl Gateway {
         let (input, output) = (method.input(), method.output());
         let into = Kind { message: input, translator: self.translator.clone() };
         let from = Kind { message: output, translator: self.translator.clone() };
-        // The bytes of the request count towards the budget until the call is answered.
+        // The bytes of the request count towards the budget until the call gets a response.
         let mut read = None;
         let body = if method.is_client_streaming() {
             let first =
