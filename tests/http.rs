@@ -139,7 +139,7 @@ async fn probes_metrics_and_version_stand_beside_grpc() {
 
     let put = PutRequest { key: "a".into(), value: "b".into(), ..PutRequest::default() };
     let client = KvClient::connect(format!("http://{address}")).await;
-    let mut client = client.expect("gRPC is answered on the same port");
+    let mut client = client.expect("gRPC gets a response on the same port");
     let header = client.put(put).await.expect("there is a leader").into_inner().header;
     assert_eq!(header.expect("filled in").revision, 2);
     let metrics = get("/metrics").await.2;
@@ -386,7 +386,7 @@ async fn send_frames(address: &str, frames: &[Vec<u8>]) -> TcpStream {
 
 async fn first_data(stream: &mut TcpStream) -> Vec<u8> {
     let data = tokio::time::timeout(LIMIT, until(stream, DATA)).await;
-    data.expect("it answers").expect("the connection stays open")
+    data.expect("it responds").expect("the connection stays open")
 }
 
 /// etcdctl 3.4 does this for the endpoints of a member list.
@@ -459,7 +459,7 @@ async fn a_connection_lives_as_long_as_it_responds_to_pings() {
         stream.read_to_end(&mut Vec::new()).await.expect("it closes the connection")
     };
     let rest = tokio::time::timeout(LIMIT, respond_three).await.expect("it ends");
-    assert_eq!(rest, 17, "one ping was not answered");
+    assert_eq!(rest, 17, "one ping got no response");
     drop(stop);
     server.stop();
 }
@@ -480,7 +480,7 @@ async fn cancel_thousands(Port { server, address, stop }: Port) {
     }
     sent.extend(frame(PING, 0, 0, b"are you?"));
     stream.write_all(&sent).await.expect("it reads");
-    let pong = tokio::time::timeout(LIMIT, until(&mut stream, PING)).await.expect("it answers");
+    let pong = tokio::time::timeout(LIMIT, until(&mut stream, PING)).await.expect("it responds");
     assert_eq!(pong.as_deref(), Ok(&b"are you?"[..]), "the connection was closed");
     drop(stop);
     server.stop();
@@ -569,15 +569,15 @@ async fn thousands_of_leases_may_be_kept_alive_at_once() {
 async fn keep_thousands_alive(Port { server, address, stop }: Port) {
     const ALIVES: usize = 10_000;
     let client = LeaseClient::connect(format!("http://{address}")).await;
-    let mut client = client.expect("gRPC is answered");
+    let mut client = client.expect("gRPC gets a response");
     let grant = LeaseGrantRequest { ttl: 60, id: 0 };
     let id = client.lease_grant(grant).await.expect("granted").into_inner().id;
     let requests = (0..ALIVES).map(move |_| LeaseKeepAliveRequest { id });
     let requests = futures::stream::iter(requests).chain(futures::stream::pending());
     let mut responses = client.lease_keep_alive(requests).await.expect("opened").into_inner();
     for n in 0..ALIVES {
-        let response = tokio::time::timeout(LIMIT, responses.message()).await.expect("it answers");
-        let response = response.unwrap_or_else(|error| panic!("{n} answers, then {error}"));
+        let response = tokio::time::timeout(LIMIT, responses.message()).await.expect("it responds");
+        let response = response.unwrap_or_else(|error| panic!("{n} responses, then {error}"));
         assert_eq!(response.expect("there is more").ttl, 60);
     }
     drop(stop);
@@ -591,12 +591,12 @@ async fn the_peer_port_has_two_pages_and_reads_little_of_a_stranger() {
     let listener = HttpListener::peers(&server.handle(), server.peer_service(), options);
     let (address, stop_members) = listen(listener).await;
     let client = PeerClient::connect(format!("http://{address}")).await;
-    let mut client = client.expect("gRPC is answered");
+    let mut client = client.expect("gRPC gets a response");
     for (bytes, refusal) in [(10, "cluster ID mismatch"), (100_000, "the first message")] {
         let header = PeerHeader { peer_urls: vec!["x".repeat(bytes)], ..PeerHeader::default() };
         let batch = PeerBatch { header: Some(header), ..PeerBatch::default() };
         let call = client.messages(futures::stream::iter([batch]));
-        let refused = tokio::time::timeout(LIMIT, call).await.expect("it answers");
+        let refused = tokio::time::timeout(LIMIT, call).await.expect("it responds");
         let refused = refused.expect_err("a stranger");
         assert!(refused.message().starts_with(refusal), "{refused:?}");
     }

@@ -133,7 +133,7 @@ async fn a_lease_ends_when_nobody_keeps_it_alive_and_not_before() {
     let gone = world
         .run(world.handle().lease.time_to_live(&Caller::anonymous(), gone))
         .await
-        .expect("answered");
+        .expect("a response");
     assert_eq!((gone.ttl, gone.granted_ttl), (-1, 0));
 }
 
@@ -178,7 +178,7 @@ async fn a_response_names_the_revision_at_which_its_request_was_applied() {
         grant.expect("granted").header,
         revoke.expect("revoked").header,
         compact.expect("compacted").header,
-        alarm.expect("answered").header,
+        alarm.expect("a response").header,
         later.expect("written").header,
     ];
     let revisions = headers.map(|header| header.expect("filled in").revision);
@@ -196,7 +196,7 @@ async fn a_jump_of_the_wall_clock_ends_nothing() {
     let left = world
         .run(world.handle().lease.time_to_live(&Caller::anonymous(), request))
         .await
-        .expect("answered");
+        .expect("a response");
     assert!((48..=50).contains(&left.ttl), "{} seconds left", left.ttl);
 }
 
@@ -253,7 +253,7 @@ async fn locks_are_handed_on_in_order_and_given_up_by_who_goes_away() {
     let turn =
         |n: usize| handle.lock.queues.take_turn(&caller, &prefix, leases[n], Bytes::new(), || ());
 
-    let first = world.run(turn(0)).await.expect("answered").expect("it is alone");
+    let first = world.run(turn(0)).await.expect("a response").expect("it is alone");
     assert!(!first.waits);
     let mut second = Box::pin(turn(1));
     let mut third = Box::pin(turn(2));
@@ -278,11 +278,11 @@ async fn locks_are_handed_on_in_order_and_given_up_by_who_goes_away() {
     world.pass(Duration::from_millis(100)).await;
     assert_eq!(world.count("lock/").await, 2);
     world.run(handle.lock.queues.leave(&caller, &first.queue_key)).await.expect("left");
-    let third = world.run(third).await.expect("answered").expect("its turn");
+    let third = world.run(third).await.expect("a response").expect("its turn");
     assert!(third.queue_key.revision > first.queue_key.revision);
 
     // A lease that asks again keeps its key in the queue.
-    let again = world.run(turn(2)).await.expect("answered").expect("it holds the lock");
+    let again = world.run(turn(2)).await.expect("a response").expect("it holds the lock");
     assert_eq!(again.queue_key, third.queue_key);
 }
 
@@ -307,7 +307,7 @@ async fn a_call_that_is_sent_again_keeps_the_key_of_the_one_that_was_given_up() 
     // The caller asks again: the second call gets the lock, whatever happens to the first and a
     // third.
     give_up();
-    let held = world.run(turn()).await.expect("answered").expect("it is alone");
+    let held = world.run(turn()).await.expect("a response").expect("it is alone");
     world.pass(Duration::from_millis(100)).await;
     give_up();
     world.pass(Duration::from_millis(100)).await;
@@ -323,10 +323,10 @@ async fn a_waiter_whose_lease_ran_out_is_refused_at_once() {
     let prefix = queue_prefix(&Bytes::from("lock"));
     let (holder, waiter) = (world.grant(600).await, world.grant(3).await);
     let held = handle.lock.queues.take_turn(&caller, &prefix, holder, Bytes::new(), || ());
-    world.run(held).await.expect("answered").expect("it is alone");
+    world.run(held).await.expect("a response").expect("it is alone");
     let began = world.clock.now();
     let refused = handle.lock.queues.take_turn(&caller, &prefix, waiter, Bytes::new(), || ());
-    assert!(world.run(refused).await.expect("answered").is_none());
+    assert!(world.run(refused).await.expect("a response").is_none());
     assert!(world.clock.now() - began < Duration::from_secs(5));
     let unknown = handle.lock.queues.take_turn(&caller, &prefix, 12345, Bytes::new(), || ());
     assert_eq!(world.run(unknown).await.err(), Some(Error::LeaseNotFound));

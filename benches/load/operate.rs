@@ -88,7 +88,7 @@ async fn many_keys(
     let begin = Instant::now();
     cluster.spawn(0).map_err(text)?;
     first_response(&url, keys - 1).await?;
-    figures.insert("3 kill -9 to first answer, ms", millis(begin.elapsed()));
+    figures.insert("3 kill -9 to first response, ms", millis(begin.elapsed()));
     let pids = cluster.pids();
     tokio::time::sleep(Duration::from_secs(5)).await;
     figures.insert("4 memory after the restart, MiB", usage::rss_mib(&pids));
@@ -328,7 +328,7 @@ async fn first_response(url: &str, number: u64) -> Result<(), String> {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    Err(format!("no answer within {RESTART_MAX:?}"))
+    Err(format!("no response within {RESTART_MAX:?}"))
 }
 
 /// Bytes on the disk below a directory.

@@ -164,7 +164,7 @@ async fn grant(count: u64, channels: &[Channel]) -> Result<Vec<i64>, Status> {
     }
     let mut ids = Vec::new();
     for task in tasks {
-        ids.extend(task.await.expect("a lessee does not panic")?);
+        ids.extend(task.await.expect("a lease client does not panic")?);
     }
     Ok(ids)
 }
@@ -187,7 +187,7 @@ async fn renew(ids: &[i64], channels: &[Channel]) -> Result<(), Status> {
         }));
     }
     for task in tasks {
-        task.await.expect("a lessee does not panic")?;
+        task.await.expect("a lease client does not panic")?;
     }
     Ok(())
 }

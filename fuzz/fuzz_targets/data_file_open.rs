@@ -74,7 +74,7 @@ fuzz_target!(|bytes: &[u8]| {
     if made.expect("a disk in memory").is_none() {
         return;
     }
-    assert_eq!(read(&disk), (written.clone(), true), "a run that nobody changed");
+    assert_eq!(read(&disk), (written.clone(), true), "a data file that nobody changed");
     let mut contents = disk.contents(&path).expect("it was written");
     let place = bytes
         .iter()

@@ -26,7 +26,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
+          summary: "{{ $labels.instance }} does not respond."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdHighNumberOfLeaderChanges
         expr: |
@@ -137,7 +137,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The data of {{ $labels.instance }} is damaged, so it serves none."
+          summary: "The data of {{ $labels.instance }} is corrupt, so it serves none."
           runbook: docs/runbooks/corruption.md
       - alert: detcdDamagedFiles
         expr: |
@@ -145,7 +145,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} damaged files of {{ $labels.instance }} are not repaired."
+          summary: "{{ $value }} corrupt files of {{ $labels.instance }} are not repaired."
           runbook: docs/runbooks/corruption.md
       - alert: detcdDiskFull
         expr: |

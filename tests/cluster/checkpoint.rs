@@ -47,7 +47,7 @@ async fn a_member_that_fell_behind_the_log_comes_back_by_a_snapshot() {
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
     let first = put(&urls[0], "w/first", "value").await.expect("a put");
-    let first = first.header.expect("an answer has a header").revision;
+    let first = first.header.expect("a response has a header").revision;
     let led = leader(&urls, TIMEOUT).await.expect("a leader");
     let lagging = (led + 1) % urls.len();
     cluster.kill(lagging).expect("the member dies");
@@ -56,7 +56,7 @@ async fn a_member_that_fell_behind_the_log_comes_back_by_a_snapshot() {
         let value = format!("{number:0>100}");
         let response =
             put(&urls[led], &format!("w/{}", number % 100), &value).await.expect("a put");
-        last = response.header.expect("an answer has a header").revision;
+        last = response.header.expect("a response has a header").revision;
     }
     cluster.spawn(lagging).expect("the member starts again");
     cluster.wait_ready(lagging, TIMEOUT).expect("the member serves again");
@@ -84,7 +84,7 @@ async fn a_log_on_a_disk_of_its_own_is_never_left_behind() {
     let url = cluster.endpoints().remove(0);
     let wal_dir = cluster.members[0].dir.with_extension("wal");
     let flag = |dir: &Path| format!("--wal-dir={}", dir.display());
-    cluster.spawn_with(0, &[&flag(&wal_dir)]).expect("the program runs");
+    cluster.spawn_with(0, &[&flag(&wal_dir)]).expect("the binary runs");
     cluster.wait_ready(0, TIMEOUT).expect("the member serves");
     put(&url, "w/key", "value").await.expect("a put");
     assert!(!cluster.members[0].dir.join("member/wal").exists(), "the log is elsewhere");
@@ -96,7 +96,7 @@ async fn a_log_on_a_disk_of_its_own_is_never_left_behind() {
     assert_eq!(everything(&url).await.len(), 1);
     cluster.kill(0).expect("the member dies");
     let other = cluster.members[0].dir.with_extension("other");
-    cluster.spawn_with(0, &[&flag(&other)]).expect("the program runs");
+    cluster.spawn_with(0, &[&flag(&other)]).expect("the binary runs");
     let status = cluster.wait_exit(0, TIMEOUT).expect("a process to wait for");
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
     let log = cluster.log(0).expect("the member writes a log");

@@ -27,11 +27,11 @@ const HASH: &str = "state-hash";
 async fn alter(member_dir: &Path, key: &str, value: &str, keeps_hash: bool) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let dir = member_dir.join("member").join("runs");
-    let newest = Manifest::sequences(&*disk, &dir).expect("a directory of runs")[0];
+    let newest = Manifest::sequences(&*disk, &dir).expect("a directory of data files")[0];
     let mut manifest = Manifest::load(&*disk, &dir, newest).await.expect("a manifest");
     let mut altered = 0;
     for meta in &mut manifest.files {
-        let file = DataFile::open(&*disk, &dir, meta.id).await.expect("a run of the manifest");
+        let file = DataFile::open(&*disk, &dir, meta.id).await.expect("a listed file");
         let (mut scan, mut records) = (file.scan(), Vec::new());
         while let Some(stored) = scan.next().await.expect("it verifies") {
             records.push(stored.record);
@@ -45,14 +45,14 @@ async fn alter(member_dir: &Path, key: &str, value: &str, keeps_hash: bool) {
         manifest.next_file += 1;
         let written =
             write_file(&disk, &dir, (id, file.format()), records.into_iter(), |_, _| {}).await;
-        let written = written.expect("there is room").expect("there are records");
+        let written = written.expect("there is space").expect("there are records");
         *meta = DataFileMeta { live_bytes: meta.live_bytes, ..written };
     }
     assert_eq!(altered, 1, "{key} stands in the checkpoint");
     manifest.sequence += 1;
     assert!(manifest.section(HASH).is_some(), "the manifest holds a hash");
     manifest.sections.retain(|(name, _)| keeps_hash || name != HASH);
-    manifest.store(&*disk, &dir).await.expect("there is room");
+    manifest.store(&*disk, &dir).await.expect("there is space");
 }
 
 /// Starts three members. Each has a checkpoint that contains the key `kept`.
@@ -101,10 +101,10 @@ async fn heal(cluster: &Cluster, corrupt: usize) -> Vec<Result<Bytes, Status>> {
         }
         assert!(begin.elapsed() < TIMEOUT, "not healed:\n{log}");
     }
-    println!("healed after {:?}, {} answers", begin.elapsed(), responses.len());
+    println!("healed after {:?}, {} responses", begin.elapsed(), responses.len());
     assert!(wait_writable(&urls[corrupt], TIMEOUT).await, "it catches up");
     let response = put(&urls[corrupt], "after", "x").await.expect("it takes writes again");
-    let revision = response.header.expect("an answer has a header").revision;
+    let revision = response.header.expect("a response has a header").revision;
     assert_eq!(read(&urls[corrupt], false).await.expect("it serves again"), "true");
     let right = hash_kv(others[0], revision).await.expect("a hash");
     let begin = Instant::now();
@@ -185,7 +185,7 @@ async fn without_an_agreeing_majority_the_cluster_is_stopped_and_nothing_rebuilt
     assert_eq!(refused.message(), "etcdserver: corrupt cluster");
     let list = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
     let mut client = MaintenanceClient::new(channel(&urls[0]));
-    let alarms = bounded(client.alarm(list)).await.expect("alarms are always answered").alarms;
+    let alarms = bounded(client.alarm(list)).await.expect("alarms always get a response").alarms;
     assert_eq!(alarms, [pb::AlarmMember { member_id: 0, alarm: pb::AlarmType::Corrupt.into() }]);
     for member in 0..3 {
         assert!(cluster.is_running(member), "nobody stopped");

@@ -26,7 +26,7 @@ const CORRUPT_BYTES: std::ops::Range<u64> = 100..110;
 
 /// The data files of a member, by path.
 fn data_files(data_dir: &Path) -> Vec<PathBuf> {
-    let files = fs::read_dir(data_dir.join("member/runs")).expect("a member has runs");
+    let files = fs::read_dir(data_dir.join("member/runs")).expect("a member has data files");
     let paths = files.map(|file| file.expect("a readable directory").path());
     let mut data_files: Vec<PathBuf> =
         paths.filter(|path| path.extension().is_some_and(|end| end == "run")).collect();
@@ -43,10 +43,11 @@ async fn all(url: &str) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 fn corrupt_file(data_file: &Path) {
-    let file = OpenOptions::new().read(true).write(true).open(data_file).expect("the run is there");
+    let file =
+        OpenOptions::new().read(true).write(true).open(data_file).expect("the file is there");
     for offset in CORRUPT_BYTES {
         let mut byte = [0];
-        file.read_exact_at(&mut byte, offset).expect("a run is longer");
+        file.read_exact_at(&mut byte, offset).expect("a data file is longer");
         file.write_all_at(&[byte[0] ^ 0x55], offset).expect("the disk takes a byte");
     }
 }
@@ -92,7 +93,8 @@ fn signal(pid: u32, name: &str) {
 /// Flips a bit in many bytes of a data file, except at its beginning and end.
 fn corrupt_blocks(data_file: &Path) {
     const STRIDE: u64 = 64;
-    let file = OpenOptions::new().read(true).write(true).open(data_file).expect("the run is there");
+    let file =
+        OpenOptions::new().read(true).write(true).open(data_file).expect("the file is there");
     let length = file.metadata().expect("it is open").len();
     let mut offset = STRIDE;
     while offset + STRIDE < length {
@@ -122,10 +124,10 @@ async fn wait_for_repair(cluster: &Cluster, victim: usize) {
     let begin = Instant::now();
     loop {
         let log = cluster.log(victim).expect("the member writes a log");
-        if log.contains("a damaged data file was replaced") {
+        if log.contains("a corrupt data file was replaced") {
             return;
         }
-        assert!(begin.elapsed() < TIMEOUT, "the run was not replaced:\n{log}");
+        assert!(begin.elapsed() < TIMEOUT, "the data file was not replaced:\n{log}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -147,7 +149,7 @@ async fn a_corrupt_value_is_not_served_and_comes_back_from_another_member() {
 /// The largest data file of a member.
 fn largest(data_dir: &Path) -> PathBuf {
     let size = |file: &PathBuf| fs::metadata(file).map_or(0, |found| found.len());
-    data_files(data_dir).into_iter().max_by_key(size).expect("a member has runs")
+    data_files(data_dir).into_iter().max_by_key(size).expect("a member has data files")
 }
 
 async fn hash_kv(url: &str, revision: i64) -> u32 {
@@ -163,7 +165,7 @@ async fn a_stream_and_a_hash_wait_for_the_repair_as_well() {
     request.range_end = "d0".into();
     let mut stream = bounded(kv(&urls[victim]).range_stream(request)).await.expect("a stream");
     let mut found = BTreeMap::new();
-    while let Some(response) = stream.message().await.expect("what was damaged comes back") {
+    while let Some(response) = stream.message().await.expect("what was corrupt comes back") {
         let kvs = response.range_response.expect("a part of the range").kvs;
         found.extend(kvs.iter().map(|kv| (kv.key.to_vec(), kv.value.to_vec())));
     }
@@ -203,7 +205,7 @@ async fn a_member_that_lacks_a_value_which_all_others_have_compacted_is_rebuilt(
     }
     signal(pid, "-CONT");
     let begin = Instant::now();
-    while !says(&cluster, victim, "no member has a damaged value any more") {
+    while !says(&cluster, victim, "no member has a corrupt value any more") {
         assert!(begin.elapsed() < TIMEOUT, "it does not notice: {:?}", cluster.log(victim));
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -273,10 +275,10 @@ fn holds_entry(dir: &Path, entry: u64) -> bool {
 
 /// Flips bits in all checkpoint files of a member with this extension.
 fn corrupt_all(data_dir: &Path, ending: &str) {
-    let files = fs::read_dir(data_dir.join("member/runs")).expect("a member has runs");
+    let files = fs::read_dir(data_dir.join("member/runs")).expect("a member has data files");
     let paths = files.map(|file| file.expect("a readable directory").path());
     let corrupt = paths.filter(|path| path.extension().is_some_and(|end| end == ending));
-    assert!(corrupt.inspect(|path| corrupt_file(path)).count() > 0, "there is nothing to damage");
+    assert!(corrupt.inspect(|path| corrupt_file(path)).count() > 0, "there is nothing to corrupt");
 }
 
 /// Whether a member has logged this text since its last start.
@@ -314,7 +316,7 @@ async fn a_member_whose_checkpoints_are_all_corrupt_takes_the_state_of_another()
         cluster.kill(victim).expect("the member dies");
         corrupt_all(&data_dir, ending);
         is_rebuilt(&mut cluster, victim).await;
-        assert!(all(&urls[victim]).await == expected, "after damage to each {ending}");
+        assert!(all(&urls[victim]).await == expected, "after corruption of each {ending}");
     }
     put(&urls[victim], "after", "it").await.expect("the member takes part");
 }
@@ -328,7 +330,7 @@ async fn a_lone_member_whose_checkpoints_are_all_corrupt_says_so_and_ends() {
     let exit = cluster.wait_exit(0, TIMEOUT).expect("it ends").expect("in time");
     assert!(!exit.success(), "{exit:?}");
     let log = cluster.log(0).expect("the member writes a log");
-    for part in [".manifest is damaged at byte", "no other member", "restore a backup"] {
+    for part in [".manifest is corrupt at byte", "no other member", "restore a backup"] {
         assert!(log.contains(part), "{part}: {log}");
     }
 }
@@ -377,7 +379,7 @@ async fn save(url: &str, file: &Path) {
     while let Some(piece) = stream.message().await.expect("a whole backup") {
         bytes.extend_from_slice(&piece.blob);
     }
-    fs::write(file, bytes).expect("room for a backup");
+    fs::write(file, bytes).expect("space for a backup");
 }
 
 /// Restores the data directory of every member from a backup, as the runbook describes.

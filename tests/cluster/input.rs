@@ -70,7 +70,7 @@ async fn garbage_on_either_port_changes_nothing() {
 
 /// Checks that a member ends by itself with a failure. Returns its log.
 fn fails_to_start(cluster: &mut Cluster, index: usize) -> String {
-    cluster.spawn(index).expect("the program runs");
+    cluster.spawn(index).expect("the binary runs");
     let status = cluster.wait_exit(index, SOON).expect("a process to wait for");
     let log = cluster.log(index).expect("the log");
     let status = status.unwrap_or_else(|| panic!("still runs after {SOON:?}:\n{log}"));
@@ -128,7 +128,7 @@ fn a_log_of_etcd_is_no_corrupt_log() {
     for part in ["holds the log of an etcd", "name both", "detcdutl snapshot restore"] {
         assert!(log.contains(part), "{part}: {log}");
     }
-    assert!(!log.contains("damaged"), "{log}");
+    assert!(!log.contains("is corrupt"), "{log}");
     assert_eq!(fs::read(&segment).expect("it is there"), begin, "it stays as it is");
 }
 
@@ -181,7 +181,7 @@ async fn corruption_before_the_end_of_the_log_stops_the_member() {
     bytes[at] ^= 0x40;
     fs::write(&path, &bytes).expect("a writable file");
     cluster.spawn(0).expect("the member starts");
-    cluster.wait_ready(0, SOON).expect("with the damage undone it serves");
+    cluster.wait_ready(0, SOON).expect("with the corruption undone it serves");
 }
 
 #[tokio::test]
@@ -200,7 +200,7 @@ async fn a_torn_end_of_the_log_is_cut() {
     bytes[at.next_multiple_of(512)..].fill(0);
     fs::write(&path, &bytes).expect("a writable file");
     cluster.spawn(0).expect("the member starts");
-    cluster.wait_ready(0, SOON).expect("a torn end is no damage");
+    cluster.wait_ready(0, SOON).expect("a torn end is no corruption");
     let read = bounded(kv(&url).range(get_request("key-19", false))).await.expect("a read");
     assert_eq!(read.kvs[0].value.as_ref(), b"value-19");
     let read = bounded(kv(&url).range(get_request("last", false))).await.expect("a read");

@@ -43,7 +43,7 @@ async fn writer(
         let call = clients[place].put(put_request(&key, &key));
         match tokio::time::timeout(PUT_MAX, call).await {
             Ok(Ok(response)) => {
-                let header = response.into_inner().header.expect("an answer has a header");
+                let header = response.into_inner().header.expect("a response has a header");
                 all.lock().expect("no writer panics").insert(key, header.revision);
             }
             // The call was refused at once, as by a dead member. Wait, instead of using all CPU
@@ -88,7 +88,7 @@ async fn check(url: &str, all: &BTreeMap<String, i64>) {
 async fn kv_once(url: &str, key: &str) -> Option<i64> {
     let mut client = kv(url);
     let call = client.range(get_request(key, false));
-    let response = tokio::time::timeout(CALL_MAX, call).await.expect("an answer").expect("a read");
+    let response = tokio::time::timeout(CALL_MAX, call).await.expect("a response").expect("a read");
     response.into_inner().kvs.first().map(|kv| kv.mod_revision)
 }
 

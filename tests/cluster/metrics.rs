@@ -88,7 +88,7 @@ pub(crate) fn get(url: &str, path: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("it is read");
     let mut text = String::new();
-    stream.read_to_string(&mut text).expect("the answer is text");
+    stream.read_to_string(&mut text).expect("the response is text");
     text
 }
 
@@ -120,7 +120,7 @@ async fn use_everything(url: &str) {
     ];
     let txn = pb::TxnRequest { success: parts, ..Default::default() };
     let txn = bounded(kv(url).txn(txn)).await.expect("a transaction");
-    let revision = txn.header.expect("an answer has a header").revision;
+    let revision = txn.header.expect("a response has a header").revision;
     let mut leases = LeaseClient::new(channel(url));
     let grant = |id| pb::LeaseGrantRequest { ttl: 1, id };
     for id in [7, 8] {
@@ -129,7 +129,7 @@ async fn use_everything(url: &str) {
     bounded(leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 })).await.expect("a revocation");
     let alive = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 8 }]);
     let mut alive = bounded(leases.lease_keep_alive(alive)).await.expect("a keep-alive");
-    alive.message().await.expect("an answer");
+    alive.message().await.expect("a response");
     let mut maintenance = MaintenanceClient::new(channel(url));
     let hash = pb::HashKvRequest { revision: 0 };
     bounded(maintenance.hash_kv(hash)).await.expect("a hash");

@@ -53,7 +53,7 @@ async fn thousands_of_puts_wait_for_a_quorum_and_are_served() {
         let request = put_request(&format!("w/{number:05}"), &"v".repeat(1024));
         calls.push(tokio::spawn(async move {
             let response = tokio::time::timeout(CALL_MAX, client.put(request)).await;
-            response.unwrap_or_else(|_| Err(Status::internal("no answer"))).map(drop)
+            response.unwrap_or_else(|_| Err(Status::internal("no response"))).map(drop)
         }));
     }
     let begin = Instant::now();

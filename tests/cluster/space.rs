@@ -35,7 +35,7 @@ async fn alarms(url: &str, action: AlarmAction, member_id: u64) -> Vec<pb::Alarm
     let alarm = if action == AlarmAction::Get { 0 } else { pb::AlarmType::Nospace as i32 };
     let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
     let mut client = MaintenanceClient::new(channel(url));
-    bounded(client.alarm(request)).await.expect("alarms are always answered").alarms
+    bounded(client.alarm(request)).await.expect("alarms always get a response").alarms
 }
 
 async fn grant(url: &str) -> Result<pb::LeaseGrantResponse, Status> {
@@ -55,7 +55,7 @@ async fn delete_all(url: &str) -> i64 {
         ..Default::default()
     };
     let deleted = bounded(kv(url).delete_range(request)).await.expect("deletes go on");
-    deleted.header.expect("an answer has a header").revision
+    deleted.header.expect("a response has a header").revision
 }
 
 async fn until<F: Future<Output = bool>>(what: &str, done: impl Fn() -> F) {
@@ -115,11 +115,11 @@ async fn a_quota_refuses_what_takes_room_and_is_cleared_by_compaction() {
     let compaction = pb::CompactionRequest { revision, physical: true };
     bounded(kv(second).compact(compaction)).await.expect("compaction goes on");
     let mut client = MaintenanceClient::new(channel(second));
-    bounded(client.defragment(pb::DefragmentRequest {})).await.expect("it answers");
+    bounded(client.defragment(pb::DefragmentRequest {})).await.expect("it responds");
     let cleared = || async { alarms(first, AlarmAction::Get, 0).await.is_empty() };
     until("every member took its alarm back", cleared).await;
     for url in &urls {
-        put(url, "again", "yes").await.expect("there is room");
+        put(url, "again", "yes").await.expect("there is space");
     }
 }
 
@@ -148,7 +148,7 @@ impl SmallDisk {
         while free(&self.0) > free_bytes {
             let bytes = (free(&self.0) - free_bytes).min(16 << 20);
             let bytes = usize::try_from(bytes).expect("it is small");
-            file.write_all(&vec![1; bytes]).expect("there was room");
+            file.write_all(&vec![1; bytes]).expect("there was space");
         }
         path
     }
@@ -206,7 +206,7 @@ async fn a_full_disk_stops_one_member_from_writing_and_nobody_else() {
     (0..3).for_each(|index| cluster.wait_ready(index, LIMIT).expect("it is ready"));
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], LIMIT).await, "a fresh cluster takes writes");
-    put(&urls[0], "kept", "value").await.expect("there is room");
+    put(&urls[0], "kept", "value").await.expect("there is space");
     move_leader(&urls, 0).await;
 
     let filler = disk.fill(1 << 20);
@@ -215,7 +215,7 @@ async fn a_full_disk_stops_one_member_from_writing_and_nobody_else() {
     let others = urls[1..].to_vec();
     until("another one leads", || async { leader(&others, LIMIT).await.is_some() }).await;
     for url in &others {
-        put(url, "meanwhile", "yes").await.expect("the others have room");
+        put(url, "meanwhile", "yes").await.expect("the others have space");
     }
     assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty(), "that is no alarm");
     let read = bounded(kv(&urls[0]).range(get_request("kept", false))).await;

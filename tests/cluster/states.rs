@@ -115,11 +115,11 @@ async fn a_member_that_starts_alone_turns_clients_away_and_says_why() {
         assert_eq!(page(url, "POST", "/v3/kv/range").await, None);
         assert_eq!(page(url, "GET", "/livez").await, Some((200, "ok\n".to_string())));
         for path in ["/readyz", "/health", "/health?serializable=true"] {
-            let (code, text) = page(url, "GET", path).await.expect("an answer");
+            let (code, text) = page(url, "GET", path).await.expect("a response");
             assert!(code == 503 && text.contains(reason), "{path}: {code} {text}");
             assert!(!text.contains("data_corruption failed"), "{text}");
         }
-        let (_, metrics) = page(url, "GET", "/metrics").await.expect("an answer");
+        let (_, metrics) = page(url, "GET", "/metrics").await.expect("a response");
         assert!(metrics.contains(&format!("detcd_member_state{{state=\"{name}\"}} 1")));
         assert!(metrics.contains("\ndetcd_quarantined 0"));
     }
@@ -138,7 +138,7 @@ async fn a_member_that_takes_long_to_start_responds_to_its_probes() {
     let url = &cluster.members[0].client_url;
     wait_state(url, "starting").await;
     assert_eq!(page(url, "GET", "/livez").await, Some((200, "ok\n".to_string())));
-    let (code, text) = page(url, "GET", "/readyz").await.expect("an answer");
+    let (code, text) = page(url, "GET", "/readyz").await.expect("a response");
     assert!(code == 503 && text.contains("loads its data"), "{code} {text}");
     assert_eq!(page(url, "POST", "/v3/kv/range").await, None);
     cluster.terminate(0).expect("the signal is sent");

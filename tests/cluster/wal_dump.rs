@@ -53,7 +53,7 @@ async fn a_log_is_shown_with_its_requests_and_up_to_the_first_corruption() {
     for part in ["put { key=\"shown\" value=\"as it is\" }", "lease_grant { ID=77 TTL=600 }"] {
         assert!(shown.contains(part), "{part}: {shown}");
     }
-    assert!(shown.contains("kind=ADD_VOTER"), "the founder is an entry: {shown}");
+    assert!(shown.contains("kind=ADD_VOTER"), "the initial member is an entry: {shown}");
     let all = dump(&[&wal_dir, "-w", "json"]);
     assert!(all.status.success(), "{}", text(&all.stderr));
     let all = entries(&all);
@@ -74,17 +74,17 @@ async fn a_log_is_shown_with_its_requests_and_up_to_the_first_corruption() {
     let mut torn = whole.clone();
     let begin = (offset + 1).next_multiple_of(512);
     torn[begin..].fill(0);
-    fs::write(&path, &torn).expect("room");
+    fs::write(&path, &torn).expect("space");
     let dumped = dump(&[&data_dir, "-w", "json"]);
     assert!(dumped.status.success(), "{}", text(&dumped.stderr));
     // A byte of the first entry is corrupted.
     let mut rotten = whole;
     rotten[600] ^= 1;
-    fs::write(&path, &rotten).expect("room");
+    fs::write(&path, &rotten).expect("space");
     let dumped = dump(&[&data_dir, "-w", "json"]);
-    assert!(!dumped.status.success(), "damage is an error");
+    assert!(!dumped.status.success(), "corruption is an error");
     let output = text(&dumped.stderr);
-    assert!(output.contains("is damaged at byte 5"), "{output}");
+    assert!(output.contains("is corrupt at byte 5"), "{output}");
     assert!(output.contains(&*path.to_string_lossy()), "{output}");
     assert!(entries(&dumped).is_empty(), "nothing before it");
 }

@@ -110,7 +110,7 @@ const SPACE_EXCEEDED: Step = (
 );
 
 const SPACE_AGAIN: Step = (
-    "space exceeded: the cure",
+    "space exceeded: the remedy",
     r#"REV=$(etcdctl endpoint status -w json | python3 -c "import sys,json;
 print(json.load(sys.stdin)[0]['Status']['header']['revision'])")
        etcdctl compact $REV
@@ -122,14 +122,14 @@ print(json.load(sys.stdin)[0]['Status']['header']['revision'])")
 );
 
 const SAVE: Step = (
-    "data damaged: the latest backup",
+    "data corrupt: the latest backup",
     r"etcdctl put /registry/pods/default/my-pod running
       ETCDCTL_ENDPOINTS=$FIRST etcdctl snapshot save latest.db",
     &["Snapshot saved at"],
 );
 
 const RESTORED: Step = (
-    "data damaged: after the restore",
+    "data corrupt: after the restore",
     r"for n in $(seq 100); do etcdctl endpoint health --cluster > health.txt 2>&1 && break
         sleep 0.2; done
       cat health.txt

@@ -260,6 +260,6 @@ fn dashboard(prometheus: &Prometheus, cluster: &Cluster) -> Result<(), String> {
             queries += 1;
         }
     }
-    println!("dashboard: {queries} queries have an answer");
+    println!("dashboard: {queries} queries have a response");
     Ok(())
 }

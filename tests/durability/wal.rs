@@ -549,7 +549,7 @@ fn a_full_disk_leaves_the_log_as_it_was() {
     };
     assert!(matches!(error, StorageError::NoSpace { .. }), "{error}");
     disk.set_faults(|faults| faults.capacity_bytes = u64::MAX);
-    block_on(wal.append(&append(index))).expect("there is room again");
+    block_on(wal.append(&append(index))).expect("there is space again");
     drop(wal);
     disk.power_cut();
     let (_, state) = block_on(Wal::open(shared(&disk), &wal_dir(), 0, OPTIONS)).expect("healthy");

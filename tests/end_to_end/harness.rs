@@ -149,7 +149,7 @@ impl Machine {
             let body = body.collect().await?;
             let status = Status::from_header_map(&head.headers);
             let status = status.or_else(|| Status::from_header_map(body.trailers()?));
-            match status.expect("every answer has a status") {
+            match status.expect("every response has a status") {
                 status if status.code() == tonic::Code::Ok => Ok(body.to_bytes().split_off(5)),
                 status => Err(status),
             }
@@ -171,7 +171,7 @@ impl Machine {
         // An entry after the checkpoint, so that its hash is known after the start.
         let caller = Caller::anonymous();
         let request = handle.maintenance.alarm(&caller, AlarmRequest::default());
-        self.soon("an answer", request).await.expect("alarms are always answered");
+        self.soon("a response", request).await.expect("alarms always get a response");
         let before = state_of(&server);
         self.stop(server).await;
         let server = self.start(dir).await;

@@ -48,7 +48,7 @@ fn nested(depth: usize) -> Vec<u8> {
 
 async fn ask(machine: &Machine, server: &Server, path: &str, message: &[u8]) -> Status {
     let response = machine.call(server, path, message).await;
-    response.expect("an answer").err().unwrap_or_else(|| Status::ok(""))
+    response.expect("a response").err().unwrap_or_else(|| Status::ok(""))
 }
 
 #[test]
@@ -228,8 +228,8 @@ fn fuzzed_call() -> impl Strategy<Value = Vec<u8>> {
         }),
         4 => fuzzed_txn().prop_map(move |txn| call("/etcdserverpb.KV/Txn", txn.encode_to_vec())),
         // Most messages begin with one or two numbers: ids, revisions, seconds.
-        6 => (0..CALLS.len(), fuzzed_number(), fuzzed_number()).prop_map(move |(path, first, second)| {
-            let grant = pb::LeaseGrantRequest { ttl: first, id: second };
+        6 => (0..CALLS.len(), fuzzed_number(), fuzzed_number()).prop_map(move |(path, ttl, id)| {
+            let grant = pb::LeaseGrantRequest { ttl, id };
             call(CALLS[path], grant.encode_to_vec())
         }),
         1 => (0..CALLS.len(), prop::collection::vec(any::<u8>(), 0..20))

@@ -12,7 +12,7 @@ fn status(url: &str, host: &str, route: &str, kind: &str, body: &str) -> String 
     let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).expect("it reads");
     let mut first = [0; 12];
-    stream.read_exact(&mut first).expect("it answers");
+    stream.read_exact(&mut first).expect("it responds");
     String::from_utf8_lossy(&first[9..]).into_owned()
 }
 

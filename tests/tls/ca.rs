@@ -114,7 +114,7 @@ impl Client {
         versions: &[&'static SupportedProtocolVersion],
     ) -> Client {
         let mut roots = RootCertStore::empty();
-        roots.add(ca.0.der().clone()).expect("an authority");
+        roots.add(ca.0.der().clone()).expect("a CA");
         #[expect(deprecated)]
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider);

@@ -113,7 +113,7 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
     let metrics = alice.exchange(&at, request).await.expect("it is served");
     let end = "detcd_certificate_end_timestamp_seconds{file=\"cert-file\"} 67";
     assert!(String::from_utf8_lossy(&metrics).contains(end), "the year 4096");
-    assert!(!stranger.is_served(&at).await, "signed by another authority");
+    assert!(!stranger.is_served(&at).await, "signed by another CA");
     assert!(!Client::new(&files.ca, None).is_served(&at).await, "no certificate");
 
     fs::write(files.path("crl"), files.ca.revoke(&[2, 77])).expect("written");
@@ -253,7 +253,7 @@ async fn a_handshake_that_hangs_delays_nobody() {
     stream.write_all(preface).await.expect("it reads");
     let mut frame = [0; 9];
     let read = tokio::time::timeout(LIMIT, stream.read_exact(&mut frame)).await;
-    read.expect("it answers").expect("a frame");
+    read.expect("it responds").expect("a frame");
     assert_eq!(frame[3], 4, "its settings come first");
 
     for mut stream in hanging {
@@ -373,7 +373,7 @@ async fn sockets_in_the_file_system_are_served() {
     let text = |path: &Path| path.display().to_string();
     let mut settings = config(&[]).tls;
     settings.members.trusted_ca_file = text(&files.path("ca.crt"));
-    let checks = Arc::new(Checks::new(&settings.members).expect("an authority"));
+    let checks = Arc::new(Checks::new(&settings.members).expect("a CA"));
     let clock = Arc::new(RealClock::new());
     let identity = Identity::open("--a", &text(&cert), &text(&key)).expect("a pair");
     let dialer = MemberDialer::new(&settings, Some(identity), checks, clock).expect("sound");
@@ -383,7 +383,7 @@ async fn sockets_in_the_file_system_are_served() {
     first.write_all(b"GET /version HTTP/1.1\r\n\r\n").await.expect("it reads");
     let mut response = Vec::new();
     drop(tokio::time::timeout(LIMIT, first.read_to_end(&mut response)).await.expect("it closes"));
-    assert!(!response.starts_with(b"HTTP"), "it does not answer without TLS");
+    assert!(!response.starts_with(b"HTTP"), "it does not respond without TLS");
 
     let found = RangeRequest { key: "a".into(), ..Default::default() };
     let found = KvClient::new(channel.connect_lazy()).range(found).await.expect("it is served");

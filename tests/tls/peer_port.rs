@@ -31,7 +31,7 @@ fn doctor_and_check_and_the_log_find_a_peer_port_that_accepts_clients() {
         let mut args = shown.map(|(flag, name)| files.flag(flag, name)).to_vec();
         args.extend([format!("--endpoints={}", cluster.endpoints()[0]), "doctor".to_string()]);
         let doctor = printed(process::binary("detcdctl"), &args);
-        assert!(doctor.contains("1 of 1 members answer"), "{doctor}");
+        assert!(doctor.contains("1 of 1 members respond"), "{doctor}");
         [doctor, check(&cluster.flags(0)), cluster.log(0).expect("a log")]
             .map(|text| text.contains(FINDING))
     };
@@ -57,7 +57,7 @@ fn check_judges_each_listener_and_follows_an_intermediate() {
         check(&[files.flags("", 1), of_members.flags("peer-", 2), urls.to_vec()].concat())
     };
     let (client, peer) = ("https://10.0.0.1:2379", "https://10.0.0.1:2380");
-    assert!(found(client, peer).contains("strangers find nothing open"));
+    assert!(found(client, peer).contains("no security warnings"));
     for plain in ["http://10.0.0.1:1", "http://127.0.0.1:1"] {
         let text = found(client, &format!("{peer},{plain}"));
         assert!(text.contains(&format!("{plain} {FINDING}")), "{text}");

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 /// Takes the outcome of the first read of a connection. It is dropped if nobody waits for it.
 pub(crate) type Greeted = mpsc::Sender<Result<(), String>>;
 
-pub(crate) const CLOSED: &str = "the server closed the connection without an answer";
+pub(crate) const CLOSED: &str = "the server closed the connection without a response";
 
 /// A connection that reports its first read.
 pub(crate) struct Greeting {

@@ -96,7 +96,7 @@ fn all_cas(port: &PortTls) -> Option<String> {
     let prefix = port.prefix;
     (port.client_cert_auth && port.trusted_ca_file.is_empty()).then(|| {
         format!(
-            "certificates of every authority that this system trusts are accepted: set \
+            "certificates of every CA that this system trusts are accepted: set \
              --{prefix}trusted-ca-file"
         )
     })

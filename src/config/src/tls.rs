@@ -121,7 +121,7 @@ impl Tls {
             if port.client_cert_auth && port.trusted_ca_file.is_empty() {
                 warnings.push(format!(
                     "--{0}client-cert-auth without --{0}trusted-ca-file accepts certificates of \
-                     all authorities that this system trusts",
+                     all CAs that this system trusts",
                     port.prefix
                 ));
             }
@@ -168,7 +168,7 @@ impl Tls {
         self.clients.check(clients.iter().chain(metrics).any(Url::is_secure))?;
         self.members.check(members.iter().any(Url::is_secure))?;
         if self.members.auto && self.members.asks_for_certificates() {
-            let text = "--peer-auto-tls makes certificates that no authority has signed: use it \
+            let text = "--peer-auto-tls makes certificates that no CA has signed: use it \
                         without --peer-client-cert-auth and --peer-trusted-ca-file";
             return Err(text.to_string());
         }

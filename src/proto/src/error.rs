@@ -84,7 +84,7 @@ pub enum Error {
     /// get this error only if corruption is not repaired in time.
     Unreadable,
     /// The response to a read is longer than clients accept.
-    AnswerTooLarge,
+    ResponseTooLarge,
     /// A backup was interrupted, because the state was replaced while it was read.
     BackupInterrupted,
     BadLeaderTransferee,
@@ -121,7 +121,7 @@ impl Error {
                 | Error::TooManyRequests
                 | Error::UnhealthyCluster
                 | Error::Unreadable
-                | Error::AnswerTooLarge
+                | Error::ResponseTooLarge
                 | Error::BackupInterrupted
                 | Error::Canceled
         )

@@ -97,7 +97,7 @@ const TABLE: [(Error, Code, &str); 64] = [
         "request timed out, waiting for the applied index took too long",
     ),
     (Error::TooManyRequests, Unknown, "too many requests"),
-    (Error::AnswerTooLarge, ResourceExhausted, "the answer is too large, ask for fewer keys"),
+    (Error::ResponseTooLarge, ResourceExhausted, "the response is too large, ask for fewer keys"),
     (Error::BackupInterrupted, Unavailable, "the state was replaced while it was read, try again"),
     (Error::BadLeaderTransferee, FailedPrecondition, "bad leader transferee"),
     (Error::Canceled, Cancelled, "request canceled"),

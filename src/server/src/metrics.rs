@@ -218,7 +218,7 @@ family! {
         alarms: gauges("Raised alarms, by member and type.", &["server_id", "alarm_type"]),
     }
     "detcd_" {
-        disk_full: gauge("1 while the disk of this member has no room."),
+        disk_full: gauge("1 while the disk of this member has no space."),
         /// By port: clients, members, probes; and those beyond the clients' limit.
         connections: gauges("Open connections, by port.", &["port"]),
         refused_connections_total: counters(
@@ -233,22 +233,22 @@ family! {
             "Unix time at which the certificate in a file ends.", &["file"]
         ),
         audit_lost_lines_total: gauge("Lines of the audit log that the disk did not take."),
-        unsent_answer_bytes: gauge("Bytes of answers that clients have not read."),
+        unsent_answer_bytes: gauge("Bytes of responses that clients have not read."),
         open_call_bytes: gauge("Bytes of open calls beyond the first 32 of each connection."),
         refused_calls_total: counter("Calls that were refused because too many were open."),
         arriving_request_bytes: gauge("Bytes of long gRPC requests that are being read or served."),
-        gateway_request_bytes: gauge("Bytes of requests in JSON that are being read or answered."),
+        gateway_request_bytes: gauge("Bytes of requests in JSON that are being read or served."),
         opening_peer_calls: gauge("Calls of members whose first message has not come."),
         member_state: gauges("1 for the state that this member is in.", &["state"]),
-        quarantined: gauge("1 while the data of this member is known to be damaged."),
+        quarantined: gauge("1 while the data of this member is known to be corrupt."),
         raft_violations_total: counter("Proofs that a guarantee of Raft is broken."),
-        quarantines_total: counter("How often the state of this member was found damaged."),
-        damaged_runs: gauge("Runs of records that are damaged and not repaired yet."),
+        quarantines_total: counter("How often the state of this member was found corrupt."),
+        damaged_runs: gauge("Data files that are corrupt and not repaired yet."),
         repaired_values_total: counter("Values that other members gave back."),
         value_reads_total: gauge("Values that were read from the disk."),
         scrubs_total: counter("How often the scrub has read all there is."),
         scrub_bytes_total: counter("Bytes that the scrub has read."),
-        scrub_damage_total: counter("How often the scrub found damage."),
+        scrub_damage_total: counter("How often the scrub found corruption."),
     }
     "etcd_disk_" {
         wal_fsync_duration_seconds: histogram("How long a sync of the WAL takes.", DISK),
@@ -272,7 +272,7 @@ family! {
     }
     "etcd_" {
         snap_fsync_duration_seconds: histogram("How long a manifest's sync takes.", DISK),
-        snap_db_fsync_duration_seconds: histogram("How long a run's sync takes.", DISK),
+        snap_db_fsync_duration_seconds: histogram("How long a data file's sync takes.", DISK),
         snap_db_save_total_duration_seconds: histogram(
             "How long receiving a snapshot takes.", Buckets(0.1, 10)
         ),

@@ -72,8 +72,9 @@ impl PeerService {
         let reason = format!(
             "cluster ID mismatch: the sender is of cluster {:x}, the receiver of {:x}. After a \
              restore: stop all members, and restore the same backup on each, with the same \
-             --initial-cluster and --initial-cluster-token. Otherwise: all founders need the same \
-             values of these two flags, and a later member needs --initial-cluster-state existing",
+             --initial-cluster and --initial-cluster-token. Otherwise: all initial members need \
+             the same values of these two flags, and a later member needs \
+             --initial-cluster-state existing",
             header.cluster_id, self.settings.cluster_id
         );
         Err(self.refuse(header, reason))
@@ -241,7 +242,7 @@ impl Peer for PeerService {
         let request = request.into_inner();
         self.check(request.header)?;
         if self.lifecycle.is_quarantined() {
-            return Err(Status::unavailable("the state of this member is damaged"));
+            return Err(Status::unavailable("the state of this member is corrupt"));
         }
         let values =
             crate::checkpoints::repair::values(&self.state, &self.files, &request.revisions).await;

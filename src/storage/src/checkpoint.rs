@@ -41,7 +41,7 @@ impl Checkpoint {
             let file = DataFile::open(disk, dir, expected.id).await?;
             let found = DataFileMeta { live_bytes: expected.live_bytes, ..*file.meta() };
             if found != *expected {
-                let what = format!("manifest {sequence} names another run of this id");
+                let what = format!("manifest {sequence} names another data file of this id");
                 return Err(StorageError::corrupt(
                     &dir.join(data_file::file_name(found.id)),
                     0,

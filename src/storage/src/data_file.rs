@@ -273,7 +273,7 @@ impl DataFile {
         let failed = |error| StorageError::io(&path, "reading", error);
         let bytes = file.len().map_err(failed)?;
         if bytes < HEADER_BYTES + TRAILER_BYTES as u64 {
-            return Err(StorageError::corrupt(&path, bytes, "the file is too short for a run"));
+            return Err(StorageError::corrupt(&path, bytes, "it is too short for a data file"));
         }
         let header = file.read(0, HEADER_BYTES as usize).await.map_err(failed)?;
         let version = u32::from_le_bytes(header[8..12].try_into().expect("four bytes"));
@@ -288,7 +288,7 @@ impl DataFile {
         let known = [Format::Plain, Format::Compressed].into_iter();
         let mut fitting = known.filter(|format| header[..] == encode_header(id, *format));
         let Some(format) = fitting.next() else {
-            let what = format!("the header is not that of run {id}");
+            let what = format!("the header is not that of data file {id}");
             return Err(StorageError::corrupt(&path, 0, what));
         };
         let trailer_at = bytes - TRAILER_BYTES as u64;
@@ -384,7 +384,7 @@ impl DataFile {
     pub fn block_of(&self, position: ValuePosition) -> Option<usize> {
         assert_eq!(
             position.file, self.meta.id,
-            "a value of run {} is asked of another",
+            "a value of data file {} is asked of another",
             position.file
         );
         if position.length == 0 {
@@ -447,7 +447,7 @@ impl DataFile {
     pub async fn verify_ends(&self) -> Result<u64, StorageError> {
         let found = DataFile::read(self.path.clone(), self.file.clone(), self.meta.id).await?;
         if found.meta != self.meta {
-            let what = "another run has taken its place";
+            let what = "another data file has taken its place";
             return Err(StorageError::corrupt(&self.path, 0, what));
         }
         let index = self.index.len() * self.format.index_entry_bytes();

@@ -149,7 +149,7 @@ mod tests {
             }
             block_on(receiver.finish())
         };
-        assert!(send(true).is_err(), "a spoilt piece was taken");
+        assert!(send(true).is_err(), "a corrupt chunk was taken");
         assert_eq!(disk.list(dir()).expect("in memory"), Vec::<String>::new());
         let received = send(false).expect("it is whole");
         let mut scan = received.scan();

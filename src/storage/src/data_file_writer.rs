@@ -99,7 +99,7 @@ impl DataFileWriter {
     pub async fn push(&mut self, record: &Record) -> Result<ValuePosition, StorageError> {
         let revision = record.revision();
         if let Some(last) = self.last {
-            assert!(revision > last, "{revision:?} follows {last:?} in run {}", self.id);
+            assert!(revision > last, "{revision:?} follows {last:?} in data file {}", self.id);
         } else {
             self.first = revision;
         }

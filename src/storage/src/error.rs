@@ -101,23 +101,23 @@ impl fmt::Display for StorageError {
                 out.write_str("(ulimit -n, LimitNOFILE)")
             }
             StorageError::CorruptOnWrite { path } => {
-                write!(out, "{} was damaged as soon as it was written; ", path.display())?;
+                write!(out, "{} was corrupt as soon as it was written; ", path.display())?;
                 out.write_str("if this happens again, replace the device")
             }
             StorageError::Corrupt { path, offset, what } => {
-                write!(out, "{} is damaged at byte {offset}: {what}; {REPLACE}", path.display())
+                write!(out, "{} is corrupt at byte {offset}: {what}; {REPLACE}", path.display())
             }
             StorageError::Missing { path, what } => {
                 write!(out, "{} is incomplete: {what}; {REPLACE}", path.display())
             }
             StorageError::Newer { path, found, supported } => {
                 write!(out, "{} has format version {found}, ", path.display())?;
-                write!(out, "and this program reads up to version {supported}; ")?;
+                write!(out, "and this binary reads up to version {supported}; ")?;
                 out.write_str("start the later version that wrote it")
             }
             StorageError::NotInitialised { path } => {
                 write!(out, "{} holds no write-ahead log: ", path.display())?;
-                out.write_str("start the member as one that joins or founds a cluster")
+                out.write_str("start the member as one that joins or bootstraps a cluster")
             }
             StorageError::AlreadyInitialised { path } => {
                 write!(out, "{} holds the data of a member already; ", path.display())?;

@@ -127,7 +127,7 @@ impl Manifest {
         out.put_i64_le(self.revision);
         out.put_i64_le(self.compact_revision);
         out.put_u64_le(self.next_file);
-        out.put_u32_le(u32::try_from(self.files.len()).expect("runs are merged when many"));
+        out.put_u32_le(u32::try_from(self.files.len()).expect("data files are merged when many"));
         for file in &self.files {
             put_file(&mut out, file);
         }

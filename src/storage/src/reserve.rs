@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn a_reserve_is_held_spent_and_restored() {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        disk.create_dir_all(Path::new("/m")).expect("memory has room");
+        disk.create_dir_all(Path::new("/m")).expect("memory has space");
         let reserve = Reserve::new(disk.clone(), PathBuf::from("/m/reserve"));
         let sound = |result: io::Result<bool>| result.expect("memory does not fail");
         let missing =

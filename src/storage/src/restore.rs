@@ -253,7 +253,7 @@ fn check_hash(file: &dyn File, bytes: u64) -> Result<(), String> {
     if hash.finalize()[..] == expected {
         return Ok(());
     }
-    Err("its checksum (SHA-256) does not match: the file was damaged or changed since it was \
+    Err("its checksum (SHA-256) does not match: the file was corrupted or changed since it was \
          saved; take another backup"
         .to_string())
 }

@@ -73,7 +73,7 @@ async fn look_into(disk: &dyn Disk, dir: &Path, meta: &DataFileMeta) -> Result<(
     let file = DataFile::open(disk, dir, meta.id).await?;
     let found = DataFileMeta { live_bytes: meta.live_bytes, ..*file.meta() };
     if found != *meta {
-        let what = "its manifest names another run of this id";
+        let what = "its manifest names another data file of this id";
         return Err(StorageError::corrupt(&dir.join(data_file::file_name(meta.id)), 0, what));
     }
     verify_file(&file).await
@@ -127,7 +127,7 @@ mod tests {
         block_on(member(&disk));
         let look = || block_on(verify(&*disk, Path::new("/m"))).expect("nobody has the lock");
         let names: Vec<String> = look().into_iter().map(|found| found.what).collect();
-        assert_eq!(names.len(), 3, "a manifest, a run and the log: {names:?}");
+        assert_eq!(names.len(), 3, "a manifest, a data file and the log: {names:?}");
         assert!(look().iter().all(|found| found.corruption.is_none()), "{:?}", look());
         for (file, number) in [("0000000000000003.manifest", 0), ("0000000000000009.run", 1)] {
             let path = Path::new("/m/member/runs").join(file);

@@ -173,7 +173,7 @@ mod tests {
         mem.set_contents(&last, torn);
         let (seen, ended) = walked(&*disk);
         assert_eq!(seen, written[..written.len() - 1]);
-        assert!(ended.expect("a tear is no damage").expect("an end").torn.is_some());
+        assert!(ended.expect("a tear is no corruption").expect("an end").torn.is_some());
         mem.set_contents(&last, whole);
         // A bit of the first segment is flipped.
         let first = Path::new(DIR).join(names.remove(0));

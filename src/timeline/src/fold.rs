@@ -329,7 +329,7 @@ impl Fold<'_> {
                 Some((Kind::Snapshot, format!("checkpoint at entry {index}{}", revised(*revision))))
             }
             Event::Rewritten { files, .. } => {
-                Some((Kind::Snapshot, format!("{files} runs written as one")))
+                Some((Kind::Snapshot, format!("{files} data files written as one")))
             }
             Event::PeerLost { peer } => {
                 Some((Kind::Links, format!("loses touch with {}", self.name(*peer))))
@@ -355,12 +355,14 @@ impl Fold<'_> {
             Event::Integrity { integrity, .. } => Some((Kind::Other, integrity_text(*integrity))),
             Event::DiskFull { full } => Some((Kind::Disk, full_words(*full))),
             Event::FellBack => Some((Kind::Disk, "starts from an older checkpoint".to_string())),
-            Event::Corrupt { file } => Some((Kind::Disk, format!("run {file:x} is damaged"))),
-            Event::ScrubFound => Some((Kind::Disk, "the scrub finds damage".to_string())),
+            Event::Corrupt { file } => Some((Kind::Disk, format!("data file {file:x} is corrupt"))),
+            Event::ScrubFound => Some((Kind::Disk, "the scrub finds corruption".to_string())),
             Event::ValuesRepaired { values, .. } => {
                 Some((Kind::Disk, format!("{values} values come from others")))
             }
-            Event::FileRepaired { file } => Some((Kind::Disk, format!("run {file:x} is repaired"))),
+            Event::FileRepaired { file } => {
+                Some((Kind::Disk, format!("data file {file:x} is repaired")))
+            }
             Event::Recovered { .. }
             | Event::RoleChanged { .. }
             | Event::HardState { .. }
@@ -391,13 +393,13 @@ fn integrity_text(integrity: Integrity) -> String {
     let words = match integrity {
         Integrity::Trusted => "its state is trusted",
         Integrity::Unverified => "its state has yet to be compared",
-        Integrity::Quarantined => "its state is damaged: quarantined",
+        Integrity::Quarantined => "its state is corrupt: quarantined",
     };
     words.to_string()
 }
 
 fn full_words(full: bool) -> String {
-    let words = if full { "its disk is full" } else { "its disk has room again" };
+    let words = if full { "its disk is full" } else { "its disk has space again" };
     words.to_string()
 }
 

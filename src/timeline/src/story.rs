@@ -96,9 +96,9 @@ fn leaders(out: &mut String, timeline: &Timeline) {
         });
         let responses = match calls {
             0 => String::new(),
-            1 if done == 1 => "; the call made then was answered".to_string(),
-            1 => "; the call made then was not answered".to_string(),
-            _ => format!("; {done} of the {calls} calls made then were answered"),
+            1 if done == 1 => "; the call made then got a response".to_string(),
+            1 => "; the call made then got no response".to_string(),
+            _ => format!("; {done} of the {calls} calls made then got a response"),
         };
         let (from, lasted) = (moment(timeline, from), length(to - from));
         line(out, format_args!("  from {from} for {lasted}{responses}"));
@@ -194,7 +194,7 @@ mod tests {
         let calls =
             vec![call(CallOutcome::Done), call(CallOutcome::Failed), call(CallOutcome::Unknown)];
         let text = story(&fold(&Record { calls, ..record() }));
-        assert!(text.contains("for 2.00 s; 1 of the 3 calls made then were answered\n"), "{text}");
+        assert!(text.contains("for 2.00 s; 1 of the 3 calls made then got a response\n"), "{text}");
         let silent = story(&fold(&Record { names: vec!["m0".into()], ..Record::default() }));
         assert!(silent.contains("no leader was elected\n"), "{silent}");
     }

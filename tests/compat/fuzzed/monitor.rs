@@ -30,7 +30,7 @@ pub(crate) async fn cluster_status(urls: &[String]) -> Result<ClusterStatus, Str
         let mut client = MaintenanceClient::new(endpoint.connect_lazy());
         let call = client.status(pb::StatusRequest::default());
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
-        let status = response.map_err(|_| format!("{url} does not answer"))?;
+        let status = response.map_err(|_| format!("{url} does not respond"))?;
         let status = status.map_err(|status| format!("{url}: {status}"))?.into_inner();
         before.members.push(status.header.map_or(0, |header| header.member_id));
         if before.leader != 0 && (before.leader, before.term) != (status.leader, status.raft_term) {

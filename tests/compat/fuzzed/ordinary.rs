@@ -115,7 +115,7 @@ impl Observations {
                 let position = (values.len() as f64 * share) as usize;
                 f64::from(values[position.min(values.len() - 1)]) / 1000.0
             };
-            let beside = if *phase == 0 { "alone" } else { "beside the odd ones" };
+            let beside = if *phase == 0 { "alone" } else { "beside the fuzzed ones" };
             let (p50, p99, longest) = (at(0.5), at(0.99), at(1.0));
             let times = format!("p50 {p50:>7.2} ms, p99 {p99:>7.2} ms, longest {longest:>7.2} ms");
             println!("ordinary {kind:>6} {beside:<20} {times}, {} calls", values.len());

@@ -192,7 +192,7 @@ impl<'a> Storm<'a> {
             }
             if response.is_err() && timeouts.is_none() && !self.stop.load(Ordering::Relaxed) {
                 self.silent.fetch_add(1, Ordering::Relaxed);
-                println!("FAULT: no answer within {RESPONSE_TIMEOUT:?}: {}", fuzzed.describe());
+                println!("FAULT: no response within {RESPONSE_TIMEOUT:?}: {}", fuzzed.describe());
             }
             if response.as_ref().is_ok_and(|response| response.code == Code::Unavailable) {
                 // The member may have ended. Then this request must stay among the recent ones.
@@ -213,7 +213,7 @@ impl<'a> Storm<'a> {
         let done = done.min(self.options.requests);
         let (seed, sent) = (self.options.seed, codes.values().sum::<u64>());
         println!(
-            "seed {seed}: {done} odd requests, sent {sent} times, in {:.0} s",
+            "seed {seed}: {done} fuzzed requests, sent {sent} times, in {:.0} s",
             took.as_secs_f64()
         );
     }

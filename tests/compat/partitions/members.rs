@@ -100,6 +100,6 @@ async fn bounded<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
-    let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
+    let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
     response.map(tonic::Response::into_inner)
 }

@@ -128,7 +128,7 @@ fn check(history: &History) -> Result<History, String> {
     let (calls, done) = (history.operations.len(), history.acknowledged());
     println!("  {calls} calls, {done} done, {unknown} writes of unknown outcome");
     let settled = linearizability::settle(history).map_err(|violation| violation.to_string())?;
-    let settled = settled.ok_or("too many writes of unknown outcome to judge the history")?;
+    let settled = settled.ok_or("too many writes of unknown outcome to check the history")?;
     let replayed = linearizability::replay(&settled, &BTreeMap::new());
     let (_, model) = replayed.map_err(|violation| violation.to_string())?;
     for stream in &history.streams {

@@ -231,7 +231,7 @@ impl Cluster {
         let log = File::create(self.log_path(index))?;
         let launcher = self.members[index].launcher.iter().map(OsStr::new);
         let mut words = launcher.chain([self.binary.as_os_str()]);
-        let child = Command::new(words.next().expect("the program at least"))
+        let child = Command::new(words.next().expect("the binary at least"))
             .args(words)
             .args(self.flags(index))
             .args(more)

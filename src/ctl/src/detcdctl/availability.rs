@@ -95,11 +95,11 @@ fn leader(seen: &[Seen], report: &mut Report) -> bool {
     {
         let remedy = "If this lasts, the members do not reach each other, or refuse each other. \
                     Check their logs, the network between their peer URLs, and their certificates.";
-        ("No leader, although a majority of the members answers.".to_string(), remedy)
+        ("No leader, although a majority of the members responds.".to_string(), remedy)
     } else if down > 0 && voters - down <= voters / 2 && connected.is_none_or(|n| n <= voters / 2) {
         let what = format!(
-            "No quorum: {down} of {voters} voting members do not answer: {}. There is no leader at \
-             {witnesses}.",
+            "No quorum: {down} of {voters} voting members do not respond: {}. There is no leader \
+             at {witnesses}.",
             reasons(silent())
         );
         report.add(Broken, NO_LEADER, what, START_THEM);
@@ -173,7 +173,7 @@ fn silent_members(seen: &[Seen], report: &mut Report) {
     report.add(
         Warning,
         NO_LEADER,
-        format!("No answer from {}.{outlook}", reasons(silent())),
+        format!("No response from {}.{outlook}", reasons(silent())),
         remedy,
     );
 }

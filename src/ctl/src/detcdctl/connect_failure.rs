@@ -89,7 +89,7 @@ impl ConnectFailure {
                  and --key.",
                 tls,
             ),
-            ConnectFailure::NoTls => ("This port does not answer in TLS. Try http://.", tls),
+            ConnectFailure::NoTls => ("This port does not respond in TLS. Try http://.", tls),
             ConnectFailure::Protocol => (
                 "Something listens there, but takes no calls. Check whether it needs https://, and \
                  that it is a client port and not one for peers or metrics.",

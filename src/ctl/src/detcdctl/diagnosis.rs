@@ -99,7 +99,7 @@ fn errors(seen: &[Seen], report: &mut Report) {
         }
         let is_full = one.metrics.as_ref().and_then(|m| m.value("detcd_disk_full")) == Some(1.0);
         if is_full || errors.any(|error| error.contains("disk of this member is full")) {
-            let remedy = "Make room on the file system of its data directory.";
+            let remedy = "Make space on the file system of its data directory.";
             report.add(Broken, SPACE, format!("{name}: its disk is full."), remedy);
         }
     }
@@ -123,7 +123,7 @@ fn corrupt_files(one: &Seen, metrics: &Metrics, report: &mut Report) {
     report.add(
         Broken,
         CORRUPTION,
-        format!("{}: files are damaged, and {how}.", one.name()),
+        format!("{}: files are corrupt, and {how}.", one.name()),
         remedy,
     );
 }
@@ -134,7 +134,7 @@ fn violations(one: &Seen, metrics: &Metrics, report: &mut Report) {
             "{} has found proof, since its start, that a member has lost entries of its log.",
             one.name()
         );
-        let remedy = "Its log names that member and the cure. Read it before you start any member.";
+        let remedy = "Its log names that member and the remedy. Read it before you start a member.";
         report.add(Warning, CORRUPTION, what, remedy);
     }
 }
@@ -203,7 +203,7 @@ fn speed(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
     let hours = ((now - began) / 3600.0).max(1.0);
     if changes / hours > CHANGES_AN_HOUR_MAX {
         let what = format!("{name}: it has seen {changes} changes of leader in {hours:.0} hours.");
-        let remedy = "Look at the disks, the network and the processors at these times.";
+        let remedy = "Look at the disks, the network and the CPUs at these times.";
         report.add(Warning, NO_LEADER, what, remedy);
     }
 }
@@ -416,7 +416,7 @@ mod tests {
             assert_eq!(severity, Warning, "{what}");
             what
         };
-        let spare = "No answer from m3 (why). 0 more may fail before writes stop.";
+        let spare = "No response from m3 (why). 0 more may fail before writes stop.";
         assert_eq!(hidden(Some(2), 1), spare);
         assert!(
             hidden(Some(3), 2).ends_with("3 of 3 voting members are in contact with each other.")
@@ -435,7 +435,7 @@ mod tests {
     }
 
     fn status(seen: &mut Seen) -> &mut StatusResponse {
-        &mut seen.responses.as_mut().expect("it answers").status
+        &mut seen.responses.as_mut().expect("it responds").status
     }
 
     #[test]

@@ -76,7 +76,7 @@ fn print(seen: &[Seen], findings: &[Finding]) {
     let responding = seen.iter().filter(|one| one.responds()).count();
     let are_members = seen.iter().all(|one| one.member.is_some());
     let noun = if are_members { "members" } else { "endpoints" };
-    println!("{responding} of {} {noun} answer.", seen.len());
+    println!("{responding} of {} {noun} respond.", seen.len());
     if findings.is_empty() {
         println!("{}", paint("32", "Nothing is wrong."));
     }

@@ -40,9 +40,9 @@ pub(crate) fn check(args: &Check) -> Result<(), String> {
     open.iter().for_each(|opened| println!("open     {opened}"));
     match open.len() {
         0 => {
-            println!("ok       strangers find nothing open");
+            println!("ok       no security warnings");
             Ok(())
         }
-        number => Err(format!("{number} things are open to strangers")),
+        number => Err(format!("{number} things are open to unauthenticated clients")),
     }
 }

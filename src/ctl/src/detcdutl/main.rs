@@ -106,12 +106,12 @@ async fn verify_member(data_dir: &Path) -> Result<(), String> {
             None => println!("ok       {what}"),
             Some(error) => {
                 corrupt += 1;
-                println!("DAMAGED  {what}: {error}");
+                println!("CORRUPT  {what}: {error}");
             }
         }
     }
     if corrupt > 0 {
-        return Err(format!("{corrupt} of them are damaged in {}", data_dir.display()));
+        return Err(format!("{corrupt} of them are corrupt in {}", data_dir.display()));
     }
     Ok(())
 }

@@ -42,7 +42,7 @@ fn put(endpoint: &str) {
     write!(stream, "POST /v3/kv/put HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}")
         .expect("it reads");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it answers");
+    stream.read_to_string(&mut response).expect("it responds");
     assert!(response.contains("revision"), "{response}");
 }
 
@@ -82,7 +82,7 @@ fn members_that_are_down_and_a_quota_that_is_exceeded() {
     let first = cluster.endpoints().remove(0);
     finds(&first, "0 more may fail before writes stop", || {});
     cluster.kill(2).expect("it runs");
-    finds(&first, "BROKEN   No quorum: 2 of 3 voting members do not answer", || {});
+    finds(&first, "BROKEN   No quorum: 2 of 3 voting members do not respond", || {});
     let (two_down, code) = diagnosis(&first);
     assert_eq!((is_drastic(&two_down), code), (false, Some(1)), "{two_down}");
 }
@@ -151,7 +151,7 @@ fn the_first_member_after_a_power_cut_is_not_called_corrupt() {
     for endpoints in [&all, &first] {
         let found = finds(endpoints, &format!("m0 serves no clients: {reason}"), || {});
         assert!(found.contains("BROKEN   No quorum at m0"), "{found}");
-        assert!(!found.contains("damaged") && !is_drastic(&found), "{found}");
+        assert!(!found.contains("are corrupt") && !is_drastic(&found), "{found}");
     }
     // Other commands give the reason too.
     let begin = Instant::now();
@@ -160,7 +160,7 @@ fn the_first_member_after_a_power_cut_is_not_called_corrupt() {
         assert!(begin.elapsed() < TIMEOUT, "endpoint status gives no reason");
     }
     cluster.spawn(1).expect("it starts");
-    finds(&all, "2 of 3 members answer", || {});
+    finds(&all, "2 of 3 members respond", || {});
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn a_corrupt_file() {
     let cluster = start(1, &["--snapshot-count=50", "--resident-bytes=0"]);
     let endpoint = cluster.endpoints().remove(0);
     let runs = cluster.members[0].dir.join("member/runs");
-    let found = finds(&endpoint, "BROKEN   m0: files are damaged", || {
+    let found = finds(&endpoint, "BROKEN   m0: files are corrupt", || {
         (0..60).for_each(|_| put(&endpoint));
         let files = fs::read_dir(&runs).into_iter().flatten().flatten();
         for file in files.filter(|file| file.path().extension().is_some_and(|end| end == "run")) {

@@ -85,7 +85,7 @@ proptest! {
                 let body = Bytes::from_iter((0..*length).map(|at| ((at + length) % 251) as u8));
                 let request = Request::post("http://host/").header("any", &value);
                 let request = request.body(Full::new(body.clone())).expect("it is valid");
-                let response = client.clone().send_request(request).await.expect("an answer");
+                let response = client.clone().send_request(request).await.expect("a response");
                 assert_eq!(response.headers()["any"], value);
                 assert!(response.collect().await.expect("a whole body").to_bytes() == body);
             };
@@ -381,7 +381,7 @@ async fn a_client_that_reads_nothing_is_not_read_either() {
     }
     let held = lock(&raw.session).output.len();
     assert!((640 << 10..680 << 10).contains(&held), "{held} bytes");
-    assert_eq!(raw.send(&[]).await.len(), sent / 17, "every ping is answered in the end");
+    assert_eq!(raw.send(&[]).await.len(), sent / 17, "every ping gets a response in the end");
     assert_eq!(lock(&raw.session).output.capacity(), 0, "an idle connection has no buffer");
 }
 

@@ -69,7 +69,7 @@ impl Wanted {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         write(key, &pair.serialize_pem())?;
         write(cert, &made.pem())?;
-        tracing::warn!(file = %cert.display(), "made a certificate that no authority has signed");
+        tracing::warn!(file = %cert.display(), "made a certificate that no CA has signed");
         Ok(())
     }
 }

@@ -93,7 +93,7 @@ impl SpaceDriver {
                 match raised {
                     true => tracing::warn!("the quota is exceeded: raised the alarm NOSPACE"),
                     false => {
-                        tracing::warn!("there is room below the quota: cleared the alarm NOSPACE")
+                        tracing::warn!("there is space below the quota: cleared the alarm NOSPACE")
                     }
                 }
                 self.recorder.record(&recorder::Event::OwnAlarm { raised });

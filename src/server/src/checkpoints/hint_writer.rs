@@ -24,7 +24,7 @@ impl HintWriter {
         loop {
             let checkpoint = self.checkpoints.newest();
             if let Err(error) = self.update().await {
-                tracing::warn!(%error, "cannot write an outline; the next start will take longer");
+                tracing::warn!(%error, "cannot write a hint file; the next start will take longer");
             }
             self.checkpoints.after(checkpoint).await;
         }
@@ -32,7 +32,7 @@ impl HintWriter {
 
     async fn update(&self) -> Result<(), StorageError> {
         let (disk, dir) = (&self.disk, &*self.checkpoints.checkpoint_dir);
-        let failed = |error| StorageError::io(dir, "managing the outlines in", error);
+        let failed = |error| StorageError::io(dir, "managing the hint files in", error);
         let present = hint_file::list(&**disk, dir).map_err(failed)?;
         let files = self.files.metas();
         for id in present.difference(&files.iter().map(|file| file.id).collect()) {

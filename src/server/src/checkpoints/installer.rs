@@ -229,7 +229,7 @@ impl Transfer {
             if receiver.missing() == 0 {
                 let receiver = self.receiver.take().expect("it was just filled");
                 let file = Arc::new(receiver.finish().await?);
-                let loader = self.loader.as_mut().expect("runs come behind the manifest");
+                let loader = self.loader.as_mut().expect("data files come behind the manifest");
                 loader.add(&file, None).await?;
                 self.files.push(file);
             }
@@ -261,10 +261,10 @@ impl Transfer {
     }
 
     fn begin_file(&mut self, owner: &Checkpointer) -> Result<&mut DataFileReceiver, Broken> {
-        let manifest = self.manifest.as_ref().expect("runs come behind the manifest");
+        let manifest = self.manifest.as_ref().expect("data files come behind the manifest");
         let Some(meta) = manifest.files.get(self.files.len()) else {
             return Err(Broken::Transfer(
-                "the sender sends more runs than its manifest names".to_string(),
+                "the sender sends more data files than its manifest names".to_string(),
             ));
         };
         let receiver = DataFileReceiver::new(owner.disk(), &owner.dir, *meta)?;
@@ -303,7 +303,7 @@ async fn fetch(
         biased;
         opened = client.fetch_snapshot(request) => opened.map_err(interrupted)?,
         () = owner.handles.clock.sleep(timeout) => {
-            return Err(Broken::Transfer("the sender does not answer".to_string()));
+            return Err(Broken::Transfer("the sender does not respond".to_string()));
         }
     };
     let mut stream = opened.into_inner();
@@ -318,7 +318,7 @@ async fn fetch(
             return Err(Broken::Transfer("the stream ended early".to_string()));
         };
         if crc32c::crc32c(&data) != crc32c {
-            return Err(Broken::Transfer(format!("the piece at {offset} does not verify")));
+            return Err(Broken::Transfer(format!("the chunk at {offset} does not verify")));
         }
         if offset == 0 && transfer.received > 0 {
             *transfer = Transfer::default();
@@ -328,7 +328,7 @@ async fn fetch(
         if offset != transfer.received {
             let have = transfer.received;
             *transfer = Transfer::default();
-            return Err(Broken::Transfer(format!("a piece at {offset} came behind {have}")));
+            return Err(Broken::Transfer(format!("a chunk at {offset} came behind {have}")));
         }
         if data.is_empty() {
             return match transfer.is_whole() {
@@ -362,7 +362,7 @@ fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMa
         }
     };
     if recorded_hash(&received.sections).is_some_and(|hash| hash != state.state_hash()) {
-        tracing::error!("a received snapshot has the wrong hash, so its sender is damaged");
+        tracing::error!("a received snapshot has the wrong hash, so its sender is corrupt");
         return None;
     }
     Some(state)

@@ -76,7 +76,7 @@ impl Repairer {
         loop {
             let corrupt = corruption.wait().await;
             for file in corruption.take_unreported() {
-                tracing::error!(file = data_file::file_name(file), "a data file is damaged");
+                tracing::error!(file = data_file::file_name(file), "a data file is corrupt");
                 self.recorder.record(&recorder::Event::Corrupt { file });
             }
             let mut left = 0;
@@ -95,7 +95,7 @@ impl Repairer {
             }
             tracing::error!(
                 values = left,
-                "damaged values could not be fetched from any member yet; trying again"
+                "corrupt values could not be fetched from any member yet; trying again"
             );
             // Apply had the whole previous pause to continue with the values of the last round.
             let waiting = corruption.waiting_entry().filter(|_| gone.is_some());
@@ -117,7 +117,7 @@ impl Repairer {
         }
         let index = self.status.view().applied;
         let what =
-            "no member has a damaged value any more: the whole state will come from another one";
+            "no member has a corrupt value any more: the whole state will come from another one";
         tracing::error!(index, %corruption, "{what}");
         self.repairs.write().lose();
         self.quarantine.set_integrity(Integrity::Quarantined);
@@ -146,7 +146,7 @@ impl Repairer {
             tracing::warn!(
                 file = data_file::file_name(id),
                 values,
-                "fetched damaged values from others"
+                "fetched corrupt values from others"
             );
             self.recorder.record(&recorder::Event::ValuesRepaired { file: id, values });
         }
@@ -277,7 +277,7 @@ impl Checkpointer {
                     corruption.report(id);
                     return Ok(());
                 }
-                tracing::warn!(file = data_file::file_name(id), "a damaged data file was replaced");
+                tracing::warn!(file = data_file::file_name(id), "a corrupt data file was replaced");
                 self.handles.recorder.record(&recorder::Event::FileRepaired { file: id });
             }
             corruption.forget(id);
@@ -345,8 +345,7 @@ impl Checkpointer {
             Value::Resident(value) => return Ok(value.clone()),
             Value::Cold(location) => *location,
         };
-        let file =
-            self.handles.files.get(location.file).expect("a cold value stands in an open run");
+        let file = self.handles.files.get(location.file).expect("a cold value is in an open file");
         file.value_near(to_position(location), near).await
     }
 }

@@ -48,7 +48,7 @@ impl Scrubber {
     }
 
     fn found(&self, error: &StorageError) {
-        tracing::error!(%error, "the regular check of the data files has found damage");
+        tracing::error!(%error, "the regular check of the data files has found corruption");
         self.metrics.scrub_damage_total.inc();
         self.recorder.record(&recorder::Event::ScrubFound);
     }

@@ -44,7 +44,7 @@ impl Snapshots {
     #[allow(clippy::result_large_err, reason = "a status is what the transport takes")]
     pub(crate) async fn await_checkpoint(&self, index: Index) -> Result<(), Status> {
         if self.lifecycle.is_quarantined() {
-            return Err(Status::unavailable("the state of this member is damaged"));
+            return Err(Status::unavailable("the state of this member is corrupt"));
         }
         tokio::select! {
             biased;

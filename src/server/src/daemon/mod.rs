@@ -415,7 +415,7 @@ async fn announce(server: &Server, config: &Config) {
             let state = handle.lifecycle.member_state();
             tracing::warn!(
                 state = state.name(),
-                "this member {}; until it is ready, it turns clients away and answers only \
+                "this member {}; until it is ready, it turns clients away and serves only \
                  /status, /metrics and the probes",
                 state.reason()
             );

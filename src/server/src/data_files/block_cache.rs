@@ -78,9 +78,9 @@ mod tests {
         assert!(!is_kept(&cache, (1, 0), 400));
         assert!(!is_kept(&cache, (1, 1), 400));
         assert!(is_kept(&cache, (1, 0), 400));
-        assert!(!is_kept(&cache, (2, 0), 400), "a run of its own");
+        assert!(!is_kept(&cache, (2, 0), 400), "a data file of its own");
         assert!(is_kept(&cache, (1, 0), 400), "it was used since");
-        assert!(!is_kept(&cache, (1, 1), 400), "it made room");
+        assert!(!is_kept(&cache, (1, 1), 400), "it made space");
     }
 
     #[test]

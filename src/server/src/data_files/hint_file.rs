@@ -83,7 +83,7 @@ pub(crate) fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageErr
             let record = Record { value: Bytes::new(), ..stored.record };
             Ok(Loaded { record, location: Some(location), digest })
         }
-        _ => Err(StorageError::corrupt(Path::new(DIR), 0, "it is not the outline of this run")),
+        _ => Err(StorageError::corrupt(Path::new(DIR), 0, "it describes another data file")),
     }
 }
 

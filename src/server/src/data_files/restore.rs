@@ -27,7 +27,7 @@ pub(crate) async fn restore(
     budget_bytes: u64,
     hint_files: Option<&HintFiles>,
 ) -> Result<Store, StorageError> {
-    let open = |meta: &DataFileMeta| table.get(meta.id).expect("the runs of a state are open");
+    let open = |meta: &DataFileMeta| table.get(meta.id).expect("the files of a state are open");
     let files: Vec<Arc<DataFile>> = files.iter().map(open).collect();
     let bytes = files.iter().map(|file| file.plain_bytes()).sum();
     let mut loader = Loader::new(table, bytes, budget_bytes);
@@ -71,7 +71,7 @@ impl Loader {
             let load = move |stored| hint_file::load(&of_file, stored);
             let records = parts(&hints, RecordRevision::default(), PARTS_AHEAD, load);
             if let Err(error) = enter(&mut self.restore, records, &mut last, is_cold).await {
-                tracing::warn!(%error, "an outline can't be used; reading the values themselves");
+                tracing::warn!(%error, "a hint file can't be used; reading the values themselves");
             }
         }
         if last != Some(file.meta().last) {
@@ -238,14 +238,14 @@ mod tests {
             .rewrite(|record| record.tombstone || record.main < 20)
             .await
             .expect("these are whole");
-        member.rewrite(|_| true).await.expect_err("a value is damaged");
+        member.rewrite(|_| true).await.expect_err("a value is corrupt");
     }
 
     #[tokio::test]
     async fn a_rewrite_goes_on_with_the_data_file_where_the_hint_file_is_corrupt() {
         let member = Member::new(1).await;
         member.corrupt_file(Path::new("outlines"));
-        member.rewrite(|record| record.main % 3 != 0).await.expect("the run is whole");
+        member.rewrite(|record| record.main % 3 != 0).await.expect("the data file is whole");
     }
 
     #[tokio::test]

@@ -89,7 +89,7 @@ impl DataFileTable {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no holder of the runs panics and goes on")
+        self.inner.lock().expect("no holder of the data files panics and goes on")
     }
 
     /// The data files in order, each with the number of bytes that a rewrite would keep.
@@ -125,7 +125,7 @@ impl DataFileTable {
         let mut inner = self.lock();
         let file = Counted::new(&inner.open[&id]);
         if let Some(last) = inner.current.last() {
-            assert!(file.meta.first > last.meta.last, "run {id} overlaps run {}", last.meta.id);
+            assert!(file.meta.first > last.meta.last, "file {id} overlaps file {}", last.meta.id);
         }
         inner.current.push(file);
         inner.dropped_tombstones.retain(|(revision, _)| *revision > to_revision(file.meta.last));
@@ -135,7 +135,7 @@ impl DataFileTable {
     pub(crate) fn set_current(&self, files: &[DataFileMeta]) {
         let mut inner = self.lock();
         let open =
-            |file: &DataFileMeta| inner.open.get(&file.id).expect("the runs of a state are open");
+            |file: &DataFileMeta| inner.open.get(&file.id).expect("the files of a state are open");
         inner.current = files.iter().map(|file| Counted::new(open(file))).collect();
         inner.dropped_tombstones.clear();
         inner.held.clear();
@@ -227,7 +227,7 @@ impl ColdValues for DataFileTable {
     fn read(&self, location: Location) -> Result<Bytes> {
         let (id, position) = (location.file, to_position(location));
         let file = self.get(id);
-        let file = file.unwrap_or_else(|| panic!("a value stands in run {id}, which is closed"));
+        let file = file.unwrap_or_else(|| panic!("a value is in the closed file {id}"));
         self.reads.fetch_add(1, Ordering::Relaxed);
         let Some(number) = file.block_of(position) else { return Ok(Bytes::new()) };
         match self.blocks.now(&file, number) {
@@ -321,7 +321,8 @@ mod tests {
         let records = (2..).zip(&values).map(|(main, value)| record(main, value.clone()));
         let table = table_of(&disk, records.collect()).await;
         let restored = Restored { revision: LAST, compact_revision: -1 };
-        let store = restore(&table, &table.metas(), restored, 0, None).await.expect("a whole run");
+        let store =
+            restore(&table, &table.metas(), restored, 0, None).await.expect("an intact file");
         disk.delay_reads(Duration::from_millis(1));
         let (read, attempts) = read_all(&table, &store, LAST).await;
         assert_eq!(read.as_ref(), Ok(&values));
@@ -340,7 +341,8 @@ mod tests {
     async fn an_empty_value_needs_no_data_file() {
         let table = table_of_one().await;
         let restored = Restored { revision: 3, compact_revision: -1 };
-        let store = restore(&table, &table.metas(), restored, 0, None).await.expect("a whole run");
+        let store =
+            restore(&table, &table.metas(), restored, 0, None).await.expect("an intact file");
         let value = |key: &str| store.value_at(key.as_bytes(), 3).expect("it is there").value;
         assert_eq!(store.resident_bytes(), 0);
         assert_eq!((value("key 2"), value("key 3")), (Bytes::new(), Bytes::from("some")));

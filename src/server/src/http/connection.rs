@@ -151,7 +151,7 @@ async fn serve_http2(stream: Stream, client: Arc<Client>, ending: &mut Ending<'_
         }
         () = close => {}
         () = drain(&client.listener, &session, clock) => {}
-        () = ignores_ping(&client, &session, clock) => tracing::debug!("a ping was not answered"),
+        () = ignores_ping(&client, &session, clock) => tracing::debug!("a ping got no response"),
     }
     driver.abort();
 }

@@ -35,7 +35,7 @@ impl HostPolicy {
             return None;
         }
         Some(format!(
-            "This server does not answer to the name {host:?} over plain HTTP.\n\
+            "This server does not respond to the name {host:?} over plain HTTP.\n\
              To let it, start it with that name in its list: --host-whitelist {host:?}\n\
              The list keeps pages from reaching it by DNS rebinding (CVE-2018-5702).\n"
         ))

@@ -233,7 +233,7 @@ impl HttpListener {
         request: Request<Body>,
     ) -> Response<Body> {
         let Some(permit) = permits::peer_call(&self.metrics) else {
-            return Status::resource_exhausted("too many calls of strangers").into_http();
+            return Status::resource_exhausted("too many calls of unidentified peers").into_http();
         };
         let clock = &*self.clock;
         let request = request.map(|body| PeerCallBody::new(body, clock, permit));

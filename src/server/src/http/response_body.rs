@@ -50,7 +50,7 @@ impl Part {
 }
 
 fn lock(part: &Mutex<Part>) -> MutexGuard<'_, Part> {
-    part.lock().expect("no holder of an answer panics and goes on")
+    part.lock().expect("no holder of a response panics and goes on")
 }
 
 impl ResponseBody {
@@ -82,7 +82,7 @@ impl ResponseBody {
         let Some(part) = &self.part else { return Ok(None) };
         let mut part = lock(part);
         if part.share.is_none() {
-            return Err(Status::resource_exhausted("the answer was not read in time"));
+            return Err(Status::resource_exhausted("the response was not read in time"));
         }
         part.moved = true;
         Ok((!part.rest.is_empty()).then(|| part.piece()))
@@ -187,7 +187,7 @@ mod tests {
             clock.advance(STALLED);
         }
         budget.has_space().await;
-        assert!(memory.is_unique(), "the answer is still in memory");
+        assert!(memory.is_unique(), "the response is still in memory");
         assert!(next(&mut unread).expect("more").is_err());
     }
 }

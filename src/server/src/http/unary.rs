@@ -106,7 +106,7 @@ fn decode<T: Message + Default>(data: &Bytes) -> Option<T> {
 /// Encodes a message of this length, with its prefix.
 fn encode(message: &impl Message, bytes: usize) -> Result<Vec<u8>, Status> {
     let prefix = framing::prefix(bytes)
-        .ok_or_else(|| Status::resource_exhausted("the answer is longer than 4 GiB"))?;
+        .ok_or_else(|| Status::resource_exhausted("the response is longer than 4 GiB"))?;
     let mut data = Vec::with_capacity(PREFIX_BYTES + bytes);
     data.extend(prefix);
     message.encode_raw(&mut data);

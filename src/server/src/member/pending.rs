@@ -189,13 +189,13 @@ mod tests {
     #[test]
     fn a_request_that_was_never_sent_is_refused_and_one_that_was_is_unknown() {
         let mut pending = Pending::new(7, 10, 1000);
-        let (first, mut first_response) = pending.enter(1, at(5)).expect("room");
-        let (_, mut second_response) = pending.enter(1, at(6)).expect("room");
+        let (first, mut first_response) = pending.enter(1, at(5)).expect("space");
+        let (_, mut second_response) = pending.enter(1, at(6)).expect("space");
         pending.sent(first, 1, None);
         assert_eq!(pending.expire(at(4)), 0);
         assert_eq!(pending.expire(at(6)), 2);
-        assert_eq!(first_response.try_recv().expect("answered").unwrap_err(), Error::Timeout);
-        let second = second_response.try_recv().expect("answered");
+        assert_eq!(first_response.try_recv().expect("a response").unwrap_err(), Error::Timeout);
+        let second = second_response.try_recv().expect("a response");
         assert_eq!(second.unwrap_err(), Error::NoLeader);
         assert!(pending.is_empty());
     }
@@ -204,7 +204,7 @@ mod tests {
     fn a_request_is_lost_once_a_later_term_has_an_entry() {
         let mut pending = Pending::new(1, 10, 1000);
         let request = || Some(Bytes::from_static(b"request"));
-        let enter = |pending: &mut Pending| pending.enter(1, at(5)).expect("room");
+        let enter = |pending: &mut Pending| pending.enter(1, at(5)).expect("space");
         let [(first, _a), (second, mut b), (third, _c), (gone, d)] =
             [(); 4].map(|()| enter(&mut pending));
         drop(d);
@@ -218,15 +218,15 @@ mod tests {
         pending.lose_track();
         assert_eq!(pending.take_lost(3), []);
         pending.expire(at(5));
-        assert_eq!(b.try_recv().expect("answered").unwrap_err(), Error::Timeout);
+        assert_eq!(b.try_recv().expect("a response").unwrap_err(), Error::Timeout);
     }
 
     #[test]
     fn too_many_callers_and_too_many_bytes_are_refused() {
         let mut pending = Pending::new(1, 2, 100);
-        let (id, _first) = pending.enter(90, at(1)).expect("room");
+        let (id, _first) = pending.enter(90, at(1)).expect("space");
         assert_eq!(pending.enter(20, at(1)).err(), Some(Error::TooManyRequests));
-        let _second = pending.enter(10, at(1)).expect("room");
+        let _second = pending.enter(10, at(1)).expect("space");
         assert_eq!(pending.enter(0, at(1)).err(), Some(Error::TooManyRequests));
         pending.respond(id, Ok(Response::Done));
         assert_eq!(pending.len(), 1);

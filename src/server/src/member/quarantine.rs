@@ -42,7 +42,7 @@ impl Quarantine {
             Integrity::Quarantined => {
                 tracing::error!(
                     index,
-                    "the state of this member is damaged: quarantined until it is rebuilt"
+                    "the state of this member is corrupt: quarantined until it is rebuilt"
                 );
                 self.metrics.quarantines_total.inc();
                 let revision = self.state.revision();

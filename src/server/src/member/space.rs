@@ -222,7 +222,7 @@ mod tests {
 
     fn space(quota_bytes: i64) -> Space {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        disk.create_dir_all("/m".as_ref()).expect("memory has room");
+        disk.create_dir_all("/m".as_ref()).expect("memory has space");
         let dir = PathBuf::from("/m");
         let reserve = Reserve::new(disk.clone(), dir.join("reserve"));
         Space::new(SpaceParts {
@@ -268,7 +268,7 @@ mod tests {
         assert!(!space.lock().alarm_due);
         assert_eq!(space.admit(700, 300), Err(Error::NoSpace));
         assert!(std::mem::take(&mut space.lock().alarm_due));
-        assert_eq!(space.admit(5000, 0), Ok(()), "deletes take no room");
+        assert_eq!(space.admit(5000, 0), Ok(()), "deletes take no space");
         space.applied(1000, false);
         assert!(std::mem::take(&mut space.lock().alarm_due));
         // The alarm was disarmed by hand, and there was no further write.

@@ -140,7 +140,7 @@ impl Applier {
     async fn wait_for_value(&self, entry: &Entry, round: u64, jobs: &mut Jobs) -> bool {
         tracing::error!(
             index = entry.index,
-            "cannot apply an entry until a damaged value that it needs is repaired"
+            "cannot apply an entry until a corrupt value that it needs is repaired"
         );
         self.files.corruption.apply_waits(Some(entry.index));
         let until = self.clock.now() + self.settings.election_timeout;
@@ -286,9 +286,9 @@ impl Applier {
             }
             match feature_version <= known {
                 true => Ok(applying),
-                false => {
-                    Err(format!("it needs level {feature_version}, and this member knows {known}"))
-                }
+                false => Err(format!(
+                    "it needs feature version {feature_version}, and this member knows {known}"
+                )),
             }
         });
         let stop = |why| {

@@ -163,14 +163,14 @@ mod tests {
         let mut second = reader(&mut reads);
         assert_eq!(reads.begin(at(1)), None);
         reads.confirmed(ctx, 5, 5);
-        assert_eq!(first.try_recv().expect("answered"), Ok(5));
+        assert_eq!(first.try_recv().expect("a response"), Ok(5));
         assert!(second.try_recv().is_err());
         let next = reads.begin(at(2)).expect("the second waits");
         assert_ne!(next, ctx);
         reads.confirmed(next, 9, 5);
         assert!(second.try_recv().is_err());
         reads.applied(9);
-        assert_eq!(second.try_recv().expect("answered"), Ok(9));
+        assert_eq!(second.try_recv().expect("a response"), Ok(9));
         assert_eq!(reads.count(), 0);
     }
 
@@ -186,6 +186,6 @@ mod tests {
         assert!(response.try_recv().is_err());
         reads.refused(again);
         assert_eq!(reads.expire(at(7000), &Error::NoLeader), 1);
-        assert_eq!(response.try_recv().expect("answered"), Err(Error::NoLeader));
+        assert_eq!(response.try_recv().expect("a response"), Err(Error::NoLeader));
     }
 }

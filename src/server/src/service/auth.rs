@@ -120,7 +120,7 @@ impl AuthService {
             let token = match self.proposer.propose(&Caller::server(), Op::AuthToken(asked)).await?
             {
                 Response::Token(token) => token,
-                other => unreachable!("a request for a token was answered with {other:?}"),
+                other => unreachable!("a request for a token got the response {other:?}"),
             };
             // The password may have changed while it was checked.
             if self.state.read().auth.revision() == revision {
@@ -155,7 +155,7 @@ impl AuthService {
     pub async fn change_auth(&self, caller: &Caller, op: Op) -> Result<ResponseHeader> {
         match self.proposer.propose(caller, op).await? {
             Response::Done => Ok(self.status.header()),
-            other => unreachable!("a change of users was answered with {other:?}"),
+            other => unreachable!("a change of users got the response {other:?}"),
         }
     }
 

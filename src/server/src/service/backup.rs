@@ -189,7 +189,7 @@ impl PinnedState {
                 && !files.contains_key(&location.file)
             {
                 let file = self.backups.files.get(location.file);
-                files.insert(location.file, file.expect("a cold value stands in an open run"));
+                files.insert(location.file, file.expect("a cold value is in an open file"));
             }
             items.push(Item {
                 revision: record.revision,

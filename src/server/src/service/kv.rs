@@ -69,7 +69,7 @@ impl KvService {
                 response.header = Some(self.status.header_at(revision));
                 Ok(response)
             }
-            (_, other) => unreachable!("a range was answered with {other:?}"),
+            (_, other) => unreachable!("a range got the response {other:?}"),
         }
     }
 
@@ -130,7 +130,7 @@ impl KvService {
             let bytes = response.bytes();
             share.grow(bytes - std::mem::replace(&mut counted, bytes));
             let too_much = match () {
-                () if bytes > self.settings.limits.max_response_bytes => Error::AnswerTooLarge,
+                () if bytes > self.settings.limits.max_response_bytes => Error::ResponseTooLarge,
                 // A single response may take the whole memory budget for responses.
                 () if self.budgets.responses.is_full_beside(&share) => Error::TooManyRequests,
                 () => continue,
@@ -237,7 +237,7 @@ impl KvService {
                 self.status.complete(&mut response.header);
                 Ok(response)
             }
-            other => unreachable!("a put was answered with {other:?}"),
+            other => unreachable!("a put got the response {other:?}"),
         }
     }
 
@@ -252,7 +252,7 @@ impl KvService {
                 self.status.complete(&mut response.header);
                 Ok(response)
             }
-            other => unreachable!("a deletion was answered with {other:?}"),
+            other => unreachable!("a deletion got the response {other:?}"),
         }
     }
 
@@ -278,14 +278,14 @@ impl KvService {
                 self.status.complete(&mut response.header);
                 Ok(response)
             }
-            other => unreachable!("a transaction was answered with {other:?}"),
+            other => unreachable!("a transaction got the response {other:?}"),
         }
     }
 
     /// Writes keys, and reads the previous or current values that the response contains.
     async fn write(&self, caller: &Caller, op: Op) -> Result<response_op::Response> {
         let Response::Written(response) = self.proposer.propose(caller, op).await? else {
-            unreachable!("a write of keys is answered as one")
+            unreachable!("a write of keys gets the response of one")
         };
         if response.is_complete() {
             return Ok(response.finish());
@@ -307,7 +307,7 @@ impl KvService {
         let revision = request.revision;
         let mut response = match self.proposer.propose(caller, Op::Compaction(request)).await? {
             Response::Compaction(response) => response,
-            other => unreachable!("a compaction was answered with {other:?}"),
+            other => unreachable!("a compaction got the response {other:?}"),
         };
         if physical {
             let done = self.removal.wait_done(revision);

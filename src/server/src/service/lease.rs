@@ -62,7 +62,7 @@ impl LeaseService {
                     self.status.complete(&mut response.header);
                     return Ok(response);
                 }
-                Ok(other) => unreachable!("a grant was answered with {other:?}"),
+                Ok(other) => unreachable!("a grant got the response {other:?}"),
                 Err(Error::LeaseExists) if request.id == 0 && draw < DRAWS_MAX => {}
                 Err(error) => return Err(error),
             }
@@ -81,7 +81,7 @@ impl LeaseService {
                 self.status.complete(&mut response.header);
                 Ok(response)
             }
-            other => unreachable!("a revocation was answered with {other:?}"),
+            other => unreachable!("a revocation got the response {other:?}"),
         }
     }
 

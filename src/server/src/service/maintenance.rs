@@ -110,7 +110,7 @@ impl MaintenanceService {
                 self.status.complete(&mut response.header);
                 Ok(response)
             }
-            other => unreachable!("a question for alarms was answered with {other:?}"),
+            other => unreachable!("a request for alarms got the response {other:?}"),
         }
     }
 

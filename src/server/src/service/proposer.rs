@@ -173,7 +173,7 @@ impl Proposer {
                     member,
                     ?known,
                     feature_version,
-                    "refused a request: another member is too old for it, or does not answer"
+                    "refused a request: another member is too old for it, or does not respond"
                 );
                 return Err(Error::NotCapable);
             }

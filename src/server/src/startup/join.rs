@@ -71,8 +71,8 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
     };
     if info.needed_feature_version > config.feature_version {
         return refuse(format!(
-            "this version of detcd is too old for the cluster (it knows level {}, and needs {}): \
-             install the version of the other members",
+            "this version of detcd is too old for the cluster (it knows feature version {}, and \
+             needs {}): install the version of the other members",
             config.feature_version, info.needed_feature_version
         ));
     }

@@ -190,7 +190,7 @@ pub(crate) async fn check_forced(
     }
     let urls: Vec<&str> = running.iter().map(|(url, _)| url.as_str()).collect();
     Err(StartError::Config(format!(
-        "--force-new-cluster would destroy a running cluster: {} answered, and {}. Start without \
+        "--force-new-cluster would destroy a running cluster: {} responded, and {}. Start without \
          the flag. If you do want this member to go on alone, stop the others first",
         urls.join(", "),
         if has_leader { "there is a leader" } else { "with this member that is a quorum" }

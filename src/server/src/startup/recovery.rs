@@ -287,8 +287,8 @@ async fn load(
     let (needed, known) = (state.members.feature_version(), config.feature_version);
     if needed > known {
         return Err(StartError::Config(format!(
-            "the data directory was used by a later version of detcd (level {needed}; this one \
-             knows {known}): start that version again"
+            "the data directory was used by a later version of detcd (feature version {needed}; \
+             this one knows {known}): start that version again"
         )));
     }
     Ok(state)

@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn what_waits_leaves_as_one_batch_and_silence_as_an_empty_one() {
         let mut bench = bench(Some(message(1)));
-        bench.queue.try_send(message(2)).expect("there is room");
+        bench.queue.try_send(message(2)).expect("there is space");
         assert_eq!(next(&mut bench.batches), Some(Some(2)));
         assert!(bench.sent.get() > 0);
         bench.outbox.ping_if_idle();
@@ -249,11 +249,11 @@ mod tests {
     #[test]
     fn a_notice_that_nobody_waits_for_leaves_with_the_next_message_or_after_a_moment() {
         let mut bench = bench(None);
-        bench.queue.try_send(notice(1)).expect("there is room");
+        bench.queue.try_send(notice(1)).expect("there is space");
         assert_eq!(next(&mut bench.batches), None);
-        bench.queue.try_send(message(2)).expect("there is room");
+        bench.queue.try_send(message(2)).expect("there is space");
         assert_eq!(next(&mut bench.batches), Some(Some(2)), "in company");
-        bench.queue.try_send(notice(3)).expect("there is room");
+        bench.queue.try_send(notice(3)).expect("there is space");
         assert_eq!(next(&mut bench.batches), None);
         bench.clock.advance(NOTICE_PAUSE);
         assert_eq!(next(&mut bench.batches), Some(Some(1)), "alone");
@@ -264,12 +264,12 @@ mod tests {
     fn a_notice_that_is_waited_for_leaves_at_once() {
         let mut bench = bench(None);
         bench.peer_awaits.store(true, Ordering::Relaxed);
-        bench.queue.try_send(notice(1)).expect("there is room");
+        bench.queue.try_send(notice(1)).expect("there is space");
         assert_eq!(next(&mut bench.batches), Some(Some(1)));
         // The batches also say whether a client of this member waits.
         for awaits in [true, false] {
             bench.we_await.store(awaits, Ordering::Relaxed);
-            bench.queue.try_send(message(2)).expect("there is room");
+            bench.queue.try_send(message(2)).expect("there is space");
             let batch = bench.batches.next().now_or_never().flatten().expect("one message waits");
             assert_eq!(batch.awaits_commit, awaits);
         }
@@ -279,7 +279,7 @@ mod tests {
     fn a_stream_that_lost_its_queue_ends_and_takes_nothing() {
         let bench = bench(None);
         let mut waiting = bench.outbox.take_back();
-        bench.queue.try_send(message(1)).expect("there is room");
+        bench.queue.try_send(message(1)).expect("there is space");
         let mut batches = bench.batches;
         assert_eq!(next(&mut batches), Some(None));
         assert!(waiting.try_recv().is_ok());

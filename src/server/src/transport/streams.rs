@@ -467,7 +467,7 @@ impl Link {
                     // A process that is stopping may accept a connection and then reset it.
                     Err(status) => {
                         let name = || handles.state.named(id);
-                        tracing::debug!(member = name(), %status, "another member did not answer");
+                        tracing::debug!(member = name(), %status, "another member did not respond");
                     }
                 }
                 handles.clock.sleep(handles.settings.election_timeout / 40).await;

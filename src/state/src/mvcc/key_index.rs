@@ -161,7 +161,7 @@ impl Keys {
             self.pieces.push(Vec::with_capacity(PIECE_KEYS));
         }
         let before = (self.pieces.len() - 1) * PIECE_KEYS;
-        let last = self.pieces.last_mut().expect("a piece with room was made sure of");
+        let last = self.pieces.last_mut().expect("a piece with space was made sure of");
         let id = KeyId::try_from(before + last.len()).expect("memory ends before 2^32 keys");
         last.push(entry);
         id

@@ -106,7 +106,7 @@ impl Leaf {
 
     /// Inserts a key at a position. The leaf must have space.
     pub(super) fn insert(&mut self, keys: &Keys, slot: usize, id: KeyId, live: bool) {
-        assert!(self.len < LEAF_KEYS && slot <= self.len, "no room at {slot} of {}", self.len);
+        assert!(self.len < LEAF_KEYS && slot <= self.len, "no space at {slot} of {}", self.len);
         self.heads.copy_within(slot..self.len, slot + 1);
         self.ids.copy_within(slot..self.len, slot + 1);
         let low = low_bits(slot);

@@ -252,7 +252,7 @@ impl PendingResponse {
 
     /// The complete response. As in etcd, its header and the headers inside have only the revision.
     pub fn finish(self) -> Response {
-        self.finished.expect("the answer was read to its end")
+        self.finished.expect("the response was read to its end")
     }
 
     /// Adds the response of an operation to its transaction, or makes it the whole response.
@@ -272,7 +272,7 @@ impl PendingResponse {
     /// Reads the current part, or some of it. Returns None if the part is not complete. The caller
     /// makes sure that `budget` is not 0.
     fn read_part(&mut self, store: &Store, budget: &mut usize) -> Result<Option<Response>> {
-        let part = self.parts.as_slice().first().expect("the last part finishes the answer");
+        let part = self.parts.as_slice().first().expect("the last part finishes the response");
         match *part {
             Part::Begin { succeeded, operations: operations_left } => {
                 let header = Some(ResponseHeader::default());

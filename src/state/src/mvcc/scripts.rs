@@ -253,9 +253,7 @@ fn execute(store: &mut Store, quiet: &mut bool, out: &mut String, command: &str)
     if name == "txn" {
         let (changed, response) =
             store.write_whole(Transaction::new(txn(&mut words)), &lease_exists)?;
-        let Response::ResponseTxn(response) = response else {
-            panic!("answered with {response:?}")
-        };
+        let Response::ResponseTxn(response) = response else { panic!("unexpected {response:?}") };
         show_txn(out, "", &response);
         changes(out, store, *quiet, &changed);
         return Ok(());

@@ -34,7 +34,7 @@ fn delete(store: &mut Store, key: &'static str) {
 /// Applies a transaction at once. Returns whether its compares held.
 fn apply(store: &mut Store, request: &TxnRequest) -> Result<bool> {
     let (_, response) = store.write_whole(Transaction::new(request.clone()), &|_| true)?;
-    let Response::ResponseTxn(response) = response else { panic!("answered with {response:?}") };
+    let Response::ResponseTxn(response) = response else { panic!("unexpected {response:?}") };
     Ok(response.succeeded)
 }
 

@@ -78,7 +78,7 @@ impl fmt::Display for BboltError {
             BboltError::Truncated { bytes, promised } => {
                 write!(f, "it is truncated: {bytes} bytes of a database of {promised}")
             }
-            BboltError::Corrupt { page, what } => write!(f, "page {page} is damaged: {what}"),
+            BboltError::Corrupt { page, what } => write!(f, "page {page} is corrupt: {what}"),
         }
     }
 }

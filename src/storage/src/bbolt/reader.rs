@@ -164,7 +164,7 @@ fn parse_meta(meta: &[u8]) -> Result<Meta, String> {
         return Err(format!("it begins with the magic {magic:#x} in the place of {MAGIC:#x}"));
     }
     if version != VERSION {
-        return Err(format!("it has version {version}, and this program reads {VERSION}"));
+        return Err(format!("it has version {version}, and this binary reads {VERSION}"));
     }
     if u64_at(meta, 56) != fnv1a(&meta[..56]) {
         return Err("the checksum of its meta page does not match".to_string());

@@ -84,7 +84,7 @@ fn frame(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     let prefix = framing::prefix(length).ok_or_else(|| Status::resource_exhausted("too long"))?;
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
     frame.put_slice(&prefix);
-    message.encode(&mut frame).expect("there is room");
+    message.encode(&mut frame).expect("there is space");
     Ok(frame.freeze())
 }
 

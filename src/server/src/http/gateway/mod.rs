@@ -59,8 +59,7 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     pub(crate) fn new(handle: &Handle) -> Gateway {
-        let pool =
-            DescriptorPool::decode(pb::DESCRIPTORS).expect("made together with this program");
+        let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("made together with this binary");
         let methods = paths::PATHS.iter().map(|(path, service, method)| {
             let service = pool.get_service_by_name(service).expect("every service is there");
             let found = service.methods().find(|found| found.name() == *method);
