@@ -478,7 +478,7 @@ proptest! {
         cases: 256, failure_persistence: None, ..ProptestConfig::default()
     })]
     #[test]
-    fn the_store_is_its_twin(steps in prop::collection::vec(step(), 1..60)) {
+    fn the_store_agrees_with_its_model(steps in prop::collection::vec(step(), 1..60)) {
         let mut file = Harness::new();
         for step in &steps {
             file.step(step);
