@@ -19,7 +19,7 @@ use detcd_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
 use detcd_proto::{Error, etcdserverpb as api};
 use detcd_server::{Caller, Handle};
 use detcd_state::apply::request::Op;
-use detcd_state::auth::{Identity, Proof};
+use detcd_state::auth::{Credentials, Identity};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -212,7 +212,7 @@ fn if_turn(result: CompareResult, turn: u64, key: &str, value: &str) -> Op {
 /// Reads and watches as the user, until `until`.
 pub(crate) async fn read(cluster: Cluster, number: u64, until: Instant) {
     let mut rng = SimRng::new(cluster.plan().seed, &format!("guards/reader/{number}"));
-    let mut proof = Proof::default();
+    let mut proof = Credentials::default();
     while Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(rng.log_between(1, 60))).await;
         let member = *rng.pick(&cluster.current());
