@@ -123,7 +123,10 @@ mod tests {
             "{text}"
         );
         let line: Value = serde_json::from_str(&text).expect("one object");
-        assert!(line["caller"].as_str().expect("a text").starts_with("src/json_log.rs:"), "{line}");
+        assert!(
+            line["caller"].as_str().expect("a text").starts_with("daemon/json_log.rs:"),
+            "{line}"
+        );
         let rest = ["msg", "error", "name"].map(|key| line[key].as_str().expect("a text"));
         assert_eq!(rest, ["it failed", "no \"room\"\n", "m1"]);
         assert_eq!(line["count"], 3);
