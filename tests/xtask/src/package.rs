@@ -22,7 +22,8 @@ pub(crate) fn run(sh: &Shell) -> Result {
     require_binaries(&["dpkg", "adduser", "systemd-analyze", "setpriv"]);
     require(cmd!(sh, "env -C {overlay} unshare {UNSHARE...} sh -c {MOUNT}"));
     cargo_install(sh, "cargo-deb@3.8.0");
-    cmd!(sh, "cargo test --no-run").run()?;
+    // With a test among its targets, the build has the features of `cargo test` and reuses it.
+    cmd!(sh, "cargo build --bins --test ctl").run()?;
     let pack = || cmd!(sh, "cargo deb --package detcd --no-build --profile dev --fast --output");
     pack().arg(work("new.deb")).run()?;
     pack().arg(work("old.deb")).args(["--deb-version", "0.0.1"]).run()?;
