@@ -27,6 +27,7 @@ use detcd_storage::{
     checkpoint, manifest,
 };
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 /// Everything that a server needs to start.
@@ -75,20 +76,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let options = config.wal_options();
     let mut remotes = Vec::new();
     if !data_dir.is_initialised()? {
-        let (metadata, batches) = match config.joins {
-            true => {
-                let joined = join(config, env).await?;
-                remotes = joined.members;
-                // A joining member gets its whole log from the others.
-                (joined.metadata, Vec::new())
-            }
-            false => {
-                let (metadata, batch) = bootstrap(config)?;
-                check_bootstrap(config, env, metadata).await?;
-                (metadata, vec![batch])
-            }
-        };
-        Wal::create_with(env.disk.clone(), &wal_dir, metadata, options, &batches).await?;
+        remotes = create_log(config, env, &wal_dir).await?;
     }
     let found = match newest_state(&data_dir, options, config, env).await {
         // A member can be forced into a new cluster only with its own state.
@@ -145,6 +133,25 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         next,
         remotes,
     })
+}
+
+/// Creates the log at the first start. Returns the members of the cluster, if this one joins it.
+async fn create_log(
+    config: &ServerConfig,
+    env: &Env,
+    dir: &Path,
+) -> Result<Vec<raftpb::Member>, StartError> {
+    let (metadata, batches, remotes) = if config.joins {
+        let joined = join(config, env).await?;
+        // A joining member gets its whole log from the others.
+        (joined.metadata, Vec::new(), joined.members)
+    } else {
+        let (metadata, batch) = bootstrap(config)?;
+        check_bootstrap(config, env, metadata).await?;
+        (metadata, vec![batch], Vec::new())
+    };
+    Wal::create_with(env.disk.clone(), dir, metadata, config.wal_options(), &batches).await?;
+    Ok(remotes)
 }
 
 /// Refuses to start a member whose log was proved inconsistent, except as a cluster of its own.
