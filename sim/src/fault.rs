@@ -83,7 +83,7 @@ pub(crate) enum Fault {
     },
     /// The target is cut off from all members, but not from the clients, and its clock is slow. So
     /// a leader notices late that it was deposed.
-    Strand {
+    StaleLeader {
         target: Target,
         per_mille: u64,
         for_ms: u64,
@@ -91,11 +91,11 @@ pub(crate) enum Fault {
     /// The clock of the target is slow. First it receives no messages from other members, then it
     /// can't send any either. Responses that were sent before it lost its followers arrive only
     /// after the next leader has committed a write.
-    LateAnswers {
+    LateResponses {
         target: Target,
         per_mille: u64,
         /// How long the target can still send while it receives nothing.
-        deaf_ms: u64,
+        inbound_cut_ms: u64,
         /// The time from the next leader's first write until the responses arrive.
         late_ms: u64,
         /// The longest time that all of this may take.
@@ -103,8 +103,8 @@ pub(crate) enum Fault {
     },
     /// The leader hands over to the member with the longest log, and then receives no messages for
     /// a while. Proposals that it gets meanwhile wait, and go to the next leader.
-    DeafHandover {
-        deaf_ms: u64,
+    IsolateAfterTransfer {
+        inbound_cut_ms: u64,
     },
     /// The next `times` transfers of a state from one member to another break off after this many
     /// pieces.
@@ -245,7 +245,7 @@ pub(crate) enum Fault {
         unwritten: bool,
     },
     /// A bit of a data file or a manifest of the target flips, mostly while the target works.
-    RunRot {
+    DataFileRot {
         target: Target,
     },
     /// A bit flips in a value that only a new data file of the target holds. Then a client
@@ -311,7 +311,7 @@ pub(crate) enum Fault {
     /// An operator adds a member and starts it. With `promote`, a learner is promoted as soon as
     /// the server allows it.
     AddMember {
-        seat: usize,
+        slot: usize,
         learner: bool,
         promote: bool,
     },
@@ -326,7 +326,7 @@ pub(crate) enum Fault {
     /// The target and its disk are lost. An operator removes it and adds a new member.
     ReplaceMember {
         target: Target,
-        seat: usize,
+        slot: usize,
     },
 }
 
@@ -355,9 +355,9 @@ impl Fault {
             Fault::CutClients { .. } => "cut-clients",
             Fault::ResetConnections { .. } => "reset-connections",
             Fault::Lag { .. } => "lag",
-            Fault::Strand { .. } => "strand",
-            Fault::LateAnswers { .. } => "late-answers",
-            Fault::DeafHandover { .. } => "deaf-handover",
+            Fault::StaleLeader { .. } => "stale-leader",
+            Fault::LateResponses { .. } => "late-responses",
+            Fault::IsolateAfterTransfer { .. } => "isolate-after-transfer",
             Fault::BreakInstall { .. } => "break-install",
             Fault::StallInstall { .. } => "stall-install",
             Fault::Kill { .. } => "kill",
@@ -381,7 +381,7 @@ impl Fault {
             Fault::BitRot { .. } => "bit-rot",
             Fault::MisdirectedWrite { .. } => "misdirected-write",
             Fault::Corrupt { .. } => "corrupt",
-            Fault::RunRot { .. } => "run-rot",
+            Fault::DataFileRot { .. } => "data-file-rot",
             Fault::ValueRot { .. } => "value-rot",
             Fault::InstallRot { .. } => "install-rot",
             Fault::OfferRot { .. } => "offer-rot",

@@ -33,10 +33,10 @@ const NETWORK: [Class; 13] = [
     Class { name: "loss", draw: loss, per_ten_seconds: 1 },
     Class { name: "cut-clients", draw: cut_clients, per_ten_seconds: 2 },
     Class { name: "reset-connections", draw: reset_connections, per_ten_seconds: 2 },
-    Class { name: "strand", draw: strand, per_ten_seconds: 3 },
+    Class { name: "stale-leader", draw: stale_leader, per_ten_seconds: 3 },
     Class { name: "lag", draw: lag, per_ten_seconds: 4 },
-    Class { name: "late-answers", draw: late_answers, per_ten_seconds: 2 },
-    Class { name: "deaf-handover", draw: deaf_handover, per_ten_seconds: 2 },
+    Class { name: "late-responses", draw: late_responses, per_ten_seconds: 2 },
+    Class { name: "isolate-after-transfer", draw: isolate_after_transfer, per_ten_seconds: 2 },
     Class { name: "break-install", draw: break_install, per_ten_seconds: 2 },
     Class { name: "stall-install", draw: stall_install, per_ten_seconds: 2 },
 ];
@@ -93,7 +93,7 @@ const CORRUPTION: [Class; 1] = [Class { name: "corrupt", draw: corrupt, per_ten_
 
 const ROT: [Class; 8] = [
     Class { name: "bit-rot", draw: bit_rot, per_ten_seconds: 1 },
-    Class { name: "run-rot", draw: run_rot, per_ten_seconds: 2 },
+    Class { name: "data-file-rot", draw: data_file_rot, per_ten_seconds: 2 },
     Class { name: "value-rot", draw: value_rot, per_ten_seconds: 2 },
     Class { name: "install-rot", draw: install_rot, per_ten_seconds: 2 },
     Class { name: "offer-rot", draw: offer_rot, per_ten_seconds: 2 },
@@ -127,10 +127,10 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
             && matches!(
                 class.name,
                 "isolate"
-                    | "strand"
+                    | "stale-leader"
                     | "lag"
-                    | "late-answers"
-                    | "deaf-handover"
+                    | "late-responses"
+                    | "isolate-after-transfer"
                     | "break-install"
                     | "stall-install"
                     | "crash-in-install"
@@ -138,7 +138,7 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
                     | "cut-links"
                     | "transfer-leader"
                     | "bit-rot"
-                    | "run-rot"
+                    | "data-file-rot"
                     | "value-rot"
                     | "install-rot"
                     | "offer-rot"
@@ -186,8 +186,8 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
 fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
     let mut next = frame.options.members;
     actions.retain_mut(|action| match &mut action.fault {
-        Fault::AddMember { seat, .. } | Fault::ReplaceMember { seat, .. } => {
-            *seat = next;
+        Fault::AddMember { slot, .. } | Fault::ReplaceMember { slot, .. } => {
+            *slot = next;
             next += 1;
             next <= frame.options.members + ADDED_MEMBERS_MAX
         }
@@ -198,9 +198,17 @@ fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
 /// Swarm testing: each class is on in half of the runs (corruption in fewer), and then its number
 /// of faults is drawn.
 fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
-    let mut s = SimRng::new(frame.seed, &format!("nemesis/{}", class.name));
+    // The label decides what a seed draws, so it is fixed even where it is not the name.
+    let label = match class.name {
+        "stale-leader" => "strand",
+        "late-responses" => "late-answers",
+        "isolate-after-transfer" => "deaf-handover",
+        "data-file-rot" => "run-rot",
+        name => name,
+    };
+    let mut s = SimRng::new(frame.seed, &format!("nemesis/{label}"));
     let on = match class.name {
-        "bit-rot" | "run-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
+        "bit-rot" | "data-file-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
         "checkpoint-rot" | "released-rot" | "misdirected-write" | "corrupt" => 150,
         "freeze" | "rollback" => 150,
         _ => 500,
@@ -294,28 +302,28 @@ fn reset_connections(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::ResetConnections { target: target(s, frame), times: s.between(1, 6), period_ms }
 }
 
-fn strand(s: &mut SimRng, frame: &Frame) -> Fault {
+fn stale_leader(s: &mut SimRng, frame: &Frame) -> Fault {
     let target = if s.chance(700) { Target::Leader } else { target(s, frame) };
     let election_ms = frame.options.election_ms;
     let per_mille = *s.pick(&[250, 500, 800, 1000]);
-    Fault::Strand { target, per_mille, for_ms: s.between(election_ms * 2, election_ms * 6) }
+    Fault::StaleLeader { target, per_mille, for_ms: s.between(election_ms * 2, election_ms * 6) }
 }
 
-fn late_answers(s: &mut SimRng, frame: &Frame) -> Fault {
+fn late_responses(s: &mut SimRng, frame: &Frame) -> Fault {
     let (heartbeat_ms, election_ms) = (frame.options.heartbeat_ms, frame.options.election_ms);
-    Fault::LateAnswers {
+    Fault::LateResponses {
         target: Target::Leader,
         per_mille: *s.pick(&[250, 250, 500, 1000]),
-        deaf_ms: s.between(heartbeat_ms, heartbeat_ms * 3),
+        inbound_cut_ms: s.between(heartbeat_ms, heartbeat_ms * 3),
         late_ms: s.below(election_ms),
         for_ms: s.between(election_ms * 3, election_ms * 6),
     }
 }
 
 /// This lasts for less than an election timeout: after that the leader accepts proposals again.
-fn deaf_handover(s: &mut SimRng, frame: &Frame) -> Fault {
+fn isolate_after_transfer(s: &mut SimRng, frame: &Frame) -> Fault {
     let election_ms = frame.options.election_ms;
-    Fault::DeafHandover { deaf_ms: s.between(election_ms / 8, election_ms * 4 / 10) }
+    Fault::IsolateAfterTransfer { inbound_cut_ms: s.between(election_ms / 8, election_ms * 4 / 10) }
 }
 
 fn break_install(s: &mut SimRng, _: &Frame) -> Fault {
@@ -433,8 +441,8 @@ fn bit_rot(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::BitRot { target: of_the_minority(s, frame), down_ms: span(s, frame) }
 }
 
-fn run_rot(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::RunRot { target: of_the_minority(s, frame) }
+fn data_file_rot(s: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::DataFileRot { target: of_the_minority(s, frame) }
 }
 
 fn value_rot(s: &mut SimRng, frame: &Frame) -> Fault {
@@ -501,7 +509,7 @@ fn burst(s: &mut SimRng, frame: &Frame) -> Fault {
 }
 
 fn add_member(s: &mut SimRng, _: &Frame) -> Fault {
-    Fault::AddMember { seat: 0, learner: s.chance(500), promote: s.chance(800) }
+    Fault::AddMember { slot: 0, learner: s.chance(500), promote: s.chance(800) }
 }
 
 fn update_member(s: &mut SimRng, frame: &Frame) -> Fault {
@@ -513,7 +521,7 @@ fn remove_member(s: &mut SimRng, frame: &Frame) -> Fault {
 }
 
 fn replace_member(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::ReplaceMember { target: target(s, frame), seat: 0 }
+    Fault::ReplaceMember { target: target(s, frame), slot: 0 }
 }
 
 /// One disk at a time is slow or stalls, mostly the leader's, with a pause in between. Leadership

@@ -140,11 +140,11 @@ impl Plan {
 
     /// The highest possible number of members: the initial members, and those that an action adds.
     pub(crate) fn slots(&self) -> usize {
-        let seat = |action: &Action| match action.fault {
-            Fault::AddMember { seat, .. } | Fault::ReplaceMember { seat, .. } => seat + 1,
+        let slot = |action: &Action| match action.fault {
+            Fault::AddMember { slot, .. } | Fault::ReplaceMember { slot, .. } => slot + 1,
             _ => 0,
         };
-        self.actions.iter().map(seat).fold(self.options.members, usize::max)
+        self.actions.iter().map(slot).fold(self.options.members, usize::max)
     }
 
     /// Like `slots`, plus the members that a disaster adds and that never start.

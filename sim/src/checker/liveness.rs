@@ -16,7 +16,7 @@ pub(crate) struct Healing {
     pub(crate) leader_at: Option<Nanos>,
     pub(crate) core: Vec<CoreMember>,
     /// A member that leads although it can't receive any messages.
-    pub(crate) deaf_leader: Option<usize>,
+    pub(crate) isolated_leader: Option<usize>,
     /// How long a write took in the cluster at rest.
     pub(crate) timed: Option<TimedWrite>,
     /// Why leadership did not go where it was sent after healing.
@@ -79,7 +79,7 @@ pub(crate) fn check(healing: &Healing) -> Result<(), Violation> {
             return late(format!("member {name} answered no linearizable read (last: {why})"));
         }
     }
-    if let Some(member) = healing.deaf_leader {
+    if let Some(member) = healing.isolated_leader {
         let limit = healing.limit / 1_000_000;
         let text = format!("member {member} hears from nobody, and leads after {limit} ms");
         return Err(Violation::new(Guarantee::StableLeadership, Some(healing.healed_at), text));
@@ -152,7 +152,7 @@ mod tests {
             behind: None,
             leader_at: Some(1_200),
             core: vec![member(0), member(1), member(2)],
-            deaf_leader: None,
+            isolated_leader: None,
             timed: Some(TimedWrite { member: 1, took: 30, limit: 30 }),
             handover: None,
             departure: Vec::new(),
@@ -178,7 +178,7 @@ mod tests {
         fails(Guarantee::ReplicasAgree, &|h| h.core[0].state = None);
         fails(Guarantee::ReplicasAgree, &|h| h.core[1].hash_kv = Some((6, -1, 4)));
         fails(Guarantee::ReplicasAgree, &|h| h.core[1].hash_kv = None);
-        fails(Guarantee::StableLeadership, &|h| h.deaf_leader = Some(4));
+        fails(Guarantee::StableLeadership, &|h| h.isolated_leader = Some(4));
         fails(Guarantee::StableLeadership, &|h| h.handover = Some("nobody moved".into()));
         let slow = TimedWrite { member: 1, took: 31, limit: 30 };
         fails(Guarantee::PromptWrites, &|h| h.timed = Some(slow));

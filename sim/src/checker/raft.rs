@@ -152,7 +152,7 @@ struct MemberFacts {
 /// The state of all members, as they reported it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Raft {
-    lives: BTreeMap<usize, MemberFacts>,
+    facts: BTreeMap<usize, MemberFacts>,
     leaders: BTreeMap<u64, usize>,
     /// The durable votes, by term and voter.
     votes: BTreeMap<(u64, usize), u64>,
@@ -209,7 +209,7 @@ impl Raft {
                 .change_proposed(member, (term, index), commit, applied)
                 .or_else(|text| fail(Guarantee::MembershipSafety, text)),
             Fact::Damaged => {
-                self.lives.insert(member, MemberFacts { corrupt: true, ..MemberFacts::default() });
+                self.facts.insert(member, MemberFacts { corrupt: true, ..MemberFacts::default() });
                 Ok(())
             }
             Fact::CheckpointsCorrupted => {
@@ -266,7 +266,7 @@ impl Raft {
         self.configurations.retain(|at, _| *at <= index);
         self.resting_on.clear();
         self.proposed.clear();
-        let known = self.lives.get(&member).map_or(0, |facts| facts.term);
+        let known = self.facts.get(&member).map_or(0, |facts| facts.term);
         self.leaders.retain(|term, _| *term <= known);
         self.votes.retain(|(term, _), _| *term <= known);
         self.highest_committed = self.committed.keys().next_back().copied().unwrap_or(0);
@@ -280,12 +280,12 @@ impl Raft {
     /// The last index that the present process of `member` has applied, with revision and state
     /// hash.
     pub(crate) fn last_applied(&self, member: usize) -> Option<(u64, i64, u64)> {
-        self.lives.get(&member)?.state
+        self.facts.get(&member)?.state
     }
 
     /// Whether the simulator corrupted the state of `member`, and it is not known to be repaired.
     pub(crate) fn is_corrupted(&self, member: usize) -> bool {
-        self.lives.get(&member).is_some_and(|facts| facts.corrupted)
+        self.facts.get(&member).is_some_and(|facts| facts.corrupted)
     }
 
     /// Whether `member` has the state that the others had at its index.
@@ -323,7 +323,7 @@ impl Raft {
             DurableEntry::EndsAt(_) => false,
             DurableEntry::Covered | DurableEntry::Destroyed => true,
         };
-        let held = |seat: usize| images.get(seat).is_some_and(|durable| holds(&durable));
+        let held = |slot: usize| images.get(slot).is_some_and(|durable| holds(&durable));
         if self.on_quorum(index, images.len(), held) {
             return Ok(());
         }
@@ -344,11 +344,11 @@ impl Raft {
     fn on_quorum(&self, index: u64, members: usize, holds: impl Fn(usize) -> bool) -> bool {
         let mut known = self.configurations.range(..index).rev().take(2).peekable();
         if known.peek().is_none() {
-            return (0..64).filter(|seat| holds(*seat)).count() > members / 2;
+            return (0..64).filter(|slot| holds(*slot)).count() > members / 2;
         }
         known.any(|(_, configuration)| {
-            let voters = (0..64).filter(|seat| configuration.voters >> seat & 1 == 1);
-            let holders = voters.filter(|seat| holds(*seat)).count();
+            let voters = (0..64).filter(|slot| configuration.voters >> slot & 1 == 1);
+            let holders = voters.filter(|slot| holds(*slot)).count();
             holders > configuration.voters.count_ones() as usize / 2
         })
     }
@@ -375,8 +375,8 @@ impl Raft {
             return Ok(());
         };
         let promoted = old.learners & new.voters;
-        for seat in (0..64).filter(|seat| promoted >> seat & 1 == 1) {
-            self.check_promotion(seat, index)?;
+        for slot in (0..64).filter(|slot| promoted >> slot & 1 == 1) {
+            self.check_promotion(slot, index)?;
         }
         // A member that installed a snapshot reports several changes as one.
         let one = (old.voters ^ new.voters).count_ones() <= 1;
@@ -389,14 +389,14 @@ impl Raft {
 
     /// Checks that a promoted learner had nine tenths of the log, because a quorum must not have to
     /// wait for a new member.
-    fn check_promotion(&self, seat: usize, index: u64) -> Result<(), String> {
-        let has = self.lives.get(&seat).map_or(0, |facts| facts.persisted);
+    fn check_promotion(&self, slot: usize, index: u64) -> Result<(), String> {
+        let has = self.facts.get(&slot).map_or(0, |facts| facts.persisted);
         // The end of the leader's log when it proposed the change.
         let last = index - 1;
         if has * 10 >= last * 9 {
             return Ok(());
         }
-        Err(format!("member {seat} was promoted at {index} with a log that ends at {has}"))
+        Err(format!("member {slot} was promoted at {index} with a log that ends at {has}"))
     }
 
     /// Checks a proposed change: the previous one must be applied on the leader, and an entry of
@@ -436,18 +436,18 @@ impl Raft {
         if let Some(other) = self.leaders.insert(term, member).filter(|other| *other != member) {
             return Err(format!("members {other} and {member} both lead term {term}"));
         }
-        let corrupt = |seat| self.lives.get(&seat).is_some_and(|facts| facts.corrupt);
-        let gave = |seat| self.votes.get(&(term, seat)) == Some(&id) || corrupt(seat);
-        let applied = self.lives.get(&member).map_or(0, |facts| facts.applied);
-        if self.on_quorum(applied + 1, self.lives.len(), gave) {
+        let corrupt = |slot| self.facts.get(&slot).is_some_and(|facts| facts.corrupt);
+        let gave = |slot| self.votes.get(&(term, slot)) == Some(&id) || corrupt(slot);
+        let applied = self.facts.get(&member).map_or(0, |facts| facts.applied);
+        if self.on_quorum(applied + 1, self.facts.len(), gave) {
             return Ok(());
         }
-        let voters: Vec<usize> = (0..64).filter(|seat| gave(*seat)).collect();
+        let voters: Vec<usize> = (0..64).filter(|slot| gave(*slot)).collect();
         Err(format!("member {member} leads term {term} by the durable votes of {voters:?} alone"))
     }
 
     fn facts(&mut self, member: usize) -> &mut MemberFacts {
-        self.lives.entry(member).or_default()
+        self.facts.entry(member).or_default()
     }
 
     fn hard_state(
@@ -601,18 +601,18 @@ impl Raft {
     /// Checks the first report that an entry is committed: by then a quorum must have reported it
     /// as durable. That is the meaning of "committed", even if no crash puts it to the test.
     fn durable_on_quorum(&self, at: Nanos, member: usize, index: u64) -> Result<(), Violation> {
-        if self.lives.get(&member).is_none_or(|facts| index <= facts.recovered_commit) {
+        if self.facts.get(&member).is_none_or(|facts| index <= facts.recovered_commit) {
             return Ok(());
         }
         let holds = |facts: &&MemberFacts| facts.corrupt || facts.persisted >= index;
-        let holders = self.lives.values().filter(holds).count();
-        let held = |seat: usize| self.lives.get(&seat).is_some_and(|facts| holds(&facts));
-        if self.on_quorum(index, self.lives.len(), held) {
+        let holders = self.facts.values().filter(holds).count();
+        let held = |slot: usize| self.facts.get(&slot).is_some_and(|facts| holds(&facts));
+        if self.on_quorum(index, self.facts.len(), held) {
             return Ok(());
         }
         let text = format!(
             "member {member} calls entry {index} committed, durable on {holders} of {} members",
-            self.lives.len()
+            self.facts.len()
         );
         Err(Violation::new(Guarantee::CommittedIsDurable, Some(at), text))
     }

@@ -50,7 +50,7 @@ impl Group {
 
     fn start_scenario(&mut self, kind: Kind) -> Result<(), String> {
         match (kind, self.settled_leader()) {
-            (Kind::LateAnswers, Some(leader)) if self.voters(leader) > 2 => {
+            (Kind::LateResponses, Some(leader)) if self.voters(leader) > 2 => {
                 self.start_late_responses(leader)
             }
             (Kind::LateAcks, Some(leader)) if self.voters(leader) > 4 => self.repeat_acks(leader),

@@ -11,7 +11,7 @@ use crate::random::SimRng;
 pub(crate) enum Kind {
     /// A deposed leader gets the responses to its last heartbeats when another member leads
     /// already. They must not confirm a read that began later.
-    LateAnswers,
+    LateResponses,
     /// A leader and a minority have entries that the others lack. The leader is deposed, all
     /// members take the entries of the next leader, and then the first one leads again.
     /// Acknowledgements from its first time must not count.
@@ -53,7 +53,7 @@ impl Scenarios {
     /// Draws the kinds of scenarios. Each kind is on or off for the whole history.
     pub(crate) fn draw(mut rng: SimRng, profile: &mut FaultProfile) -> Scenarios {
         let kinds = [
-            Kind::LateAnswers,
+            Kind::LateResponses,
             Kind::LateAcks,
             Kind::EarlierTerm,
             Kind::InboundCut,

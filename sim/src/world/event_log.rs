@@ -285,13 +285,13 @@ impl SharedEventLog {
 
     /// Records that a client was told that it has the lock or was elected.
     pub(crate) fn acquired(&self, acquisition: Acquisition) {
-        self.line(format_args!("c{} has its turn with {}", acquisition.client, acquisition.key));
+        self.line(format_args!("c{} acquired {}", acquisition.client, acquisition.key));
         self.lock().history.queues.acquisitions.push(acquisition);
     }
 
     /// Records that a client lost its lock key although it had not released it.
     pub(crate) fn lost_lock(&self, loss: LostLock) {
-        self.line(format_args!("c{} has lost its turn with {}", loss.client, loss.key));
+        self.line(format_args!("c{} lost {}", loss.client, loss.key));
         self.lock().history.queues.losses.push(loss);
     }
 
@@ -381,7 +381,7 @@ impl SharedEventLog {
             return self.violated(Violation::new(Guarantee::Authorized, Some(at), text));
         }
         if is_told && corruption.taints(operation.called) {
-            operation.outcome = Outcome::Unknown("answered out of a damaged state".into());
+            operation.outcome = Outcome::Unknown("answered out of a corrupt state".into());
         }
         event_log.trace.line(
             at,
@@ -466,7 +466,7 @@ impl EventLog {
 
     /// The id of a member, once it is known.
     pub(crate) fn id_of(&self, member: usize) -> Option<u64> {
-        self.ids.iter().find(|(_, seat)| **seat == member).map(|(id, _)| *id)
+        self.ids.iter().find(|(_, slot)| **slot == member).map(|(id, _)| *id)
     }
 
     /// The violation for a member that stopped without a fault.
@@ -477,5 +477,5 @@ impl EventLog {
 }
 
 fn slots(set: MemberSet) -> Vec<usize> {
-    (0..64).filter(|seat| set >> seat & 1 == 1).collect()
+    (0..64).filter(|slot| set >> slot & 1 == 1).collect()
 }

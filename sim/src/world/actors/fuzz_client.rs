@@ -54,7 +54,9 @@ pub(crate) async fn run(cluster: Cluster, number: u64, until: Instant) {
                 Err(_) => "given up",
             };
             let name = fuzzed.method.name();
-            cluster.event_log().line(format_args!("wild {number} -> m{member} {name}: {text}"));
+            cluster
+                .event_log()
+                .line(format_args!("fuzz client {number} -> m{member} {name}: {text}"));
             if matches!(result, Ok(Ok(()))) {
                 cluster.event_log().reach("fuzzed request taken");
             }

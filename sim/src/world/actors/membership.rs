@@ -112,22 +112,22 @@ impl Operator {
 
     async fn change(&mut self, fault: Fault, certain: bool) -> bool {
         match fault {
-            Fault::AddMember { seat, learner, promote } => {
-                let added = self.add(seat, learner).await;
+            Fault::AddMember { slot, learner, promote } => {
+                let added = self.add(slot, learner).await;
                 if added && learner && promote {
-                    return self.promote(seat).await;
+                    return self.promote(slot).await;
                 }
                 added
             }
             Fault::UpdateMember { target } => {
-                let seat = self.cluster.resolve(target);
-                self.update(seat).await
+                let slot = self.cluster.resolve(target);
+                self.update(slot).await
             }
             Fault::RemoveMember { target } => {
-                let seat = self.cluster.resolve(target);
-                self.may_be_removed(seat) && self.remove(seat).await
+                let slot = self.cluster.resolve(target);
+                self.may_be_removed(slot) && self.remove(slot).await
             }
-            Fault::ReplaceMember { target, seat } => {
+            Fault::ReplaceMember { target, slot } => {
                 let lost = self.cluster.resolve(target);
                 if !self.may_be_removed(lost) {
                     return false;
@@ -137,7 +137,7 @@ impl Operator {
                     self.event_log.lock().members[lost].out = true;
                     self.cluster.hold_down(lost, true);
                 }
-                let replaced = self.remove(lost).await && self.add(seat, false).await;
+                let replaced = self.remove(lost).await && self.add(slot, false).await;
                 if replaced {
                     self.event_log.reach("member replaced");
                 }
@@ -149,10 +149,10 @@ impl Operator {
 
     /// Whether the member in this slot may be removed. It may not while an unanswered request could
     /// add it again under another id.
-    fn may_be_removed(&self, seat: usize) -> bool {
-        let is_doubtful = self.doubtful.contains(&seat);
+    fn may_be_removed(&self, slot: usize) -> bool {
+        let is_doubtful = self.doubtful.contains(&slot);
         if is_doubtful {
-            self.event_log.line(format_args!("m{seat} is left alone: it may be added once more"));
+            self.event_log.line(format_args!("m{slot} is left alone: it may be added once more"));
         }
         !is_doubtful
     }
@@ -168,8 +168,8 @@ impl Operator {
         left > voters.len() / 2 && !event_log.is_removed(lost)
     }
 
-    async fn add(&mut self, seat: usize, is_learner: bool) -> bool {
-        let urls = vec![peer_url(seat)];
+    async fn add(&mut self, slot: usize, is_learner: bool) -> bool {
+        let urls = vec![peer_url(slot)];
         for _ in 0..ATTEMPTS {
             let request = MemberAddRequest { peer_ur_ls: urls.clone(), is_learner };
             let add = |mut client: ClusterClient<Channel>| {
@@ -178,9 +178,9 @@ impl Operator {
             };
             let (added, has_response) = self.ask(add).await;
             if !has_response {
-                self.doubtful.insert(seat);
+                self.doubtful.insert(slot);
             }
-            self.event_log.line(format_args!("adding m{seat}: {}", ShortResult(&added)));
+            self.event_log.line(format_args!("adding m{slot}: {}", ShortResult(&added)));
             match added {
                 Ok(()) => return true,
                 // An earlier request was successful, and only its response was lost.
@@ -192,9 +192,9 @@ impl Operator {
     }
 
     /// Adds a second address, and checks that the list of members shows it.
-    async fn update(&mut self, seat: usize) -> bool {
-        let Some(id) = self.event_log.lock().id_of(seat) else { return false };
-        let urls = vec![peer_url(seat), second_peer_url(seat)];
+    async fn update(&mut self, slot: usize) -> bool {
+        let Some(id) = self.event_log.lock().id_of(slot) else { return false };
+        let urls = vec![peer_url(slot), second_peer_url(slot)];
         for _ in 0..ATTEMPTS {
             let request = MemberUpdateRequest { id, peer_ur_ls: urls.clone() };
             let update = |mut client: ClusterClient<Channel>| {
@@ -202,7 +202,7 @@ impl Operator {
                 async move { client.member_update(request).await.map(drop) }
             };
             let (updated, _) = self.ask(update).await;
-            self.event_log.line(format_args!("updating m{seat}: {}", ShortResult(&updated)));
+            self.event_log.line(format_args!("updating m{slot}: {}", ShortResult(&updated)));
             match updated {
                 Ok(()) => {
                     self.look_for(id, &urls).await;
@@ -232,8 +232,8 @@ impl Operator {
         self.event_log.reach("member updated");
     }
 
-    async fn remove(&mut self, seat: usize) -> bool {
-        let Some(id) = self.event_log.lock().id_of(seat) else { return false };
+    async fn remove(&mut self, slot: usize) -> bool {
+        let Some(id) = self.event_log.lock().id_of(slot) else { return false };
         if self.alarms {
             let member = *self.rng.pick(&self.cluster.current());
             let alarm = AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() };
@@ -246,7 +246,7 @@ impl Operator {
                 client.member_remove(MemberRemoveRequest { id }).await.map(drop)
             };
             let (removed, _) = self.ask(remove).await;
-            self.event_log.line(format_args!("removing m{seat}: {}", ShortResult(&removed)));
+            self.event_log.line(format_args!("removing m{slot}: {}", ShortResult(&removed)));
             match removed {
                 Ok(()) => return true,
                 Err(status) if status.message().contains("member not found") => return true,
@@ -256,14 +256,14 @@ impl Operator {
         false
     }
 
-    async fn promote(&mut self, seat: usize) -> bool {
+    async fn promote(&mut self, slot: usize) -> bool {
         for _ in 0..ATTEMPTS {
             self.pause().await;
-            let Some(id) = self.event_log.lock().id_of(seat) else { continue };
+            let Some(id) = self.event_log.lock().id_of(slot) else { continue };
             let mut client = self.client();
             let request = MemberPromoteRequest { id };
             let promoted = bounded(async { client.member_promote(request).await.map(drop) }).await;
-            self.event_log.line(format_args!("promoting m{seat}: {}", ShortResult(&promoted)));
+            self.event_log.line(format_args!("promoting m{slot}: {}", ShortResult(&promoted)));
             match promoted {
                 Ok(()) => return true,
                 Err(status) if status.message().contains("can only promote a learner member") => {

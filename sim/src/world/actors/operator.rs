@@ -97,8 +97,8 @@ pub(crate) async fn clear_alarms_of_lost(cluster: &Cluster, member: usize) {
     for alarm in raised(cluster, member) {
         let is_lost = {
             let event_log = cluster.event_log().lock();
-            let seat = event_log.ids().get(&alarm.member_id).copied();
-            seat.is_some_and(|seat| event_log.members[seat].out && !event_log.is_removed(seat))
+            let slot = event_log.ids().get(&alarm.member_id).copied();
+            slot.is_some_and(|slot| event_log.members[slot].out && !event_log.is_removed(slot))
         };
         if is_lost {
             ask(member, AlarmAction::Deactivate, alarm).await;

@@ -236,7 +236,7 @@ impl SharedEventLog {
 
     fn integrity(&self, member: usize, integrity: Integrity, index: u64) {
         let at = self.now();
-        self.line(format_args!("m{member} holds its state to be {integrity:?} after {index}"));
+        self.line(format_args!("m{member} has integrity {integrity:?} after {index}"));
         let mut event_log = self.lock();
         // With kubeadm's settings, a sound state is compared at every start too.
         let was_quarantined = event_log.members[member].was_quarantined;
@@ -299,16 +299,16 @@ impl SharedEventLog {
         let is_newest = index >= event_log.urls_at;
         event_log.urls_at = index.max(event_log.urls_at);
         for (id, votes, urls) in members {
-            let Some(seat) = slot_of(urls) else { continue };
-            event_log.ids.insert(*id, seat);
+            let Some(slot) = slot_of(urls) else { continue };
+            event_log.ids.insert(*id, slot);
             if is_newest {
-                event_log.urls.insert(seat, urls.split(',').map(str::to_string).collect());
+                event_log.urls.insert(slot, urls.split(',').map(str::to_string).collect());
             }
             let set = if *votes { &mut new.voters } else { &mut new.learners };
-            *set |= 1 << seat;
+            *set |= 1 << slot;
         }
         let gone = removed.iter().filter_map(|id| event_log.ids.get(id));
-        new.removed = gone.map(|seat| 1 << seat).sum::<MemberSet>();
+        new.removed = gone.map(|slot| 1 << slot).sum::<MemberSet>();
         let Configuration { voters, learners, removed } = new;
         let at = self.now();
         event_log.trace.line(
@@ -325,7 +325,7 @@ impl SharedEventLog {
         match event {
             Event::Checkpointed { index, revision, state_hash, files, took } => {
                 self.line(format_args!(
-                    "m{member} checkpoint at {index}, revision {revision}, {files} runs, in {} us",
+                    "m{member} checkpoint at {index}, revision {revision}, {files} data files, in {} us",
                     took.as_micros()
                 ));
                 self.lock().members[member].checkpoint = (*index, *revision);
@@ -335,7 +335,7 @@ impl SharedEventLog {
             }
             Event::Rewritten { files, bytes, kept } => {
                 self.line(format_args!(
-                    "m{member} rewrote {files} runs: {kept} of {bytes} bytes kept"
+                    "m{member} rewrote {files} data files: {kept} of {bytes} bytes kept"
                 ));
                 self.lock().members[member].rewrites += 1;
                 self.reach(if *files > 1 { "data files merged" } else { "data file rewritten" });
@@ -373,8 +373,7 @@ impl SharedEventLog {
 
     /// Handles the events about corrupt checkpoints.
     fn corruption(&self, member: usize, event: &Event) {
-        let text = format!("{event:?}").replace("Corrupt", "Damaged").replace("File", "Run");
-        self.line(format_args!("m{member} {}", text.replace("file:", "run:")));
+        self.line(format_args!("m{member} {event:?}"));
         self.reach(match event {
             Event::FellBack => "fell back",
             Event::Corrupt { .. } => "data file corrupt",
@@ -458,7 +457,7 @@ impl EventLog {
         let gone = new.removed & !old.removed & old.voters;
         if gone != 0 && old.voters != 0 {
             self.coverage.reach("member removed");
-            if slots(gone).iter().any(|seat| self.members[*seat].leads) {
+            if slots(gone).iter().any(|slot| self.members[*slot].leads) {
                 self.coverage.reach("leader removed");
             }
         }

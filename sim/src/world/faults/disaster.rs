@@ -100,7 +100,7 @@ impl Recovery {
         // Less than a majority of the old members comes back.
         let back = &others[..disaster.back.min(others.len() / 2)];
         self.come_back(back).await?;
-        compared &= self.serves(&before, "with old members at its door").await?;
+        compared &= self.serves(&before, "with old members running").await?;
         self.is_alone().await?;
         if compared {
             event_log.reach("forced new cluster compared");
@@ -304,9 +304,9 @@ impl Recovery {
 
     /// Adds a member that never starts, in a slot after all others.
     async fn add(&self, asked: usize, is_learner: bool) -> Result<(), Status> {
-        let seat = self.cluster.plan().slots() + usize::from(is_learner);
+        let slot = self.cluster.plan().slots() + usize::from(is_learner);
         let mut client = ClusterClient::new(channel(asked));
-        let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(seat)], is_learner };
+        let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(slot)], is_learner };
         bounded(async { client.member_add(request).await.map(drop) }).await
     }
 

@@ -16,7 +16,7 @@ fn ms(ms: u64) -> Duration {
 /// Carries out one such fault.
 pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
     match &action.fault {
-        Fault::RunRot { target } => {
+        Fault::DataFileRot { target } => {
             let member = cluster.resolve(*target);
             let place = cluster.rot_checkpoint(member, &mut rot_rng(cluster, action));
             rots(cluster, member, place);
@@ -108,6 +108,6 @@ fn rot_rng(cluster: &Cluster, action: &Action) -> SimRng {
 fn rots(cluster: &Cluster, member: usize, place: Option<(PathBuf, u64)>) {
     if let Some((path, offset)) = place {
         let path = path.display();
-        cluster.event_log().line(format_args!("m{member} rots at {offset} of {path}"));
+        cluster.event_log().line(format_args!("m{member} has a flipped bit at {offset} of {path}"));
     }
 }

@@ -46,11 +46,11 @@ pub(crate) async fn execute(cluster: Cluster, number: usize, action: Action) {
         | Fault::CutClients { .. }
         | Fault::ResetConnections { .. }
         | Fault::Lag { .. }
-        | Fault::LateAnswers { .. }
-        | Fault::DeafHandover { .. }
+        | Fault::LateResponses { .. }
+        | Fault::IsolateAfterTransfer { .. }
         | Fault::BreakInstall { .. }
         | Fault::StallInstall { .. }
-        | Fault::Strand { .. } => network(&cluster, &action.fault).await,
+        | Fault::StaleLeader { .. } => network(&cluster, &action.fault).await,
         Fault::Kill { .. }
         | Fault::PowerCut { .. }
         | Fault::PowerCutAll { .. }
@@ -64,7 +64,7 @@ pub(crate) async fn execute(cluster: Cluster, number: usize, action: Action) {
         | Fault::CheckpointRot { .. }
         | Fault::ReleasedRot { .. }
         | Fault::MisdirectedWrite { .. }
-        | Fault::RunRot { .. }
+        | Fault::DataFileRot { .. }
         | Fault::ValueRot { .. }
         | Fault::InstallRot { .. }
         | Fault::OfferRot { .. } => disk_corruption::execute(&cluster, &action).await,
@@ -148,7 +148,7 @@ async fn network(cluster: &Cluster, fault: &Fault) {
                 cut_for(cluster, &cluster.member_links(&[link]), *for_ms).await;
             }
         }
-        Fault::Strand { target, per_mille, for_ms } => {
+        Fault::StaleLeader { target, per_mille, for_ms } => {
             let member = cluster.resolve(*target);
             let led = cluster.event_log().lock().members[member].leads;
             cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
@@ -160,11 +160,11 @@ async fn network(cluster: &Cluster, fault: &Fault) {
                 event_log.reach("leader replaced while stale");
             }
         }
-        Fault::LateAnswers { target, .. } => {
-            late_answers(cluster, cluster.resolve(*target), fault).await;
+        Fault::LateResponses { target, .. } => {
+            late_responses(cluster, cluster.resolve(*target), fault).await;
         }
-        Fault::DeafHandover { deaf_ms } => {
-            deaf_handover(cluster, cluster.resolve(Target::Leader), *deaf_ms).await;
+        Fault::IsolateAfterTransfer { inbound_cut_ms } => {
+            isolate_after_transfer(cluster, cluster.resolve(Target::Leader), *inbound_cut_ms).await;
         }
         Fault::BreakInstall { pieces, times } => cluster.breaks().add(*pieces, *times, None),
         Fault::StallInstall { pieces, times, for_ms } => {
@@ -174,8 +174,8 @@ async fn network(cluster: &Cluster, fault: &Fault) {
     }
 }
 
-async fn late_answers(cluster: &Cluster, member: usize, fault: &Fault) {
-    let Fault::LateAnswers { per_mille, deaf_ms, late_ms, for_ms, .. } = *fault else {
+async fn late_responses(cluster: &Cluster, member: usize, fault: &Fault) {
+    let Fault::LateResponses { per_mille, inbound_cut_ms, late_ms, for_ms, .. } = *fault else {
         unreachable!("{fault:?} is another fault");
     };
     let until = cluster.event_log().now() + for_ms * 1_000_000;
@@ -184,7 +184,7 @@ async fn late_answers(cluster: &Cluster, member: usize, fault: &Fault) {
     cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
     stale_read_probe::send(cluster, member, for_ms);
     cluster.cut(&inward);
-    pause(deaf_ms).await;
+    pause(inbound_cut_ms).await;
     cluster.cut(&outward);
     let written = cluster.event_log().lock().acknowledged_revision;
     let has_gone_on = || {
@@ -201,8 +201,8 @@ async fn late_answers(cluster: &Cluster, member: usize, fault: &Fault) {
     usual_rate(cluster, member);
 }
 
-async fn deaf_handover(cluster: &Cluster, member: usize, deaf_ms: u64) {
-    let held = lease_probe::about_to_end(cluster, member, deaf_ms).await;
+async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms: u64) {
+    let held = lease_probe::about_to_end(cluster, member, inbound_cut_ms).await;
     let event_log = cluster.event_log();
     let (true, Some(server)) = (event_log.lock().members[member].leads, cluster.server(member))
     else {
@@ -221,7 +221,7 @@ async fn deaf_handover(cluster: &Cluster, member: usize, deaf_ms: u64) {
     }
     // By then its message to the next leader is on the way, and no response can have arrived.
     tokio::time::sleep(Duration::from_micros(cluster.plan().options.latency_us.0)).await;
-    cut_for(cluster, &cluster.links_around(member, Direction::In), deaf_ms).await;
+    cut_for(cluster, &cluster.links_around(member, Direction::In), inbound_cut_ms).await;
     if event_log.lock().leaders[1] != Some(member) {
         event_log.reach("leader replaced while its inbound links were cut");
     }

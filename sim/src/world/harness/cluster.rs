@@ -106,7 +106,7 @@ pub(crate) struct Stop {
 
 struct Member {
     node: NodeId,
-    seat: Slot,
+    slot: Slot,
 }
 
 /// All members and links of a run.
@@ -164,7 +164,7 @@ impl Cluster {
             clock.interrupt(rng, plan.options.interruptions_per_mille);
             let label = format!("disk/{member}");
             let disk = SimDisk::new(plan.seed, &label, usual_disk(&plan.options));
-            let seat = Slot {
+            let slot = Slot {
                 member,
                 plan: plan.clone(),
                 event_log: event_log.clone(),
@@ -174,19 +174,19 @@ impl Cluster {
                 stops: stops.clone(),
                 breaks: breaks.clone(),
             };
-            seat.state().is_added = member < plan.options.members;
-            seat.report_crashes();
-            let process = seat.clone();
+            slot.state().is_added = member < plan.options.members;
+            slot.report_crashes();
+            let process = slot.clone();
             let node = runtime
                 .create_node()
                 .name(format!("m{member}"))
                 .ip(peer_address(member).ip())
                 .init(move || process.clone().run())
                 .build();
-            Member { node: node.id(), seat }
+            Member { node: node.id(), slot }
         };
         let members: Vec<Member> = (0..plan.slots()).map(member).collect();
-        event_log.set_clocks(members.iter().map(|member| member.seat.clock.clone()).collect());
+        event_log.set_clocks(members.iter().map(|member| member.slot.clock.clone()).collect());
         let devices = runtime.create_node().name("devices").build();
         let inner = Inner {
             runtime,
@@ -324,11 +324,11 @@ impl Cluster {
     }
 
     pub(crate) fn disk(&self, member: usize) -> &SimDisk {
-        &self.inner.members[member].seat.disk
+        &self.inner.members[member].slot.disk
     }
 
     pub(crate) fn clock(&self, member: usize) -> &SimClock {
-        &self.inner.members[member].seat.clock
+        &self.inner.members[member].slot.clock
     }
 
     /// The server of a member, if it is up.
@@ -357,7 +357,7 @@ impl Cluster {
     }
 
     pub(crate) fn state(&self, member: usize) -> MutexGuard<'_, SlotState> {
-        self.inner.members[member].seat.state()
+        self.inner.members[member].slot.state()
     }
 
     /// The member that a target means at this moment.
@@ -599,7 +599,7 @@ impl Cluster {
     pub(crate) fn kill_all(&self) {
         for member in &self.inner.members {
             self.inner.runtime.kill(member.node);
-            member.seat.state().server = None;
+            member.slot.state().server = None;
         }
         for client in self.client_nodes() {
             self.inner.runtime.kill(client);
@@ -611,7 +611,7 @@ impl Cluster {
         let tasks = self.inner.runtime.metrics().num_tasks_by_node();
         for (number, member) in self.inner.members.iter().enumerate() {
             let count = tasks.get(&format!("m{number}")).copied().unwrap_or(0);
-            member.seat.state().tasks = count;
+            member.slot.state().tasks = count;
         }
     }
 

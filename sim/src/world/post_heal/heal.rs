@@ -44,7 +44,7 @@ const OLD_STATES_MAX: usize = 300;
 /// Heals the cluster and observes it. `checker::liveness` checks the result.
 pub(crate) async fn heal(cluster: &Cluster) -> Healing {
     let mut core = choose_core(cluster);
-    cluster.event_log().line(format_args!("the faults are over; the core is {core:?}"));
+    cluster.event_log().line(format_args!("the faults are over; the healed set is {core:?}"));
     cluster.event_log().keep(None, || What::Healed);
     cluster.net().update_config(|c| c.packet_loss_rate = 0.0);
     usual_latency(cluster);
@@ -120,7 +120,7 @@ pub(crate) async fn heal(cluster: &Cluster) -> Healing {
         // Members outside of the core receive no messages, so a leader among them must step down.
         let until = healing.healed_at + healing.limit;
         wait_until(cluster, until, step, || leads_outside(cluster, &core).is_none()).await;
-        healing.deaf_leader = leads_outside(cluster, &core);
+        healing.isolated_leader = leads_outside(cluster, &core);
     }
     if cluster.plan().mode != Mode::PartialCut {
         read_old_states(cluster, core[0]).await;
@@ -161,7 +161,7 @@ fn begin(cluster: &Cluster) -> Healing {
         behind: None,
         leader_at: None,
         core: Vec::new(),
-        deaf_leader: None,
+        isolated_leader: None,
         timed: None,
         handover: None,
         departure: Vec::new(),
@@ -223,7 +223,7 @@ async fn settle(cluster: &Cluster, until: Nanos, step: Duration, core: Vec<usize
         core = now;
         tokio::time::sleep(step).await;
     }
-    cluster.event_log().line(format_args!("the core is {core:?} now"));
+    cluster.event_log().line(format_args!("the healed set is {core:?} now"));
     cluster.event_log().watch_goal().update(|goal| goal.core = core.clone());
     core
 }
@@ -235,7 +235,7 @@ async fn widen(cluster: Cluster, mut core: Vec<usize>, step: Duration) {
         let mut added = choose_core(&cluster);
         added.retain(|member| !core.contains(member));
         if !added.is_empty() {
-            cluster.event_log().line(format_args!("the core is joined by {added:?}"));
+            cluster.event_log().line(format_args!("the healed set is joined by {added:?}"));
             core.extend(&added);
             cluster.heal_links(&core);
             for member in &added {
@@ -252,9 +252,10 @@ fn lose_the_others(cluster: &Cluster, core: &[usize]) {
     let mut rng = SimRng::new(cluster.plan().seed, "core/others");
     for other in (0..cluster.members()).filter(|m| !core.contains(m)) {
         let fate = rng.below(3);
-        cluster
-            .event_log()
-            .line(format_args!("m{other} is lost: {}", ["dead", "cut off", "deaf"][fate as usize]));
+        cluster.event_log().line(format_args!(
+            "m{other} is lost: {}",
+            ["dead", "cut off", "inbound links cut"][fate as usize]
+        ));
         match fate {
             0 => cluster.hold_down(other, true),
             1 => cluster.cut(&cluster.links_around(other, Direction::Both)),

@@ -63,7 +63,9 @@ pub(crate) async fn run(cluster: &Cluster) {
             let at = Some(cluster.event_log().now());
             cluster.event_log().violated(Violation::new(Guarantee::Linearizability, at, text));
         }
-        Err(error) => cluster.event_log().line(format_args!("the burden was refused: {error}")),
+        Err(error) => {
+            cluster.event_log().line(format_args!("the large keyspace was refused: {error}"))
+        }
     }
 }
 
@@ -74,7 +76,7 @@ async fn load_keys(server: Handle) -> Result<usize, Error> {
     let all = (0..KEYS).collect::<Vec<_>>();
     for keys in all.chunks(KEYS_A_TRANSACTION) {
         let put = |number: &usize| {
-            let key = format!("burden/{number:05}").into();
+            let key = format!("filler/{number:05}").into();
             let put = api::PutRequest { key, value: "v".into(), ..Default::default() };
             api::RequestOp { request: Some(Request::RequestPut(put)) }
         };
@@ -84,7 +86,7 @@ async fn load_keys(server: Handle) -> Result<usize, Error> {
     // It wants none of the keys, so it reads all of them without a pause for its client.
     let mut watch = server.watch.open(false)?;
     let request = api::WatchCreateRequest {
-        key: "burden".into(),
+        key: "filler".into(),
         start_revision: begun,
         ..Default::default()
     };
@@ -94,14 +96,14 @@ async fn load_keys(server: Handle) -> Result<usize, Error> {
     drop(watch);
     let reader = tokio::spawn(read_again(server.clone()));
     while !reader.is_finished() {
-        let last = format!("burden/{:05}", KEYS - 1).into();
+        let last = format!("filler/{:05}", KEYS - 1).into();
         let put = api::PutRequest { key: last, value: "w".into(), ..Default::default() };
         server.kv.put(&caller, put).await?;
         let revision = server.status.header().revision;
         server.kv.compact(&caller, api::CompactionRequest { revision, physical: false }).await?;
     }
     let found = reader.await.expect("the reader does not panic")?;
-    let (key, range_end) = ("burden/".into(), "burden0".into());
+    let (key, range_end) = ("filler/".into(), "filler0".into());
     let delete = api::DeleteRangeRequest { key, range_end, prev_kv: false };
     server.kv.delete_range(&caller, delete).await?;
     let revision = server.status.header().revision;
@@ -115,7 +117,7 @@ async fn load_keys(server: Handle) -> Result<usize, Error> {
 
 /// Returns the lowest number of keys that a read has found.
 async fn read_again(server: Handle) -> Result<usize, Error> {
-    let (key, range_end) = ("burden/".into(), "burden0".into());
+    let (key, range_end) = ("filler/".into(), "filler0".into());
     let read = api::RangeRequest { key, range_end, serializable: true, ..Default::default() };
     let read = api::RequestOp { request: Some(Request::RequestRange(read)) };
     let success = vec![read; READS_A_TRANSACTION];

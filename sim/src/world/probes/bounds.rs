@@ -80,8 +80,8 @@ fn stale_read_probes(plan: &Plan) -> usize {
     let held_ms = request_timeout(plan).as_millis() as u64;
     let reads = |fault: &Fault| {
         let (Fault::Lag { for_ms, .. }
-        | Fault::Strand { for_ms, .. }
-        | Fault::LateAnswers { for_ms, .. }) = fault
+        | Fault::StaleLeader { for_ms, .. }
+        | Fault::LateResponses { for_ms, .. }) = fault
         else {
             return 0;
         };
