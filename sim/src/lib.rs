@@ -1,6 +1,6 @@
 //! The deterministic simulator of detcd. One seed gives one run, byte for byte.
 //!
-//! - **Test your own service** beside simulated members, and inject faults: start at [`Simulation`].
+//! - **Test your own service** beside simulated members, with faults: start at [`Simulation`].
 //! - **Test detcd** with a [`Plan`] of faults and workloads: [`run`] it, [`shrink_failure`] if it
 //!   fails, and draw its timeline with [`Incident::render`].
 //! - **Test storage code** on a [`SimDisk`], which needs no runtime.

@@ -156,9 +156,6 @@ impl Report {
     }
 
     /// Checks that the sweep found no failure, and that it did enough to be able to find one.
-    ///
-    /// # Errors
-    /// If that is not so; the text says what is wrong.
     pub(crate) fn check(&self) -> Result<(), String> {
         let f = &self.totals;
         if !self.failures.is_empty() {
@@ -175,9 +172,6 @@ impl Report {
 
     /// Checks that the sweep is good enough for every day: most seeds disturb a working cluster,
     /// and all coverage points of the everyday list are reached.
-    ///
-    /// # Errors
-    /// If that is not so; the text says what is missing.
     pub(crate) fn check_coverage(&self) -> Result<(), String> {
         let f = &self.totals;
         if f.full_runs * 2 < f.runs {

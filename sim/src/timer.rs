@@ -102,9 +102,6 @@ pub(crate) fn sleep(pause: Duration) -> Timer {
 pub(crate) struct Elapsed;
 
 /// Returns the result of `work`, unless it takes longer than `limit`.
-///
-/// # Errors
-/// If it takes longer.
 pub(crate) async fn timeout<T>(
     limit: Duration,
     work: impl Future<Output = T>,

@@ -19,8 +19,8 @@ pub(crate) fn check(
         return Ok(());
     }
     let text = format!(
-        "entry {index} or a checkpoint after it needs feature version {feature_version}, which members {older:?} do \
-         not know"
+        "entry {index} or a checkpoint after it needs feature version {feature_version}, which \
+         members {older:?} do not know"
     );
     Err(Violation::new(Guarantee::SafeUpgrade, Some(at), text))
 }

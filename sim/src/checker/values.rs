@@ -22,7 +22,7 @@ pub(crate) fn check(
     let lost = left.into_iter().find(|left| !is_open(left.file));
     lost.map_or(Ok(()), |OnDisk { revision, file }| {
         let text = format!(
-            "the value of revision {revision} is in data file {file}, which member {member} has closed"
+            "the value of revision {revision} is in data file {file}, which m{member} has closed"
         );
         Err(Violation::new(Guarantee::ValuesReachable, Some(at), text))
     })

@@ -325,7 +325,8 @@ impl SharedEventLog {
         match event {
             Event::Checkpointed { index, revision, state_hash, files, took } => {
                 self.line(format_args!(
-                    "m{member} checkpoint at {index}, revision {revision}, {files} data files, in {} us",
+                    "m{member} checkpoint at {index}, revision {revision}, {files} data files, \
+                     in {} us",
                     took.as_micros()
                 ));
                 self.lock().members[member].checkpoint = (*index, *revision);
