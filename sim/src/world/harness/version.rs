@@ -17,10 +17,5 @@ pub(crate) fn settings(options: &Options, member: usize, boot: u64) -> ServerCon
     let feature_version = feature_version(options, member, boot);
     let rollback_time = Duration::from_secs(3);
     // Passwords are hashed on the only thread here.
-    ServerConfig {
-        feature_version: feature_version,
-        rollback_time,
-        bcrypt_cost: 4,
-        ..ServerConfig::default()
-    }
+    ServerConfig { feature_version, rollback_time, bcrypt_cost: 4, ..ServerConfig::default() }
 }
