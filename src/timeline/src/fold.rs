@@ -1,7 +1,7 @@
 //! Makes a timeline from events: for each member, what it was and for how long.
 
 use crate::record::{CallOutcome, Loss, Nanos, Record, TimedEvent, Watch, What};
-use crate::{
+use crate::timeline::{
     Band, CallBar, Flag, Kind, Lane, Leadership, Mark, Micros, Span, State, Timeline, WatchBar,
     length,
 };

@@ -1,6 +1,6 @@
 //! Draws the timeline as a single HTML page with its style, script and data.
 
-use crate::Timeline;
+use crate::timeline::Timeline;
 
 const FRAME: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");

@@ -1,10 +1,10 @@
 //! Merges the recordings of several members into one record, so that the page can show them like a
 //! simulated run.
 
-use crate::length;
 use crate::record::{Loss, Record, TimedEvent, What};
 use crate::recording::faults::{Kind, ObservedFault, Roster, end};
 use crate::recording::{Recording, WallMicros};
+use crate::timeline::length;
 use crate::utc::utc;
 use detcd_env::flight::line;
 use detcd_env::flight::line::{id_of, integrity_of, role_of};

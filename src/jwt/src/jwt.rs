@@ -1,0 +1,341 @@
+//! Reads the keys, and signs and verifies tokens with them.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use detcd_config::auth_token;
+use detcd_net::tls::read_key;
+use detcd_state::auth::{Fingerprint, Signer, User};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use p521::ecdsa::signature::{Signer as _, Verifier};
+use p521::ecdsa::{Signature, SigningKey, VerifyingKey};
+use p521::elliptic_curve::ALGORITHM_OID;
+use p521::pkcs8::der::SecretDocument;
+use p521::pkcs8::der::asn1::OctetStringRef;
+use p521::pkcs8::spki::{AlgorithmIdentifierRef, DecodePublicKey};
+use p521::pkcs8::{ObjectIdentifier, PrivateKeyInfoRef};
+use ring::rand::SystemRandom;
+use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
+use serde::{Deserialize, Deserializer, Serialize};
+use std::fmt::{self, Display};
+use std::str::FromStr;
+use std::time::Duration;
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+
+/// The one method that the library does not know.
+const ES512: &str = "ES512";
+
+/// The shortest key for HMAC that RFC 7518, section 3.2, allows.
+const SECRET_BYTES_MIN: usize = 32;
+
+/// The claims of a token, named as etcd names them.
+#[derive(Default, Serialize, Deserialize)]
+struct Claims {
+    username: String,
+    revision: u64,
+    /// When it ends, in seconds since 1970.
+    #[serde(deserialize_with = "whole_seconds")]
+    exp: u64,
+    /// When it begins. Only other issuers set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nbf: Option<f64>,
+    /// The fingerprint of the user's password, in hexadecimal. etcd ignores it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    credential: Option<String>,
+}
+
+/// Other issuers may give a time with a fraction, which etcd drops.
+fn whole_seconds<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    let time = Duration::try_from_secs_f64(f64::deserialize(from)?);
+    time.map(|time| time.as_secs()).map_err(serde::de::Error::custom)
+}
+
+/// Signs and checks tokens with the keys of `--auth-token=jwt,...`.
+pub struct Jwt {
+    keys: Keys,
+    ttl: Duration,
+}
+
+/// The private key is missing on members that only check tokens.
+enum Keys {
+    Library { algorithm: Algorithm, private: Option<EncodingKey>, public: DecodingKey },
+    Es512 { private: Option<Box<SigningKey>>, public: Box<VerifyingKey> },
+}
+
+impl Jwt {
+    /// Reads the key files. Also returns a warning, if the key can be guessed.
+    ///
+    /// # Errors
+    /// A text for the operator.
+    pub fn open(settings: &auth_token::Jwt) -> Result<(Jwt, Option<String>), String> {
+        let read =
+            |path: &String| std::fs::read(path).map_err(|e| format!("cannot read {path}: {e}"));
+        let public = settings.public_key.as_ref().map(read).transpose()?;
+        let private = settings.private_key.as_ref().map(read).transpose()?;
+        let method = &settings.sign_method;
+        let jwt = Jwt::new(method, public.as_deref(), private.as_deref(), settings.ttl)?;
+        let bytes = private.map_or(0, |key| key.trim_ascii().len());
+        let warning = (method.starts_with("HS") && bytes < SECRET_BYTES_MIN).then(|| {
+            format!(
+                "--auth-token: priv-key has only {bytes} bytes, and whoever guesses it can be \
+                 root: use at least {SECRET_BYTES_MIN} random ones"
+            )
+        });
+        Ok((jwt, warning))
+    }
+
+    /// `method` is the name of the algorithm, such as `RS256`. The keys are PEM files, or for the
+    /// algorithms `HS...` any bytes as the private key. A public key that is not given is taken
+    /// from the private one.
+    ///
+    /// # Errors
+    /// A text for the operator.
+    pub fn new(
+        method: &str,
+        public: Option<&[u8]>,
+        private: Option<&[u8]>,
+        ttl: Duration,
+    ) -> Result<Jwt, String> {
+        if public.is_none() && private.is_none() {
+            return Err("--auth-token: jwt needs pub-key or priv-key".into());
+        }
+        let keys = if method == ES512 {
+            es512(public, private)?
+        } else {
+            let algorithm = Algorithm::from_str(method)
+                .map_err(|_| format!("--auth-token: the sign-method {method:?} is not known"))?;
+            library(algorithm, public, private)?
+        };
+        Ok(Jwt { keys, ttl })
+    }
+}
+
+/// The message for a key file that is not what the signing method needs.
+fn unusable<E: Display>(option: &'static str) -> impl Fn(E) -> String {
+    move |error| format!("--auth-token: {option} cannot be used: {error}")
+}
+
+fn es512(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Keys, String> {
+    let private = private.map(|pem| {
+        let der = PrivateKeyDer::from_pem_slice(pem).map_err(unusable("priv-key"))?;
+        Ok::<_, String>(Box::new(read_key(&der).map_err(unusable("priv-key"))?))
+    });
+    let private = private.transpose()?;
+    let public = match (public, &private) {
+        (Some(pem), _) => {
+            let text = String::from_utf8_lossy(pem);
+            VerifyingKey::from_public_key_pem(&text).map_err(unusable("pub-key"))?
+        }
+        (None, Some(private)) => *private.verifying_key(),
+        (None, None) => unreachable!("one of them was given"),
+    };
+    Ok(Keys::Es512 { private, public: Box::new(public) })
+}
+
+fn library(
+    algorithm: Algorithm,
+    public: Option<&[u8]>,
+    private: Option<&[u8]>,
+) -> Result<Keys, String> {
+    use Algorithm::{ES256, ES384, EdDSA, HS256, HS384, HS512};
+    if matches!(algorithm, HS256 | HS384 | HS512) {
+        let key = private.ok_or("--auth-token: this sign-method needs priv-key")?;
+        // HMAC fills a key up with zeros, and an editor ends an empty file with a line break.
+        if key.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()) {
+            return Err("--auth-token: priv-key is empty, so anybody could sign tokens".into());
+        }
+        let (private, public) = (EncodingKey::from_secret(key), DecodingKey::from_secret(key));
+        return Ok(Keys::Library { algorithm, private: Some(private), public });
+    }
+    let pair = private.map(|pem| key_pair(algorithm, pem).map_err(unusable("priv-key")));
+    let (private, derived) = pair.transpose()?.unzip();
+    let given = public.map(|pem| match algorithm {
+        ES256 | ES384 => DecodingKey::from_ec_pem(pem),
+        EdDSA => DecodingKey::from_ed_pem(pem),
+        _ => DecodingKey::from_rsa_pem(pem),
+    });
+    let given = given.transpose().map_err(unusable("pub-key"))?;
+    let public = given.or(derived).expect("one of them was given");
+    Ok(Keys::Library { algorithm, private, public })
+}
+
+/// Reads a private key in any form that OpenSSL writes, and finds the public key that belongs to
+/// it.
+fn key_pair(algorithm: Algorithm, pem: &[u8]) -> Result<(EncodingKey, DecodingKey), String> {
+    let text = |error: &dyn Display| error.to_string();
+    let der = PrivateKeyDer::from_pem_slice(pem).map_err(|error| text(&error))?;
+    let (curve, signing) = match algorithm {
+        Algorithm::ES256 => ("1.2.840.10045.3.1.7", &signature::ECDSA_P256_SHA256_FIXED_SIGNING),
+        Algorithm::ES384 => ("1.3.132.0.34", &signature::ECDSA_P384_SHA384_FIXED_SIGNING),
+        Algorithm::EdDSA => {
+            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der.secret_der());
+            let public = pair.map_err(|error| text(&error))?.public_key().as_ref().to_vec();
+            let private = EncodingKey::from_ed_der(der.secret_der());
+            return Ok((private, DecodingKey::from_ed_der(&public)));
+        }
+        _ => {
+            let pair = match &der {
+                PrivateKeyDer::Pkcs1(der) => RsaKeyPair::from_der(der.secret_pkcs1_der()),
+                other => RsaKeyPair::from_pkcs8(other.secret_der()),
+            };
+            let public = pair.map_err(|error| text(&error))?.public().as_ref().to_vec();
+            let private = EncodingKey::from_rsa_pem(pem).map_err(|error| text(&error))?;
+            return Ok((private, DecodingKey::from_rsa_der(&public)));
+        }
+    };
+    let der = match &der {
+        PrivateKeyDer::Sec1(der) => name_curve(curve, der.secret_sec1_der())
+            .map_err(|error| text(&error))?
+            .as_bytes()
+            .to_vec(),
+        other => other.secret_der().to_vec(),
+    };
+    let pair = EcdsaKeyPair::from_pkcs8(signing, &der, &SystemRandom::new());
+    let public = pair.map_err(|error| text(&error))?.public_key().as_ref().to_vec();
+    Ok((EncodingKey::from_ec_der(&der), DecodingKey::from_ec_der(&public)))
+}
+
+/// Turns the form of `openssl ecparam -genkey` into the one that names its curve outside the key
+/// (PKCS #8), which the library needs.
+fn name_curve(curve: &str, sec1: &[u8]) -> p521::pkcs8::Result<SecretDocument> {
+    let curve = ObjectIdentifier::new_unwrap(curve);
+    let algorithm =
+        AlgorithmIdentifierRef { oid: ALGORITHM_OID, parameters: Some((&curve).into()) };
+    let key = PrivateKeyInfoRef::new(algorithm, OctetStringRef::new(sec1)?);
+    Ok(SecretDocument::encode_msg(&key)?)
+}
+
+impl Signer for Jwt {
+    fn sign(&self, user: &User, now: Duration) -> Option<String> {
+        let claims = Claims {
+            username: user.name.to_string(),
+            revision: user.revision,
+            exp: (now + self.ttl).as_secs(),
+            nbf: None,
+            credential: user.password.map(|password| format!("{:x}", password.0)),
+        };
+        match &self.keys {
+            Keys::Library { algorithm, private, .. } => {
+                let header = Header::new(*algorithm);
+                jsonwebtoken::encode(&header, &claims, private.as_ref()?).ok()
+            }
+            Keys::Es512 { private, .. } => {
+                let header = BASE64.encode(format!(r#"{{"typ":"JWT","alg":"{ES512}"}}"#));
+                let claims = BASE64.encode(serde_json::to_vec(&claims).ok()?);
+                let signed = format!("{header}.{claims}");
+                let signature: Signature = private.as_ref()?.sign(signed.as_bytes());
+                Some(format!("{signed}.{}", BASE64.encode(signature.to_bytes())))
+            }
+        }
+    }
+
+    fn user(&self, token: &str, now: Duration) -> Option<User> {
+        let claims = match &self.keys {
+            Keys::Library { algorithm, public, .. } => {
+                // The library would ask the system for the time.
+                let mut validation = Validation::new(*algorithm);
+                validation.validate_exp = false;
+                // As in etcd, no audience is configured, and any is accepted.
+                validation.validate_aud = false;
+                validation.required_spec_claims.clear();
+                jsonwebtoken::decode::<Claims>(token, public, &validation).ok()?.claims
+            }
+            Keys::Es512 { public, .. } => {
+                let (signed, signature) = token.rsplit_once('.')?;
+                let signature = Signature::from_slice(&BASE64.decode(signature).ok()?).ok()?;
+                public.verify(signed.as_bytes(), &signature).ok()?;
+                let (header, claims) = signed.split_once('.')?;
+                let decode = |part| BASE64.decode(part).ok();
+                let header: serde_json::Value = serde_json::from_slice(&decode(header)?).ok()?;
+                (header["alg"] == ES512).then_some(())?;
+                serde_json::from_slice::<Claims>(&decode(claims)?).ok()?
+            }
+        };
+        let password = match &claims.credential {
+            Some(hex) => Some(Fingerprint(u64::from_str_radix(hex, 16).ok()?)),
+            None => None,
+        };
+        let has_begun = claims.nbf.is_none_or(|begin| begin <= now.as_secs_f64());
+        let user = User { name: claims.username.into(), revision: claims.revision, password };
+        (has_begun && claims.exp > now.as_secs()).then_some(user)
+    }
+
+    fn claimed_revision(&self, token: &str) -> Option<u64> {
+        let claims = BASE64.decode(token.split('.').nth(1)?).ok()?;
+        Some(serde_json::from_slice::<Claims>(&claims).ok()?.revision)
+    }
+}
+
+impl fmt::Debug for Jwt {
+    /// Without the keys.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.keys {
+            Keys::Library { algorithm, .. } => write!(f, "Jwt({algorithm:?})"),
+            Keys::Es512 { .. } => write!(f, "Jwt({ES512})"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn secs(secs: u64) -> Duration {
+        Duration::from_secs(secs)
+    }
+
+    fn ann() -> User {
+        User { name: "ann".into(), revision: 7, password: Some(Fingerprint::of(b"hash")) }
+    }
+
+    #[test]
+    fn a_token_is_good_until_it_ends_and_with_one_key_alone() {
+        let signer = |key: &[u8]| Jwt::new("HS256", None, Some(key), secs(10)).expect("a key");
+        let token = signer(b"one").sign(&ann(), secs(100)).expect("it has a private key");
+        assert_eq!(signer(b"one").user(&token, secs(109)), Some(ann()));
+        assert_eq!(signer(b"one").user(&token, secs(110)), None);
+        assert_eq!(signer(b"two").user(&token, secs(100)), None);
+        assert_eq!(signer(b"one").user("ann.7", secs(100)), None);
+        for (method, key) in [("none", Some(&b"x"[..])), ("HS256", None), ("RS256", Some(b"x"))] {
+            Jwt::new(method, None, key, secs(10)).expect_err("it can't sign or check anything");
+        }
+    }
+
+    /// Keys made for this test by `openssl`, in each of the forms that it writes.
+    #[test]
+    fn every_method_signs_with_the_private_key_and_checks_with_either() {
+        let keys = include_str!("../testdata/jwt_keys.txt").split("== ").skip(1);
+        let mut tokens: Vec<String> = Vec::new();
+        for section in keys {
+            let (methods, pems) = section.split_once('\n').expect("a heading");
+            let (private, public) = pems.split_once("-----BEGIN PUBLIC").expect("two keys");
+            let public = format!("-----BEGIN PUBLIC{public}");
+            for method in methods.split(' ') {
+                let jwt = |public: Option<&str>, private: Option<&str>| {
+                    let (public, private) = (public.map(str::as_bytes), private.map(str::as_bytes));
+                    Jwt::new(method, public, private, secs(10)).expect(method)
+                };
+                let token = jwt(None, Some(private)).sign(&ann(), secs(100)).expect(method);
+                for checks in [jwt(None, Some(private)), jwt(Some(&public), None)] {
+                    let user = checks.user(&token, secs(105));
+                    assert_eq!(user, Some(ann()), "{method}");
+                    let (signed, signature) = token.rsplit_once('.').expect("three parts");
+                    let other = Claims {
+                        username: "root".into(),
+                        revision: 7,
+                        exp: 200,
+                        ..Claims::default()
+                    };
+                    let other = BASE64.encode(serde_json::to_vec(&other).expect("claims"));
+                    let header = signed.split_once('.').expect("three parts").0;
+                    let forged = format!("{header}.{other}.{signature}");
+                    assert_eq!(checks.user(&forged, secs(105)), None, "{method}");
+                    assert!(tokens.iter().all(|t| checks.user(t, secs(105)).is_none()), "{method}");
+                }
+                assert_eq!(jwt(Some(&public), None).sign(&ann(), secs(100)), None, "{method}");
+                tokens.push(token);
+            }
+        }
+        assert_eq!(tokens.len(), 13);
+    }
+}

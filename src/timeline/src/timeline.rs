@@ -1,0 +1,192 @@
+//! The data that a page or a story shows.
+
+use serde::Serialize;
+
+/// Microseconds since the timeline began.
+pub type Micros = u64;
+
+/// A time without a leader that is no longer than this is part of handing over.
+pub(crate) const HANDOVER_MAX: Micros = 10_000;
+
+/// What a page or a story shows. Members, clients and watchers are positions in their lists.
+#[derive(Clone, Debug, Serialize)]
+pub struct Timeline {
+    pub(crate) title: String,
+    pub(crate) facts: Vec<(String, String)>,
+    pub(crate) end: Micros,
+    /// For a real cluster: the wall clock at moment 0, in microseconds since the Unix epoch.
+    pub wall_us: Option<u64>,
+    pub(crate) members: Vec<Lane>,
+    /// The leaders, without gaps. A period without a leader is a time in which no member led.
+    #[serde(rename = "reigns")]
+    pub leaderships: Vec<Leadership>,
+    pub(crate) faults: Vec<Band>,
+    pub(crate) clients: Vec<String>,
+    pub(crate) calls: Vec<CallBar>,
+    pub(crate) watchers: Vec<String>,
+    pub(crate) watches: Vec<WatchBar>,
+    pub(crate) marks: Vec<Mark>,
+    pub(crate) violation: Option<Flag>,
+}
+
+/// The state of a member during some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum State {
+    Down,
+    Starting,
+    Follower,
+    PreCandidate,
+    Candidate,
+    Leader,
+    /// It refuses to start.
+    Out,
+    /// It is unknown.
+    Unseen,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Span {
+    pub(crate) from: Micros,
+    pub(crate) to: Micros,
+    pub(crate) state: State,
+    pub(crate) term: u64,
+    pub(crate) leader: Option<usize>,
+}
+
+/// One member's lane.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Lane {
+    pub(crate) name: String,
+    pub(crate) spans: Vec<Span>,
+    /// The commit and the applied index over time: time, commit, applied.
+    pub(crate) index: Vec<(Micros, u64, u64)>,
+    /// Up to which entry the log was durable over time, as the member reported it. Empty unless a
+    /// guarantee about the logs was broken.
+    pub(crate) durable: Vec<(Micros, u64)>,
+    /// Slow syncs: from, to.
+    pub(crate) stalls: Vec<(Micros, Micros)>,
+    pub(crate) pauses: Vec<(Micros, Micros)>,
+}
+
+/// A period with one leader, or with none.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Leadership {
+    /// Its start.
+    pub from: Micros,
+    /// Its end.
+    pub to: Micros,
+    /// The leader, if there is one.
+    pub member: Option<usize>,
+    /// The leader's term.
+    pub term: u64,
+}
+
+/// A fault, for as long as it lasts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Band {
+    pub(crate) from: Micros,
+    pub(crate) to: Micros,
+    pub(crate) class: String,
+    pub(crate) words: String,
+    pub(crate) members: Vec<usize>,
+}
+
+/// One call of a client.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct CallBar {
+    pub(crate) client: usize,
+    pub(crate) member: usize,
+    pub(crate) from: Micros,
+    pub(crate) to: Micros,
+    #[serde(rename = "answer")]
+    pub(crate) outcome: &'static str,
+    pub(crate) words: String,
+}
+
+/// One stream of a watcher, for as long as it was open.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct WatchBar {
+    pub(crate) watcher: usize,
+    pub(crate) member: usize,
+    pub(crate) from: Micros,
+    pub(crate) to: Micros,
+    /// When a message came, and how many events were in it.
+    pub(crate) deliveries: Vec<(Micros, usize)>,
+    pub(crate) words: String,
+}
+
+/// The kind of a mark. The page can filter by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Kind {
+    Election,
+    Process,
+    Crash,
+    Disk,
+    Fault,
+    Snapshot,
+    /// Connections between members.
+    Links,
+    Other,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Mark {
+    pub(crate) at: Micros,
+    pub(crate) member: Option<usize>,
+    pub(crate) kind: Kind,
+    pub(crate) words: String,
+}
+
+/// The first guarantee that was broken.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Flag {
+    pub(crate) at: Micros,
+    pub(crate) guarantee: String,
+    pub(crate) words: String,
+}
+
+impl Timeline {
+    /// The times without a leader that began after the first election and lasted for `least`.
+    pub(crate) fn leaderless(&self, least: Micros) -> Vec<(Micros, Micros)> {
+        let led = self.leaderships.iter().skip_while(|leadership| leadership.member.is_none());
+        led.filter(|leadership| {
+            leadership.member.is_none() && leadership.to - leadership.from >= least
+        })
+        .map(|leadership| (leadership.from, leadership.to))
+        .collect()
+    }
+
+    /// The longest time without a leader.
+    pub fn longest_gap(&self) -> Option<(Micros, Micros)> {
+        self.leaderless(HANDOVER_MAX).into_iter().max_by_key(|(from, to)| to - from)
+    }
+}
+
+/// A length of time in the unit that suits it.
+pub fn length(micros: Micros) -> String {
+    match micros {
+        0..1_000 => format!("{micros} us"),
+        1_000..1_000_000 => format!("{} ms", micros / 1_000),
+        1_000_000..120_000_000 => {
+            format!("{}.{:02} s", micros / 1_000_000, micros / 10_000 % 100)
+        }
+        120_000_000..7_200_000_000 => {
+            format!("{} min {} s", micros / 60_000_000, micros / 1_000_000 % 60)
+        }
+        _ => format!("{} h {} min", micros / 3_600_000_000, micros / 60_000_000 % 60),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_length_has_the_unit_that_suits_it() {
+        let lengths = [999, 250_000, 6_700_000, 119_990_000, 125_000_000, 40_000_000_000];
+        let texts = lengths.map(length);
+        assert_eq!(texts, ["999 us", "250 ms", "6.70 s", "119.99 s", "2 min 5 s", "11 h 6 min"]);
+    }
+}
