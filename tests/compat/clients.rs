@@ -61,6 +61,9 @@ pub(crate) fn binary() -> Outcome {
     let client = tool("DETCD_CLIENT")?;
     on_both(|cluster| {
         let mut all = parts(&[&client], cluster)?;
+        for (part, output) in &all {
+            assert!(output.ends_with("ended with Some(0)\n"), "{part}: {output}");
+        }
         all.extend(held::run(&client, cluster)?.map(|output| ("held", output)));
         Ok(all)
     })?;

@@ -32,6 +32,8 @@ type operation struct {
 	Reply *reply `json:"reply"`
 }
 
+const undecided = "no end within the limit"
+
 func main() {
 	paths, err := filepath.Glob(filepath.Join(os.Args[1], "*.json"))
 	if err != nil || len(paths) == 0 {
@@ -47,9 +49,10 @@ func main() {
 		}
 	}
 	fmt.Println(counts)
-	wrong := counts["consistent, told otherwise"] + counts["violated, told otherwise"]
-	fmt.Printf("%d passed, %d failed\n", len(paths)-wrong, wrong)
-	if wrong > 0 {
+	passed := counts["consistent as told"] + counts["violated as told"]
+	wrong := len(paths) - passed - counts[undecided]
+	fmt.Printf("%d passed, %d failed, %d undecided\n", passed, wrong, counts[undecided])
+	if wrong > 0 || passed == 0 {
 		os.Exit(1)
 	}
 }
@@ -75,7 +78,7 @@ func judge(path string) string {
 	case porcupine.Illegal:
 		return told("violated")
 	default:
-		return "no end within the limit"
+		return undecided
 	}
 }
 
