@@ -113,7 +113,7 @@ pub(crate) fn client_command() -> String {
     let folder = client.parent().unwrap_or(Path::new(""));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_built_here = folder.ends_with("target/release") || folder.ends_with("target/debug");
-    if std::env::split_paths(&path).any(|one| one == folder) && client.exists() {
+    if std::env::split_paths(&path).any(|dir| dir.join(CLIENT).exists()) {
         CLIENT.to_string()
     } else if is_built_here && !client.exists() {
         format!("cargo run --release --bin {CLIENT} --")
