@@ -556,7 +556,7 @@ fn body_end(code: &str) -> Option<usize> {
             }
             '(' | '[' | '{' => depth += 1,
             ')' | ']' | '}' => depth -= 1,
-            ';' | ',' | '=' if depth == 0 => return None,
+            ';' if depth == 0 => return None,
             _ => {}
         }
         if depth < 0 {

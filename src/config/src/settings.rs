@@ -275,32 +275,10 @@ impl Config {
 impl Raw {
     fn read(&self) -> Result<Config, String> {
         let name = self.text("name").to_string();
-        let data_dir = match self.text("data-dir") {
-            "" => format!("{name}.etcd"),
-            path => path.to_string(),
-        };
-        let given = |name| self.is_given(name);
-        if given("listen-client-urls") && !given("advertise-client-urls") {
-            let text = "--advertise-client-urls is required when --listen-client-urls is set \
-                        explicitly";
-            return Err(text.to_string());
-        }
-        // Without it, each member would found a cluster of its own.
-        let discovery = ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints"];
-        if let Some(flag) = discovery.iter().find(|flag| !self.text(flag).is_empty()) {
-            return Err(format!(
-                "--{flag} is not supported: list the members in --initial-cluster"
-            ));
-        }
+        self.check_cluster_flags()?;
         let advertised = self.urls("initial-advertise-peer-urls")?;
-        let initial_cluster = match self.text("initial-cluster") {
-            "" => vec![(name.clone(), url::texts(&advertised))],
-            text => parse_cluster(text)?,
-        };
-        let quota_backend_bytes = match self.int("quota-backend-bytes") {
-            0 => QUOTA_BYTES_DEFAULT,
-            bytes => bytes,
-        };
+        let initial_cluster = self.initial_cluster(&advertised)?;
+        let quota_backend_bytes = self.quota_bytes();
         let mut warnings = self.warnings(quota_backend_bytes);
         let tls = Tls::read(self, &mut warnings)?;
         let (grpc_keepalive_interval, grpc_keepalive_timeout) = self.keepalive();
@@ -328,27 +306,11 @@ impl Raw {
             quota_backend_bytes,
             auto_compaction: self.auto_compaction()?,
             disk_reserve_bytes: self.uint("disk-reserve-bytes"),
-            disk_reserve_bytes_min: match given("disk-reserve-bytes") {
-                true => self.uint("disk-reserve-bytes"),
-                false => 0,
-            },
+            disk_reserve_bytes_min: self.reserve_bytes_min(),
             max_txn_ops: self.size("max-txn-ops"),
             max_request_bytes: self.size("max-request-bytes").min(REQUEST_BYTES_MAX),
-            max_concurrent_streams: match self.uint("max-concurrent-streams") {
-                0 => u32::MAX,
-                streams => u32::try_from(streams).expect("check_kinds has read it"),
-            },
-            connection_threads: match self.text("connection-threads") {
-                "auto" => None,
-                text => match text.parse::<usize>() {
-                    Ok(count) => Some(count.min(CONNECTION_THREADS_MAX)),
-                    Err(_) => {
-                        return Err(format!(
-                            "--connection-threads must be a number or auto (set to {text})"
-                        ));
-                    }
-                },
-            },
+            max_concurrent_streams: self.max_concurrent_streams(),
+            connection_threads: self.connection_threads()?,
             enable_grpc_gateway: self.bool("enable-grpc-gateway"),
             cors: if self.text("cors") == "*" { Vec::new() } else { self.urls("cors")? },
             host_whitelist: self.names("host-whitelist"),
@@ -369,11 +331,69 @@ impl Raw {
             tls,
             log_level: self.log_level()?,
             log_is_json: self.log_is_json()?,
+            data_dir: self.data_dir(),
             name,
-            data_dir,
             wal_dir: self.text("wal-dir").to_string(),
             warnings,
         })
+    }
+
+    fn check_cluster_flags(&self) -> Result<(), String> {
+        let given = |name| self.is_given(name);
+        if given("listen-client-urls") && !given("advertise-client-urls") {
+            let text = "--advertise-client-urls is required when --listen-client-urls is set \
+                        explicitly";
+            return Err(text.to_string());
+        }
+        // Without it, each member would found a cluster of its own.
+        let discovery = ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints"];
+        if let Some(flag) = discovery.iter().find(|flag| !self.text(flag).is_empty()) {
+            return Err(format!(
+                "--{flag} is not supported: list the members in --initial-cluster"
+            ));
+        }
+        Ok(())
+    }
+
+    fn data_dir(&self) -> String {
+        match self.text("data-dir") {
+            "" => format!("{}.etcd", self.text("name")),
+            path => path.to_string(),
+        }
+    }
+
+    fn initial_cluster(&self, advertised: &[Url]) -> Result<Vec<(String, Vec<String>)>, String> {
+        match self.text("initial-cluster") {
+            "" => Ok(vec![(self.text("name").to_string(), url::texts(advertised))]),
+            text => parse_cluster(text),
+        }
+    }
+
+    fn quota_bytes(&self) -> i64 {
+        match self.int("quota-backend-bytes") {
+            0 => QUOTA_BYTES_DEFAULT,
+            bytes => bytes,
+        }
+    }
+
+    fn reserve_bytes_min(&self) -> u64 {
+        if self.is_given("disk-reserve-bytes") { self.uint("disk-reserve-bytes") } else { 0 }
+    }
+
+    fn max_concurrent_streams(&self) -> u32 {
+        match self.uint("max-concurrent-streams") {
+            0 => u32::MAX,
+            streams => u32::try_from(streams).expect("check_kinds has read it"),
+        }
+    }
+
+    fn connection_threads(&self) -> Result<Option<usize>, String> {
+        let text = self.text("connection-threads");
+        match text.parse::<usize>() {
+            Ok(count) => Ok(Some(count.min(CONNECTION_THREADS_MAX))),
+            Err(_) if text == "auto" => Ok(None),
+            Err(_) => Err(format!("--connection-threads must be a number or auto (set to {text})")),
+        }
     }
 
     /// Warnings about settings that are allowed but not advised.
