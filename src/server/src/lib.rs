@@ -17,7 +17,7 @@
 //! | `startup`, `wiring` | recovery and joining; then each task gets the handles that it uses |
 
 // The simulated build lacks the ports and the daemon, which alone use some items.
-#![cfg_attr(madsim, allow(dead_code, unused_imports))]
+#![cfg_attr(madsim, allow(dead_code, unreachable_pub, unused_imports))]
 
 mod api;
 mod background;

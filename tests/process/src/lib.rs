@@ -30,9 +30,13 @@ const READY_MAX: Duration = Duration::from_secs(30);
 
 /// One member: its name, addresses and directory, and its process while it runs.
 pub struct Member {
+    /// Its `--name`.
     pub name: String,
+    /// Its data directory.
     pub dir: PathBuf,
+    /// Where clients reach it.
     pub client_url: String,
+    /// Where the other members reach it.
     pub peer_url: String,
     /// A command that starts the binary in another environment; it comes before the binary's name.
     pub launcher: Vec<String>,
@@ -46,6 +50,7 @@ pub struct Member {
 ///
 /// Invariant: when this value is dropped, its processes end and its directory is removed.
 pub struct Cluster {
+    /// In the order in which they were added.
     pub members: Vec<Member>,
     binary: PathBuf,
     dir: PathBuf,

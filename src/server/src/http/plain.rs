@@ -83,8 +83,8 @@ pub(crate) fn name_ignored() -> Response<Body> {
 }
 
 /// The text of `name_ignored`, which is etcd's.
-pub(crate) const NAME_IGNORED: &str = "CommonName of client sending a request against gateway will be \
-                                ignored and not used as expected";
+pub(crate) const NAME_IGNORED: &str = "CommonName of client sending a request against gateway \
+    will be ignored and not used as expected";
 
 fn not_found() -> Response<Body> {
     reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_string())
