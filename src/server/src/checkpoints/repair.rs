@@ -118,7 +118,7 @@ impl Repairer {
         let index = self.status.view().applied;
         let what =
             "no member has a corrupt value any more: the whole state will come from another one";
-        tracing::error!(index, %corruption, "{what}");
+        tracing::error!(index, damage = %corruption, "{what}");
         self.repairs.write().lose();
         self.quarantine.set_integrity(Integrity::Quarantined);
     }

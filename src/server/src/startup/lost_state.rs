@@ -55,7 +55,7 @@ pub(crate) async fn open(
         return Err(alone(corruption).into());
     }
     tracing::error!(
-        %corruption,
+        damage = %corruption,
         index = position.index,
         "no checkpoint can be loaded: the state will come from another member"
     );
