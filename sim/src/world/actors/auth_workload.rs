@@ -69,7 +69,7 @@ impl Admin {
     async fn ask(&mut self, op: Op) -> CallResult {
         let member = *self.rng.pick(&self.cluster.current());
         let call = self.cluster.within(member, |server| async move {
-            server.auth.change_auth(&Caller::server(), op).await.map(|_| ())
+            server.auth.proposer.propose(&Caller::server(), op).await.map(|_| ())
         });
         let Some(call) = call else { return CallResult::Refused(Error::Stopped) };
         match timer::timeout(TIMEOUT, call).await {

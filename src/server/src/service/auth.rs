@@ -30,7 +30,8 @@ pub struct AuthService {
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) permissions: Arc<Permissions>,
-    pub(crate) proposer: Arc<Proposer>,
+    /// Public for the simulator, which proposes changes of users without the checks of a call.
+    pub proposer: Arc<Proposer>,
 }
 
 impl AuthService {

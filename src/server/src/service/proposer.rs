@@ -22,7 +22,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// Puts requests into the log.
-pub(crate) struct Proposer {
+pub struct Proposer {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) metrics: Arc<Metrics>,
@@ -42,7 +42,7 @@ impl Proposer {
     /// # Errors
     /// A refusal by the state machine; `TooManyRequests` when too many requests wait; `NoLeader`
     /// when the request was never sent to a leader; `Timeout` when its outcome is unknown.
-    pub(crate) async fn propose(&self, caller: &Caller, op: Op) -> Result<Response> {
+    pub async fn propose(&self, caller: &Caller, op: Op) -> Result<Response> {
         // This check comes first, as in etcd, so that a malformed request always gets the same
         // error.
         admission::admit(&op, self.settings.limits.max_txn_ops)?;
