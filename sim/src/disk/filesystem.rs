@@ -3,6 +3,7 @@
 
 use crate::disk::pages::Pages;
 use crate::random::SimRng;
+use detcd_env::SECTOR_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,6 +24,8 @@ pub(crate) struct Inode {
     /// The changes that lead from `durable` to `cached`, in order, each with its number.
     pub(crate) pending: Vec<(u64, Change)>,
     pub(crate) next_change: u64,
+    /// The sectors of `SECTOR_BYTES` whose reads fail, until they are written whole or cut off.
+    pub(crate) bad_sectors: BTreeSet<u64>,
 }
 
 /// A file that several names, in the cache and in the durable image, and open handles share.
@@ -51,11 +54,25 @@ enum PowerCutEffect {
 impl Inode {
     pub(crate) fn change(&mut self, change: Change) {
         match &change {
-            Change::Data { offset, bytes } => self.cached.write(*offset, bytes),
-            Change::Length(len) => self.cached.set_len(*len),
+            Change::Data { offset, bytes } => {
+                self.cached.write(*offset, bytes);
+                let end = offset + bytes.len() as u64;
+                let whole = offset.div_ceil(SECTOR_BYTES)..end / SECTOR_BYTES;
+                self.bad_sectors.retain(|sector| !whole.contains(sector));
+            }
+            Change::Length(len) => {
+                self.cached.set_len(*len);
+                self.bad_sectors.retain(|sector| sector * SECTOR_BYTES < *len);
+            }
         }
         self.next_change += 1;
         self.pending.push((self.next_change, change));
+    }
+
+    /// Whether a read of so many bytes touches a bad sector.
+    pub(crate) fn is_unreadable(&self, offset: u64, bytes: u64) -> bool {
+        let sectors = offset / SECTOR_BYTES..offset.saturating_add(bytes).div_ceil(SECTOR_BYTES);
+        bytes > 0 && self.bad_sectors.range(sectors).next().is_some()
     }
 
     /// Writes bytes to the cache and the durable image at once.
@@ -207,6 +224,15 @@ pub(crate) enum NameChange {
 }
 
 impl NameChange {
+    fn is_of(&self, file: &FileRef) -> bool {
+        match self {
+            NameChange::Create(_, named)
+            | NameChange::Rename(_, _, named)
+            | NameChange::Remove(_, named) => named.is(file),
+            NameChange::MakeDir(_) => false,
+        }
+    }
+
     /// Whether syncing `dir` makes this durable.
     fn is_in(&self, dir: &Path) -> bool {
         match self {
@@ -272,6 +298,17 @@ impl Tree {
         self.cached.change(&change);
         self.next_change += 1;
         self.pending.push((self.next_change, change));
+    }
+
+    /// Gives a path to another file or to none, in the cache and in the durable image at once.
+    pub(crate) fn set(&mut self, path: &Path, file: Option<&FileRef>) {
+        let old = self.cached.files.get(path).cloned();
+        self.pending.retain(|(_, change)| !old.as_ref().is_some_and(|old| change.is_of(old)));
+        for names in [&mut self.cached, &mut self.durable] {
+            names.files.retain(|_, named| !old.as_ref().is_some_and(|old| old.is(named)));
+            names.files.remove(path);
+            names.files.extend(file.map(|file| (path.to_path_buf(), file.clone())));
+        }
     }
 
     /// The number of the last change. A sync that begins now covers the changes up to it.

@@ -238,7 +238,7 @@ impl SimFile {
         // killed, so its reads have no effect, but an error would end it in another way.
         let mut state = self.disk.state_of(self.process)?;
         let per_mille = state.faults.read_error_per_mille;
-        if state.rng.chance(per_mille) {
+        if state.rng.chance(per_mille) || self.file.get().is_unreadable(offset, buf.len() as u64) {
             state.counters.failed_reads += 1;
             return Err(broken());
         }

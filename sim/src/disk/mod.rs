@@ -10,6 +10,7 @@
 //!
 //! All random choices come from the disk's own streams.
 
+mod damage;
 pub(crate) mod faults;
 mod filesystem;
 mod handle;
@@ -69,7 +70,8 @@ struct State {
 }
 
 fn broken() -> io::Error {
-    io::Error::other("the simulated device failed")
+    const EIO: i32 = 5;
+    io::Error::from_raw_os_error(EIO)
 }
 
 fn dead() -> io::Error {
@@ -285,34 +287,6 @@ impl SimDisk {
         state.begin_process();
     }
 
-    /// Flips a bit, in the durable image and in the cache; false if there is no such byte.
-    pub fn rot(&self, path: &Path, offset: u64, bit: u8) -> bool {
-        let mut state = self.state();
-        let Some(file) = state.tree.cached.files.get(path).cloned() else { return false };
-        let mut inode = file.get();
-        let cached = inode.cached.flip(offset, bit);
-        let durable = inode.durable.flip(offset, bit);
-        state.counters.flipped_bits += u64::from(cached || durable);
-        cached || durable
-    }
-
-    /// Moves data to another place, as if its write had gone there. The right place then holds
-    /// zeros. Returns false if one of the files does not exist.
-    pub(crate) fn misdirect(&self, from: (&Path, u64), to: (&Path, u64), bytes: u64) -> bool {
-        let mut state = self.state();
-        let files = &state.tree.cached.files;
-        let both = (files.get(from.0).cloned(), files.get(to.0).cloned());
-        let (Some(source), Some(target)) = both else { return false };
-        let mut misdirected = vec![0; usize::try_from(bytes).expect("a few sectors")];
-        if !source.get().cached.read(from.1, &mut misdirected) {
-            return false;
-        }
-        source.get().overwrite(from.1, &vec![0; misdirected.len()]);
-        target.get().overwrite(to.1, &misdirected);
-        state.counters.misdirected += 1;
-        true
-    }
-
     /// The part of a file that is certainly durable.
     pub fn durable_bytes(&self, path: &Path) -> Option<Vec<u8>> {
         let file = self.state().tree.durable.files.get(path).cloned()?;
@@ -341,6 +315,7 @@ impl SimDisk {
                 let mut inode = copied.get();
                 inode.cached = durable.clone();
                 inode.durable = durable;
+                inode.bad_sectors.clone_from(&file.get().bad_sectors);
             }
             copy.tree.durable.change(&NameChange::Create(path.clone(), copied));
         }

@@ -280,3 +280,31 @@ async fn a_sync_takes_its_time_and_waits_for_a_stall() {
     let (synced, ()) = futures::join!(sync, cut);
     assert!(synced.is_err());
 }
+
+#[test]
+fn a_bad_sector_fails_its_reads_until_it_is_written() {
+    let disk = disk(1);
+    disk.set_faults(|faults| faults.sector_bytes = 4096);
+    durable_file(&disk, "a", 3 * 4096);
+    assert!(disk.make_unreadable(&path("a"), 5000) && !disk.make_unreadable(&path("a"), 3 * 4096));
+    disk.power_cut();
+    let file = disk.durable_image().open(&path("a")).expect("it is there");
+    let fails = |offset, bytes| file.read_at(offset, &mut vec![0; bytes]).is_err();
+    assert_eq!([fails(0, 4096), fails(4095, 2), fails(8191, 1)], [false, true, true]);
+    file.write_at(4097, &[2; 4095]).expect("writes work");
+    assert!(fails(4096, 4096) && !fails(8192, 4096));
+    file.write_at(4096, &[2; 4096]).expect("writes work");
+    assert!(!fails(0, 3 * 4096));
+}
+
+#[test]
+fn files_are_cut_zeroed_deleted_and_replaced_for_good() {
+    let disk = disk(1);
+    let files = ["a", "b", "c"].map(|name| durable_file(&disk, name, 4));
+    assert!(disk.cut(&path("a"), 3) && disk.zero(&path("a"), 1, 9) && disk.vanish(&path("b")));
+    disk.replace(&path("c"), &[7]);
+    assert_eq!(files.map(|file| file.len().expect("it is open")), [3, 4, 4]);
+    disk.power_cut();
+    assert_eq!(disk.list(Path::new("/d")).expect("it is healthy"), ["a", "c"]);
+    assert_eq!([contents(&disk, "a"), contents(&disk, "c")], [vec![1, 0, 0], vec![7]]);
+}
