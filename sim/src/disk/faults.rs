@@ -24,7 +24,16 @@ pub struct DiskFaults {
     /// The capacity, counting files at their full length.
     pub capacity_bytes: u64,
     /// The size of a sector, which is written completely or not at all.
-    pub(crate) sector_bytes: u64,
+    pub sector_bytes: u64,
+    /// Every write needs free space, also within a file's length, and so does every new name. A
+    /// write that lacks it leaves the sectors that fit.
+    pub copies_on_write: bool,
+    /// The log is written as on a real disk: in whole blocks, and with zeros ahead.
+    pub writes_whole_blocks: bool,
+    /// How long `remove_long` takes to free the space of a file.
+    pub(crate) freeing: Duration,
+    /// How long the process stands still while it creates or renames a file.
+    pub(crate) naming: Duration,
 }
 
 impl DiskFaults {
@@ -41,6 +50,10 @@ impl DiskFaults {
             misdirect_per_mille: 0,
             capacity_bytes: u64::MAX,
             sector_bytes: detcd_env::SECTOR_BYTES,
+            copies_on_write: false,
+            writes_whole_blocks: false,
+            freeing: Duration::ZERO,
+            naming: Duration::ZERO,
         }
     }
 }

@@ -4,11 +4,11 @@ use crate::disk::faults::Operation;
 use crate::disk::filesystem::{Change, FileRef, NameChange};
 use crate::disk::{SimDisk, State, broken, dead};
 use bytes::Bytes;
-use detcd_env::{Disk, File};
+use detcd_env::{Disk, File, WholeBlocks};
 use futures::future::BoxFuture;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -36,12 +36,12 @@ impl SimDisk {
         }
     }
 
-    /// Makes the process stand still until the device has answered a read.
-    fn block_process(&self, latency: Duration) {
+    /// Makes the process stand still for `latency` after its earlier waits, and at least until
+    /// `stalled_until`.
+    fn block_process(&self, latency: Duration, stalled_until: Option<Instant>) {
         let mut state = self.state();
-        let State { stalled_until, reads_stalled_until, held_until, .. } = *state;
-        let begin = held_until.max(Some(Instant::now())).expect("now is a moment");
-        let until = (begin + latency).max(stalled_until.max(reads_stalled_until).unwrap_or(begin));
+        let begin = state.held_until.max(Some(Instant::now())).expect("now is a moment");
+        let until = (begin + latency).max(stalled_until.unwrap_or(begin));
         state.held_until = Some(until);
         let hook = state.on_hold.clone();
         drop(state);
@@ -50,8 +50,20 @@ impl SimDisk {
         }
     }
 
-    fn handle(&self, path: &Path, file: FileRef, process: u64) -> Arc<dyn File> {
-        Arc::new(SimFile { disk: self.clone(), path: path.to_path_buf(), file, process })
+    /// Lets the time pass that creating or renaming a file takes.
+    fn take_naming_time(&self) {
+        let naming = self.state().faults.naming;
+        if !naming.is_zero() {
+            self.block_process(naming, None);
+        }
+    }
+
+    fn handle(&self, state: &mut State, path: &Path, file: FileRef) -> Arc<dyn File> {
+        let _open = Arc::new(());
+        state.opened.retain(|(handle, _)| handle.strong_count() > 0);
+        state.opened.push((Arc::downgrade(&_open), file.clone()));
+        let (disk, path, process) = (self.clone(), path.to_path_buf(), state.process);
+        Arc::new(SimFile { disk, path, file, process, blocks: Mutex::new(None), _open })
     }
 
     /// The state of the disk after a wait, for the process that began to wait.
@@ -63,6 +75,7 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.take_naming_time();
         let mut state = self.state();
         state.step(Operation::Create, path)?;
         let names = &state.tree.cached;
@@ -73,23 +86,26 @@ impl Disk for SimDisk {
             Some(dir) if !names.dirs.contains(dir) => return Err(not_found(dir)),
             Some(_) | None => {}
         }
+        state.reserve_name()?;
         let file = FileRef::default();
         state.tree.change(NameChange::Create(path.to_path_buf(), file.clone()));
-        Ok(self.handle(path, file, state.process))
+        Ok(self.handle(&mut state, path, file))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let state = self.state();
+        let mut state = self.state();
         if state.crashed {
             return Err(dead());
         }
         let file = state.tree.cached.files.get(path).cloned().ok_or_else(|| not_found(path))?;
-        Ok(self.handle(path, file, state.process))
+        Ok(self.handle(&mut state, path, file))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.take_naming_time();
         let mut state = self.state();
         state.step(Operation::Rename, to)?;
+        state.reserve_name()?;
         let file = state.tree.cached.files.get(from).cloned().ok_or_else(|| not_found(from))?;
         state.tree.change(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), file));
         Ok(())
@@ -101,6 +117,28 @@ impl Disk for SimDisk {
         let file = state.tree.cached.files.get(path).cloned().ok_or_else(|| not_found(path))?;
         state.tree.change(NameChange::Remove(path.to_path_buf(), file));
         Ok(())
+    }
+
+    fn remove_long<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let file = self.state().tree.cached.files.get(path).cloned();
+            self.remove(path)?;
+            let mut state = self.state();
+            if let Some(file) = file.filter(|_| !state.faults.freeing.is_zero()) {
+                let (now, freeing) = (Instant::now(), state.faults.freeing);
+                state.freed_later.retain(|(_, until)| now < *until);
+                state.freed_later.push((file.get().cached.len(), now + freeing));
+            }
+            Ok(())
+        })
+    }
+
+    fn await_freed<'a>(&'a self, _dir: &'a Path) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let until = self.state().freed_later.iter().map(|(_, until)| *until).max();
+            self.wait(Duration::ZERO, |_| until).await;
+            Ok(())
+        })
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -181,8 +219,7 @@ impl Disk for SimDisk {
     }
 
     fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
-        let state = self.state();
-        Ok(state.faults.capacity_bytes.saturating_sub(state.used_bytes()))
+        Ok(self.state().free_bytes())
     }
 }
 
@@ -207,6 +244,9 @@ struct SimFile {
     path: PathBuf,
     file: FileRef,
     process: u64,
+    blocks: Mutex<Option<WholeBlocks>>,
+    /// Tells the disk that the file is still open.
+    _open: Arc<()>,
 }
 
 impl SimFile {
@@ -224,7 +264,18 @@ impl SimFile {
             return Err(broken());
         }
         let len = self.file.get().cached.len();
-        state.reserve(len, end)?;
+        match &change {
+            Change::Data { offset, bytes } if state.faults.copies_on_write => {
+                if let Err(full) = state.reserve(end - len.min(*offset)) {
+                    let (free, sector) = (state.free_bytes(), state.faults.sector_bytes);
+                    let fits = ((offset + free) / sector * sector).min(len).saturating_sub(*offset);
+                    let bytes = bytes[..bytes.len().min(fits as usize)].to_vec();
+                    self.file.get().change(Change::Data { offset: *offset, bytes });
+                    return Err(full);
+                }
+            }
+            Change::Data { .. } | Change::Length(_) => state.reserve(end.saturating_sub(len))?,
+        }
         if let Change::Data { bytes, .. } = &change {
             state.counters.writes += 1;
             state.counters.written_bytes += bytes.len() as u64;
@@ -247,6 +298,17 @@ impl SimFile {
         } else {
             Err(io::ErrorKind::UnexpectedEof.into())
         }
+    }
+
+    /// Appends to a log as a real disk does. Returns false if it takes an ordinary write.
+    fn append_whole_blocks(&self, offset: u64, data: &[u8]) -> io::Result<bool> {
+        if !self.state()?.faults.writes_whole_blocks {
+            return Ok(false);
+        }
+        let mut blocks = self.blocks.lock().expect("no holder of this lock panics");
+        let blocks = blocks.get_or_insert_with(|| WholeBlocks::new(self.file.get().cached.len()));
+        let read = |at, bytes: &mut [u8]| self.copy_out(at, bytes);
+        blocks.append((offset, data), read, |at, bytes| self.write_at(at, bytes))
     }
 
     async fn make_durable(&self) -> io::Result<()> {
@@ -286,7 +348,8 @@ impl File for SimFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let latency = self.disk.state().read_latency();
         if let Some(latency) = latency {
-            self.disk.block_process(latency);
+            let State { stalled_until, reads_stalled_until, .. } = *self.disk.state();
+            self.disk.block_process(latency, stalled_until.max(reads_stalled_until));
         }
         self.copy_out(offset, buf)
     }
@@ -336,7 +399,9 @@ impl File for SimFile {
 
     fn write_and_sync(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            self.write_at(offset, &data)?;
+            if !self.append_whole_blocks(offset, &data)? {
+                self.write_at(offset, &data)?;
+            }
             drop(data);
             self.make_durable().await
         })

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -53,6 +53,11 @@ struct State {
     faults: DiskFaults,
     counters: DiskCounters,
     tree: Tree,
+    /// The files that were opened, each with a token that lives as long as the handle. They take
+    /// space even without a name.
+    opened: Vec<(Weak<()>, FileRef)>,
+    /// The lengths of removed files, and when their space is free.
+    freed_later: Vec<(u64, Instant)>,
     /// The holder of each lock, by a unique number.
     locks: BTreeMap<PathBuf, u64>,
     next_lock: u64,
@@ -105,19 +110,36 @@ impl State {
     }
 
     fn used_bytes(&self) -> u64 {
-        self.tree.cached.files.values().map(|file| file.get().cached.len()).sum()
-    }
-
-    /// Refuses to let a file grow from `from` to `to` bytes beyond what fits.
-    fn reserve(&mut self, from: u64, to: u64) -> io::Result<()> {
-        if to > from && self.faults.capacity_bytes < u64::MAX {
-            let free = self.faults.capacity_bytes.saturating_sub(self.used_bytes());
-            if to - from > free {
-                self.counters.full += 1;
-                return Err(io::ErrorKind::StorageFull.into());
+        let mut files: Vec<&FileRef> = self.tree.cached.files.values().collect();
+        for (handle, file) in &self.opened {
+            if handle.strong_count() > 0 && !files.iter().any(|known| known.is(file)) {
+                files.push(file);
             }
         }
+        let removed = self.freed_later.iter().filter(|(_, until)| Instant::now() < *until);
+        let lengths = files.iter().map(|file| file.get().cached.len());
+        lengths.chain(removed.map(|(bytes, _)| *bytes)).sum()
+    }
+
+    fn free_bytes(&self) -> u64 {
+        match self.faults.capacity_bytes {
+            u64::MAX => u64::MAX,
+            capacity => capacity.saturating_sub(self.used_bytes()),
+        }
+    }
+
+    /// Refuses a change that needs more than the free space.
+    fn reserve(&mut self, bytes: u64) -> io::Result<()> {
+        if bytes > 0 && bytes > self.free_bytes() {
+            self.counters.full += 1;
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         Ok(())
+    }
+
+    /// Refuses a new name if that needs space and there is none.
+    fn reserve_name(&mut self) -> io::Result<()> {
+        self.reserve(u64::from(self.faults.copies_on_write))
     }
 
     /// Draws how long a sync takes.
@@ -142,6 +164,8 @@ impl State {
     fn begin_process(&mut self) {
         self.process += 1;
         self.locks.clear();
+        self.opened.clear();
+        self.freed_later.clear();
         self.armed = None;
         self.crashed = false;
         self.stalled_until = None;
@@ -164,6 +188,8 @@ impl SimDisk {
             faults,
             counters: DiskCounters::default(),
             tree: Tree::default(),
+            opened: Vec::new(),
+            freed_later: Vec::new(),
             locks: BTreeMap::new(),
             next_lock: 0,
             process: 0,

@@ -308,3 +308,40 @@ fn files_are_cut_zeroed_deleted_and_replaced_for_good() {
     assert_eq!(disk.list(Path::new("/d")).expect("it is healthy"), ["a", "c"]);
     assert_eq!([contents(&disk, "a"), contents(&disk, "c")], [vec![1, 0, 0], vec![7]]);
 }
+
+#[test]
+fn a_full_disk_that_copies_on_write_refuses_overwrites_and_new_names() {
+    let disk = disk(1);
+    let file = durable_file(&disk, "a", 2048);
+    disk.set_faults(|faults| (faults.copies_on_write, faults.capacity_bytes) = (true, 2048 + 600));
+    let kind = |done: io::Result<()>| done.map_err(|error| error.kind());
+    assert_eq!(kind(file.write_at(0, &[2; 1024])), Err(io::ErrorKind::StorageFull));
+    assert_eq!(contents(&disk, "a")[511..513], [2, 1]);
+    disk.set_faults(|faults| faults.capacity_bytes = 2048);
+    assert_eq!(kind(disk.create(&path("b")).map(drop)), Err(io::ErrorKind::StorageFull));
+    assert_eq!(kind(disk.rename(&path("a"), &path("b"))), Err(io::ErrorKind::StorageFull));
+}
+
+#[test]
+fn a_log_is_written_in_whole_blocks_with_zeros_ahead() {
+    let disk = disk(1);
+    let file = durable_file(&disk, "a", 8192);
+    disk.set_faults(|faults| faults.writes_whole_blocks = true);
+    done(file.write_and_sync(2, Bytes::from_static(&[2]))).expect("it is healthy");
+    assert_eq!(contents(&disk, "a"), [&[1, 1, 2], &[0; 8189][..]].concat());
+}
+
+#[tokio::test]
+async fn a_removed_file_takes_space_while_it_is_open_or_being_freed() {
+    let disk = disk(1);
+    let open = durable_file(&disk, "a", 100);
+    durable_file(&disk, "b", 10);
+    disk.remove(&path("a")).expect("it is there");
+    assert_eq!(disk.used_bytes(), 110);
+    drop(open);
+    disk.set_faults(|faults| faults.freeing = Duration::from_secs(3600));
+    disk.remove_long(&path("b")).await.expect("it is there");
+    assert_eq!(disk.used_bytes(), 10);
+    disk.kill();
+    assert_eq!(disk.used_bytes(), 0);
+}

@@ -22,15 +22,13 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// Longer writes get no zeros: under a heavy load, the disk must not write everything twice.
 const SHORT_BYTES: usize = 16 << 10;
 
-/// Writes one file from front to back.
+/// Turns appends to one file into writes of whole blocks. The simulated disk uses it too.
 ///
-/// Invariant: the file has only zeros from the offset of each write on, and nobody else writes it.
-pub(crate) struct Appender {
-    file: Arc<File>,
-    /// The same file, opened for direct writes.
-    direct: Option<File>,
+/// Invariant: the file has only zeros from the offset of each append on, or a part of the same
+/// append, and nobody else writes it.
+pub struct WholeBlocks {
     file_bytes: u64,
-    /// The end of the last direct write. The buffer begins with the block in which it ended.
+    /// The end of the last write. The buffer begins with the block in which it ended.
     end: Option<u64>,
     /// The blocks up to this offset have been written at least once.
     touched: u64,
@@ -38,48 +36,85 @@ pub(crate) struct Appender {
     memory: Vec<u8>,
 }
 
-impl Appender {
-    pub(crate) fn new(file: Arc<File>) -> io::Result<Appender> {
-        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let direct = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok();
-        let (file_bytes, memory) = (file.metadata()?.len(), vec![0; BUFFER_BYTES + BLOCK_BYTES]);
-        Ok(Appender { file, direct, file_bytes, end: None, touched: 0, memory })
-    }
-
-    /// Writes `data` at `offset`. It is durable only after a sync of the file.
-    pub(crate) fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
-        match self.write_directly(offset, data) {
-            Ok(true) => return Ok(()),
-            Ok(false) => {}
-            // The device has larger blocks.
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => self.direct = None,
-            Err(error) => return Err(error),
+impl WholeBlocks {
+    /// For a file of this length.
+    pub fn new(file_bytes: u64) -> WholeBlocks {
+        let buffer_bytes = file_bytes.min(BUFFER_BYTES as u64) as usize;
+        WholeBlocks {
+            file_bytes,
+            end: None,
+            touched: 0,
+            memory: vec![0; buffer_bytes + BLOCK_BYTES],
         }
-        self.file.write_all_at(data, offset)
     }
 
-    /// Returns false if the data does not fit into the buffer, or into whole blocks of the file.
-    fn write_directly(&mut self, offset: u64, data: &[u8]) -> io::Result<bool> {
+    /// Appends `data` at `offset` with one call of `write`. `read` fetches the earlier bytes of the
+    /// first block, unless they are known. Returns false, and writes nothing, if the data does not
+    /// fit into the buffer or into whole blocks of the file.
+    ///
+    /// # Errors
+    /// Those of `read` and `write`.
+    pub fn append(
+        &mut self,
+        (offset, data): (u64, &[u8]),
+        read: impl FnOnce(u64, &mut [u8]) -> io::Result<()>,
+        write: impl FnOnce(u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<bool> {
         let continues = self.end.take() == Some(offset);
         let earlier = (offset % BLOCK_BYTES as u64) as usize;
         let (start, used) = (offset - earlier as u64, earlier + data.len());
         let space = self.file_bytes.saturating_sub(start).min(BUFFER_BYTES as u64) as usize;
         let space = space - space % BLOCK_BYTES;
-        let Some(direct) = self.direct.as_ref().filter(|_| used <= space) else { return Ok(false) };
+        if used > space {
+            return Ok(false);
+        }
         let needs_zeros = data.len() <= SHORT_BYTES && start + used as u64 > self.touched;
         let length = if needs_zeros { space } else { used.next_multiple_of(BLOCK_BYTES) };
         let aligned = self.memory.as_ptr().align_offset(BLOCK_BYTES);
         let buffer = &mut self.memory[aligned..][..length];
         if !continues {
-            self.file.read_exact_at(&mut buffer[..earlier], start)?;
+            read(start, &mut buffer[..earlier])?;
         }
         buffer[earlier..used].copy_from_slice(data);
         buffer[used..].fill(0);
-        direct.write_all_at(buffer, start)?;
+        write(start, buffer)?;
         buffer.copy_within(used - used % BLOCK_BYTES..used, 0);
         self.end = Some(start + used as u64);
         self.touched = self.touched.max(start + length as u64);
         Ok(true)
+    }
+}
+
+/// Writes one file from front to back.
+pub(crate) struct Appender {
+    file: Arc<File>,
+    /// The same file, opened for direct writes.
+    direct: Option<File>,
+    blocks: WholeBlocks,
+}
+
+impl Appender {
+    pub(crate) fn new(file: Arc<File>) -> io::Result<Appender> {
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let direct = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok();
+        let blocks = WholeBlocks::new(file.metadata()?.len());
+        Ok(Appender { file, direct, blocks })
+    }
+
+    /// Writes `data` at `offset`. It is durable only after a sync of the file.
+    pub(crate) fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        if let Some(direct) = &self.direct {
+            let read = |at, bytes: &mut [u8]| self.file.read_exact_at(bytes, at);
+            let write = |at, bytes: &[u8]| direct.write_all_at(bytes, at);
+            match self.blocks.append((offset, data), read, write) {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                // The device has larger blocks.
+                Err(error) if error.raw_os_error() == Some(libc::EINVAL) => self.direct = None,
+                Err(error) => return Err(error),
+            }
+        }
+        self.file.write_all_at(data, offset)
     }
 }
 

@@ -50,6 +50,11 @@ pub trait Disk: Send + Sync {
         Box::pin(async move { self.remove(path) })
     }
 
+    /// Completes once the space of the files that were removed so far counts as free.
+    fn await_freed<'a>(&'a self, _dir: &'a Path) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// The names of all files and directories in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
@@ -105,7 +110,8 @@ pub trait File: Send + Sync {
     /// Like `write_at`, for much data. Other tasks run meanwhile.
     fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>>;
 
-    /// Reserves space up to `len`. A shorter file is extended with zeros.
+    /// Reserves space up to `len`. A shorter file is extended with zeros. Where the file system
+    /// copies on write, a write there may still find the disk full.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
     /// Shortens the file, or extends it with zeros.

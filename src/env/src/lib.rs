@@ -41,6 +41,7 @@ mod threshold;
 mod uncached;
 pub mod wakes;
 
+pub use appender::WholeBlocks;
 pub use clock::{Clock, ManualClock, Mono, RealClock};
 pub use disk::{Disk, File, SECTOR_BYTES};
 pub use held_directory::HeldDirectory;

@@ -10,8 +10,8 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -31,12 +31,15 @@ struct Removed {
     file: File,
     length: u64,
     at: Instant,
+    _counted: Arc<()>,
 }
 
 /// Removes files. A thread frees their space; it starts with the first long file.
 #[derive(Default)]
 pub(crate) struct Remover {
     queue: Mutex<Option<SyncSender<Removed>>>,
+    /// Each `Removed` has a reference to it.
+    counted: Arc<()>,
 }
 
 impl Remover {
@@ -53,8 +56,17 @@ impl Remover {
         }
         // Otherwise a power failure could bring the name back, with only a part of the data.
         dir.sync_all()?;
-        let removed = Removed { file, length: metadata.len(), at: Instant::now() };
+        let (length, at) = (metadata.len(), Instant::now());
+        let removed = Removed { file, length, at, _counted: self.counted.clone() };
         Ok(self.queue().is_some_and(|queue| queue.send(removed).is_ok()))
+    }
+
+    /// Blocks until all removed files are freed, but no longer than `TIMEOUT`.
+    pub(crate) fn wait(&self) {
+        let begun = Instant::now();
+        while Arc::strong_count(&self.counted) > 1 && begun.elapsed() < TIMEOUT {
+            thread::sleep(PAUSE_MAX);
+        }
     }
 
     /// The queue of the thread. `None` if the thread can't be started now.
@@ -70,7 +82,7 @@ impl Remover {
     }
 }
 
-fn shorten(Removed { file, mut length, at }: Removed) {
+fn shorten(Removed { file, mut length, at, _counted }: Removed) {
     while length > 0 {
         let begun = Instant::now();
         length = length.saturating_sub(step_bytes(begun - at));

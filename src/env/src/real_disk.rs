@@ -75,6 +75,20 @@ impl Disk for RealDisk {
         Box::pin(blocking(move || remover.remove(&path).map(drop)))
     }
 
+    fn await_freed<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, io::Result<()>> {
+        let (remover, dir) = (self.remover.clone(), dir.to_path_buf());
+        Box::pin(blocking(move || {
+            remover.wait();
+            let dir = fs::File::open(dir)?;
+            // btrfs counts space as free only after its next transaction, in up to 30 seconds.
+            if is_btrfs(&dir) {
+                // SAFETY: the descriptor is open.
+                unsafe { libc::syncfs(dir.as_raw_fd()) };
+            }
+            Ok(())
+        }))
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {
@@ -149,6 +163,30 @@ fn file_system(dir: &Path) -> io::Result<libc::statvfs> {
     }
     // SAFETY: statvfs returned success, so it has filled the structure.
     Ok(unsafe { stat.assume_init() })
+}
+
+fn is_btrfs(file: &fs::File) -> bool {
+    const MAGIC: u32 = 0x9123_683e;
+    let mut stat = std::mem::MaybeUninit::<libc::statfs>::uninit();
+    // SAFETY: the descriptor is open, and `stat` is read only after fstatfs has filled it.
+    unsafe {
+        libc::fstatfs(file.as_raw_fd(), stat.as_mut_ptr()) == 0
+            && stat.assume_init().f_type as u32 == MAGIC
+    }
+}
+
+/// Asks btrfs to overwrite an empty file in place (`chattr +C`). Otherwise each write needs new
+/// space, whatever was reserved. If it refuses, a full disk only stops writes sooner.
+fn overwrite_in_place(file: &fs::File) {
+    const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
+    let mut flags: libc::c_int = 0;
+    // SAFETY: the descriptor is open, and both commands take the address of an int.
+    unsafe {
+        if libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &mut flags) == 0 {
+            flags |= FS_NOCOW_FL;
+            libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &flags);
+        }
+    }
 }
 
 struct RealFile {
@@ -252,6 +290,9 @@ impl File for RealFile {
     fn allocate(&self, len: u64) -> io::Result<()> {
         let length = libc::off_t::try_from(len)
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "file too long"))?;
+        if is_btrfs(&self.file) && self.is_empty()? {
+            overwrite_in_place(&self.file);
+        }
         loop {
             // SAFETY: the descriptor is open as long as `self.file` lives.
             let code = unsafe { libc::fallocate(self.file.as_raw_fd(), 0, 0, length) };
