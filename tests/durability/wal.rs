@@ -558,6 +558,28 @@ fn a_full_disk_leaves_the_log_as_it_was() {
 }
 
 #[test]
+fn a_batch_that_found_no_space_within_its_segment_can_only_be_repeated() {
+    for repeats in [true, false] {
+        let disk = sim_disk(3);
+        let mut wal =
+            block_on(Wal::create(shared(&disk), &wal_dir(), METADATA, OPTIONS)).expect("healthy");
+        let append = |term| [batch(Some((term, 1, 0)), vec![entry(term, 1, 900)])];
+        let capacity = OPTIONS.segment_bytes + 600;
+        disk.set_faults(|faults| {
+            (faults.copies_on_write, faults.capacity_bytes) = (true, capacity)
+        });
+        let error = block_on(wal.append(&append(1))).expect_err("only a sector fits");
+        assert!(matches!(error, StorageError::NoSpace { .. }), "{error}");
+        disk.set_faults(|faults| faults.capacity_bytes = u64::MAX);
+        assert_eq!(block_on(wal.append(&append(if repeats { 1 } else { 2 }))).is_ok(), repeats);
+        drop(wal);
+        disk.power_cut();
+        let opened = block_on(Wal::open(shared(&disk), &wal_dir(), 0, OPTIONS));
+        assert_eq!(opened.expect("healthy").1.entries.len(), usize::from(repeats));
+    }
+}
+
+#[test]
 fn a_later_format_is_refused_by_name() {
     let (disk, model) = finished(&workload());
     let name = disk.list(&wal_dir()).expect("the log is there").remove(0);

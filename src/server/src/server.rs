@@ -126,7 +126,7 @@ use crate::wiring;
 use detcd_env::Env;
 use detcd_proto::HttpService;
 use detcd_proto::raftpb::peer_server::{Peer, PeerServer};
-use detcd_storage::DataDir;
+use detcd_storage::{DataDir, StorageError};
 use std::net::SocketAddr;
 use tokio::task::JoinHandle;
 
@@ -140,7 +140,16 @@ impl Server {
     /// When the data directory can't be used or is corrupt, or contradicts the configuration.
     pub async fn start(config: ServerConfig, env: Env) -> Result<Server, StartError> {
         startup::adopt::adopt(&env.disk, &config).await?;
-        let recovery = recover(&config, &env).await?;
+        let recovery = match recover(&config, &env).await {
+            Err(full @ StartError::Storage(StorageError::NoSpace { .. })) => {
+                if !DataDir::spend_reserves(&env.disk, &config.data_dir).await? {
+                    return Err(full);
+                }
+                tracing::warn!("the disk is full: freed the reserve to start");
+                recover(&config, &env).await?
+            }
+            recovery => recovery?,
+        };
         recovery.report(&*env.recorder);
         Ok(Server(wiring::start(config, env, recovery)))
     }

@@ -260,8 +260,12 @@ pub async fn clean_up(
 async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(), StorageError> {
     for name in names {
         let path = dir.join(name);
-        let removed = disk.remove_long(&path).await;
-        removed.map_err(|error| StorageError::io(&path, "removing", error))?;
+        match disk.remove_long(&path).await {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(StorageError::io(&path, "removing", error));
+            }
+            Ok(()) | Err(_) => {}
+        }
     }
     if names.is_empty() {
         return Ok(());

@@ -1,8 +1,8 @@
 //! `DataDir`: the data directory of a member, with its lock and the paths of its files.
 
 use crate::directory;
-use crate::error::StorageError;
-use crate::reserve;
+use crate::error::{StorageError, is_full};
+use crate::reserve::{self, Reserve};
 use crate::wal::Wal;
 use crate::wal_location::{self, WalDir};
 use detcd_env::Disk;
@@ -63,8 +63,12 @@ impl DataDir {
         if self.disk.exists(&path).map_err(failed)? {
             self.disk.remove(&path).map_err(failed)?;
         }
-        self.disk.create(&path).map_err(failed)?;
-        self.disk.remove(&path).map_err(failed)
+        match self.disk.create(&path) {
+            Ok(_) => self.disk.remove(&path).map_err(failed),
+            // A member with a full disk still serves reads and deletes.
+            Err(error) if is_full(&error) => Ok(()),
+            Err(error) => Err(failed(error)),
+        }
     }
 
     /// Whether the directory has a member: a log that was completely created.
@@ -114,6 +118,24 @@ impl DataDir {
     /// The path of the space reserve, which is on the same disk as the log.
     pub fn reserve_path(&self) -> PathBuf {
         self.beside_wal().join(reserve::FILE_NAME)
+    }
+
+    /// The path of a second reserve, for checkpoints, if the log has a directory of its own.
+    pub fn data_reserve_path(&self) -> Option<PathBuf> {
+        self.wal.lock.as_ref().map(|_| self.member_dir().join(reserve::FILE_NAME))
+    }
+
+    /// Frees the reserves of the member in `root`, for a start that found the disk full. Returns
+    /// whether there was one.
+    pub async fn spend_reserves(disk: &Arc<dyn Disk>, root: &Path) -> Result<bool, StorageError> {
+        let member = root.join(MEMBER);
+        let mut spent = false;
+        for dir in [wal_location::find(&**disk, &member)?, member] {
+            let path = dir.join(reserve::FILE_NAME);
+            let reserve = Reserve::new(disk.clone(), path.clone());
+            spent |= reserve.spend().map_err(|error| StorageError::io(&path, "removing", error))?;
+        }
+        Ok(spent)
     }
 
     /// The directory of manifests and data files.

@@ -261,7 +261,7 @@ impl DataFile {
     pub async fn open(disk: &dyn Disk, dir: &Path, id: u64) -> Result<DataFile, StorageError> {
         let path = dir.join(file_name(id));
         let file =
-            disk.open_to_read(&path).map_err(|error| StorageError::io(&path, "opening", error))?;
+            disk.open_to_read(&path).map_err(|error| StorageError::reading(&path, 0, error))?;
         DataFile::read(path, file, id).await
     }
 
@@ -272,7 +272,7 @@ impl DataFile {
         file: Arc<dyn File>,
         id: u64,
     ) -> Result<DataFile, StorageError> {
-        let failed = |error| StorageError::io(&path, "reading", error);
+        let failed = |error| StorageError::reading(&path, 0, error);
         let bytes = file.len().map_err(failed)?;
         if bytes < HEADER_BYTES + TRAILER_BYTES as u64 {
             return Err(StorageError::corrupt(&path, bytes, "it is too short for a data file"));
@@ -474,28 +474,26 @@ impl DataFile {
         match self.file.read_at_now(block.offset, &mut bytes) {
             Ok(()) => self.verified(number, bytes.freeze()).map(Some),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-            Err(error) => Err(self.unreadable(error)),
+            Err(error) => Err(StorageError::reading(&self.path, block.offset, error)),
         }
     }
 
     /// Reads neighbouring blocks at once, without verifying them.
     async fn read_blocks(&self, blocks: Range<usize>) -> Result<Bytes, StorageError> {
         let (offset, length) = self.extent(blocks);
-        self.file.read(offset, length).await.map_err(|error| self.unreadable(error))
+        let read = self.file.read(offset, length).await;
+        read.map_err(|error| StorageError::reading(&self.path, offset, error))
     }
 
     async fn read_once(&self, (offset, length): (u64, usize)) -> Result<Bytes, StorageError> {
-        self.file.read_once(offset, length).await.map_err(|error| self.unreadable(error))
+        let read = self.file.read_once(offset, length).await;
+        read.map_err(|error| StorageError::reading(&self.path, offset, error))
     }
 
     /// The offset and the length of one or more neighbouring blocks.
     fn extent(&self, blocks: Range<usize>) -> (u64, usize) {
         let (offset, end) = (self.index[blocks.start].offset, self.index[blocks.end - 1].end());
         (offset, usize::try_from(end - offset).expect("blocks fit memory"))
-    }
-
-    fn unreadable(&self, error: io::Error) -> StorageError {
-        StorageError::io(&self.path, "reading", error)
     }
 
     /// Verifies a block and returns its records.

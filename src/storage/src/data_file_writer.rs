@@ -182,7 +182,7 @@ impl DataFileWriter {
         } else {
             let renamed =
                 self.disk.rename(&self.path, &self.dir.join(data_file::file_name(self.id)));
-            renamed.map_err(|error| StorageError::io(&self.path, "renaming", error))?;
+            renamed.map_err(|error| StorageError::naming(&self.path, error))?;
         }
         self.finished = true;
         Ok(Some(DataFileMeta {
@@ -259,7 +259,8 @@ pub async fn publish(
 ) -> Result<(), StorageError> {
     let failed = |error| StorageError::io(path, "making durable", error);
     file.sync().await.map_err(failed)?;
-    disk.rename(path, &dir.join(data_file::file_name(id))).map_err(failed)?;
+    let renamed = disk.rename(path, &dir.join(data_file::file_name(id)));
+    renamed.map_err(|error| StorageError::naming(path, error))?;
     disk.sync_dir(dir).await.map_err(failed)
 }
 

@@ -1,6 +1,6 @@
-//! Creates directories durably.
+//! Creates directories durably, and removes files from them.
 
-use crate::error::StorageError;
+use crate::error::{StorageError, is_full};
 use detcd_env::Disk;
 use std::io;
 use std::path::Path;
@@ -27,6 +27,17 @@ pub(crate) async fn make_durable(disk: &dyn Disk, dir: &Path) -> Result<(), Stor
         }
     }
     Ok(())
+}
+
+/// Removes a file that nothing needs, unless it is gone already. A file system that is too full
+/// even for that keeps the file, and a later cleanup finds it again.
+pub async fn remove_unneeded(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+    match disk.remove_long(path).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound && !is_full(&error) => {
+            Err(StorageError::io(path, "removing", error))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
 }
 
 fn has_no_sync(error: &io::Error) -> bool {

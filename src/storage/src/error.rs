@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 /// A failure of storage.
 ///
 /// Other replicas do not have the same failure, so it must never decide what an entry does. Every
-/// failure stops the node, except those that `may_pass`.
+/// failure has its outcome in the table of `docs/storage-format.md`.
 #[derive(Debug)]
 #[allow(missing_docs)] // Offsets are bytes, and texts are for the operator.
 pub enum StorageError {
     /// The device or the file system failed.
     Io { path: PathBuf, doing: &'static str, source: io::Error },
-    /// The disk was full before anything was written. The caller may continue to read, and try
+    /// The disk is full, and nothing durable was changed. The caller may continue to read, and try
     /// again.
     NoSpace { path: PathBuf },
     /// Too many files are open. Nothing was changed, and the caller may try again.
@@ -47,10 +47,33 @@ impl StorageError {
         if descriptors::are_used_up(&source) {
             return StorageError::NoDescriptors { path: path.to_path_buf() };
         }
-        if source.kind() == io::ErrorKind::StorageFull {
+        if is_full(&source) {
             return StorageError::NoSpace { path: path.to_path_buf() };
         }
         StorageError::Io { path: path.to_path_buf(), doing, source }
+    }
+
+    /// Wraps an error from opening or reading a file that must exist. If the file is gone or too
+    /// short, or the device or the file system has lost its bytes, that is `Corrupt`.
+    pub fn reading(path: &Path, offset: u64, source: io::Error) -> StorageError {
+        use io::ErrorKind::{IsADirectory, NotFound, UnexpectedEof};
+        // File systems report bad metadata as EUCLEAN or EBADMSG, and devices bad media as ENODATA
+        // or EILSEQ.
+        let lost = [libc::EIO, libc::EUCLEAN, libc::EBADMSG, libc::ENODATA, libc::EILSEQ];
+        let is_lost = matches!(source.kind(), IsADirectory | NotFound | UnexpectedEof)
+            || source.raw_os_error().is_some_and(|code| lost.contains(&code));
+        match is_lost {
+            true => StorageError::corrupt(path, offset, format!("it can't be read ({source})")),
+            false => StorageError::io(path, "reading", source),
+        }
+    }
+
+    /// Wraps an error from giving a new file its name. If it has vanished, it may be written again.
+    pub(crate) fn naming(path: &Path, source: io::Error) -> StorageError {
+        match source.kind() {
+            io::ErrorKind::NotFound => StorageError::CorruptOnWrite { path: path.to_path_buf() },
+            _ => StorageError::io(path, "renaming", source),
+        }
     }
 
     /// Whether nothing was changed, so that the same call may succeed later.
@@ -80,6 +103,11 @@ impl StorageError {
     pub fn missing(path: &Path, what: impl Into<String>) -> StorageError {
         StorageError::Missing { path: path.to_path_buf(), what: what.into() }
     }
+}
+
+/// Whether the disk is full, or the user's quota on it is used up.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// The advice to an operator if the data of a member is lost.
@@ -190,5 +218,20 @@ mod tests {
         assert!(!failed(libc::EIO).may_pass());
         let corrupt = || StorageError::corrupt(Path::new("x"), 7, "a bit");
         assert!(!corrupt().may_pass() && corrupt().of_new_file().may_pass());
+        assert!(matches!(failed(libc::EDQUOT), StorageError::NoSpace { .. }));
+        let naming =
+            |code| StorageError::naming(Path::new("x"), io::Error::from_raw_os_error(code));
+        assert!(naming(libc::ENOENT).may_pass() && !naming(libc::EROFS).may_pass());
+    }
+
+    #[test]
+    fn a_read_that_fails_for_good_is_corruption() {
+        let is_corrupt = |error| {
+            matches!(StorageError::reading(Path::new("x"), 0, error), StorageError::Corrupt { .. })
+        };
+        let of = io::Error::from_raw_os_error;
+        assert!([libc::EIO, libc::ENOENT, libc::EUCLEAN].map(of).into_iter().all(is_corrupt));
+        assert!(is_corrupt(io::ErrorKind::UnexpectedEof.into()));
+        assert!(![libc::EACCES, libc::EMFILE, libc::ENOMEM].map(of).into_iter().any(is_corrupt));
     }
 }

@@ -36,6 +36,7 @@ mod walk;
 
 pub use data_dir::DataDir;
 pub use data_file_receiver::{DataFileReceiver, verify_file};
+pub use directory::remove_unneeded;
 pub use error::StorageError;
 pub use frame::Record;
 pub use replay::{Base, Replayed, replay, replay_rest};

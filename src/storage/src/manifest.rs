@@ -206,12 +206,15 @@ impl Manifest {
         let failed = |error| StorageError::io(&path, "writing", error);
         assert!(!disk.exists(&path).map_err(failed)?, "manifest {} exists already", self.sequence);
         let file = create_afresh(disk, &temporary)?;
-        if let Err(error) = file.write_and_sync(0, self.encode()).await {
+        let stored = match file.write_and_sync(0, self.encode()).await {
+            Ok(()) => disk.rename(&temporary, &path).map_err(|e| StorageError::naming(&path, e)),
+            Err(error) => Err(failed(error)),
+        };
+        if stored.is_err() {
             // Best effort: on a full disk, other writes need the space.
             disk.remove(&temporary).ok();
-            return Err(failed(error));
         }
-        disk.rename(&temporary, &path).map_err(failed)?;
+        stored?;
         disk.sync_dir(dir).await.map_err(failed)
     }
 
@@ -222,7 +225,7 @@ impl Manifest {
         sequence: u64,
     ) -> Result<Manifest, StorageError> {
         let path = dir.join(file_name(sequence));
-        let failed = |error| StorageError::io(&path, "reading", error);
+        let failed = |error| StorageError::reading(&path, 0, error);
         let file = disk.open_to_read(&path).map_err(failed)?;
         let length = usize::try_from(file.len().map_err(failed)?).expect("it fits memory");
         let bytes = file.read(0, length).await.map_err(failed)?;

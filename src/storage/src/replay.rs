@@ -1,13 +1,14 @@
 //! Reads a log from its oldest segment to its end: its entries, the position to continue from, and
 //! whether data that does not verify was torn by a power cut or corrupted.
 
-use crate::error::StorageError;
+use crate::error::{StorageError, is_full};
 use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
 use crate::segment::{self, HEADER_BYTES, Segment, SegmentName, TEMPORARY, WalMetadata};
 use detcd_env::{Disk, File};
 use detcd_raft::{Entry, HardState};
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -378,18 +379,31 @@ pub(crate) async fn repair(
     // segment's name may only be in the page cache. New batches must not vanish with it.
     disk.sync_dir(dir).await.map_err(|error| StorageError::io(dir, "syncing", error))?;
     let Tail { path, file, offset, last_batch, .. } = &replayed.tail;
-    let failed = |error| StorageError::Io { path: path.clone(), doing: "repairing", source: error };
+    let failed = |error| StorageError::io(path, "repairing", error);
     let (_, length) = replayed.segments.back_mut().expect("the tail is of the last segment");
-    // The page cache may show zeros where the disk has a torn batch. Space that is freed and
-    // allocated again reads as zeros in both.
-    file.set_len(*offset).map_err(failed)?;
-    match file.allocate(*length) {
-        Ok(()) => {}
-        // Another program took the space. The next batch then begins a new segment, once there is
-        // space.
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => *length = *offset,
-        Err(error) => return Err(failed(error)),
-    }
+    *length = clear_from(disk, dir, &**file, *offset..*length).map_err(failed)?;
     file.write_at(*offset - last_batch.len() as u64, last_batch).map_err(failed)?;
     file.sync().await.map_err(failed)
+}
+
+/// Turns the unused end of a segment into zeros, also where only the page cache shows zeros and the
+/// disk has a torn batch. Returns the length of the segment.
+fn clear_from(disk: &dyn Disk, dir: &Path, file: &dyn File, end: Range<u64>) -> io::Result<u64> {
+    // A full btrfs does not give space back that is freed here, and deletes need it.
+    if disk.free_bytes(dir)? < end.end - end.start {
+        let zeros = [0; 64 << 10];
+        let write =
+            |at| file.write_at(at, &zeros[..(end.end - at).min(zeros.len() as u64) as usize]);
+        match end.clone().step_by(zeros.len()).try_for_each(write) {
+            Err(error) if is_full(&error) => {}
+            written => return written.map(|()| end.end),
+        }
+    }
+    file.set_len(end.start)?;
+    match file.allocate(end.end) {
+        Ok(()) => Ok(end.end),
+        // The next batch then begins a new segment, once there is space.
+        Err(error) if is_full(&error) => Ok(end.start),
+        Err(error) => Err(error),
+    }
 }

@@ -3,6 +3,7 @@
 //! An empty file takes the space. Nothing depends on this file: it is created again if it is
 //! missing, and a crash may leave it with any length.
 
+use crate::error::is_full;
 use detcd_env::Disk;
 use std::io;
 use std::path::PathBuf;
@@ -51,7 +52,7 @@ impl Reserve {
             Ok(()) => Ok(true),
             Err(error) => {
                 self.disk.remove(&self.path)?;
-                if error.kind() == io::ErrorKind::StorageFull { Ok(false) } else { Err(error) }
+                if is_full(&error) { Ok(false) } else { Err(error) }
             }
         }
     }

@@ -161,7 +161,7 @@ pub(crate) async fn create(
         }
     };
     let failed = |source| StorageError::Io { path: path.clone(), doing: "naming", source };
-    disk.rename(&temporary, &path).map_err(failed)?;
+    disk.rename(&temporary, &path).map_err(|error| StorageError::naming(&path, error))?;
     disk.sync_dir(dir).await.map_err(failed)?;
     Ok((path, file))
 }

@@ -11,7 +11,7 @@
 //! - Every segment begins with the metadata and the HardState, so the oldest may be removed.
 
 use crate::directory;
-use crate::error::StorageError;
+use crate::error::{StorageError, is_full};
 use crate::frame::{self, BatchPosition, BatchWriter, Expected};
 use crate::replay::{self, Base, Replayed};
 use crate::segment::{self, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
@@ -168,12 +168,12 @@ impl Detached {
     /// removals.
     pub async fn remove(self) -> Result<usize, StorageError> {
         for path in &self.segments {
-            let removed = self.disk.remove_long(path).await;
-            removed.map_err(|error| StorageError::io(path, "removing", error))?;
+            directory::remove_unneeded(&*self.disk, path).await?;
         }
         if !self.segments.is_empty() {
             // Make sure that the space stays free after a power cut.
             let synced = self.disk.sync_dir(&self.dir).await;
+            let synced = synced.or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) });
             synced.map_err(|error| StorageError::io(&self.dir, "syncing", error))?;
         }
         Ok(self.segments.len())
@@ -203,6 +203,9 @@ pub struct Wal {
     written: u64,
     /// Set during a write. It stays set if the write fails or is abandoned.
     in_doubt: bool,
+    /// The length and the chain of a batch for which the disk was full. A part of it may be
+    /// written, so no other batch may take its place.
+    unfinished: Option<(u64, u32)>,
 }
 
 impl Wal {
@@ -266,6 +269,7 @@ impl Wal {
             buffer,
             written: 0,
             in_doubt: false,
+            unfinished: None,
         })
     }
 
@@ -335,13 +339,14 @@ impl Wal {
             buffer: BytesMut::new(),
             written: 0,
             in_doubt: false,
+            unfinished: None,
         };
         Ok((wal, state))
     }
 
     /// Makes all of `batches` durable with one write and one sync.
     ///
-    /// After `NoSpace` or `NoDescriptors` the log is as before, and the caller may append again.
+    /// After `NoSpace` or `NoDescriptors` the caller may append the same batches again.
     /// After any other error it is unknown what the disk contains, so every later append is refused
     /// and the process must end.
     pub async fn append(&mut self, batches: &[WalBatch]) -> Result<(), StorageError> {
@@ -444,7 +449,8 @@ impl Wal {
 
     /// Begins a new segment if a batch of `size` bytes does not fit into this one.
     async fn make_space(&mut self, size: usize) -> Result<(), StorageError> {
-        if self.in_doubt {
+        let is_other = self.unfinished.is_some_and(|(bytes, _)| bytes != size as u64);
+        if self.in_doubt || is_other {
             return Err(StorageError::Poisoned { path: self.path.clone() });
         }
         let size = size as u64;
@@ -477,13 +483,22 @@ impl Wal {
         assert!(offset + size <= length, "{size} bytes at {offset} in a segment of {length}");
         let data = self.buffer.split().freeze();
         self.in_doubt = true;
-        let written = self.file.write_and_sync(self.offset, data).await;
-        written.map_err(|source| {
-            // Not `NoSpace`: the space was reserved, and a part of the batch may be written.
-            let path = self.path.clone();
-            StorageError::Io { path, doing: "writing and syncing", source }
-        })?;
-        self.in_doubt = false;
+        if self.unfinished.take().is_some_and(|batch| batch != (size, chain)) {
+            return Err(StorageError::Poisoned { path: self.path.clone() });
+        }
+        match self.file.write_and_sync(self.offset, data).await {
+            Ok(()) => self.in_doubt = false,
+            // A file system that copies on write needs space even within a preallocated file. The
+            // next attempt writes every byte again, so its sync does not depend on this one.
+            Err(error) if is_full(&error) => {
+                (self.in_doubt, self.unfinished) = (false, Some((size, chain)));
+                return Err(StorageError::NoSpace { path: self.path.clone() });
+            }
+            Err(source) => {
+                let path = self.path.clone();
+                return Err(StorageError::Io { path, doing: "writing and syncing", source });
+            }
+        }
         if size > KEPT_BUFFER_BYTES.get() as u64 {
             self.buffer = BytesMut::new();
         }

@@ -50,7 +50,11 @@ pub(crate) async fn locate(
     asked: Option<&Path>,
 ) -> Result<WalDir, StorageError> {
     let inside = member_dir.join("wal");
-    let recorded = read(disk, member_dir)?;
+    let recorded = match (read(disk, member_dir), asked) {
+        // The flag leads to a log, so the file can be written again.
+        (Err(StorageError::Corrupt { .. }), Some(dir)) if Wal::exists(disk, dir)? => None,
+        (recorded, _) => recorded?,
+    };
     let asked = asked.map(|dir| if is_same(dir, &inside) { inside.as_path() } else { dir });
     let dir = asked.or(recorded.as_deref()).unwrap_or(&inside).to_path_buf();
     for location in recorded.iter().chain([&inside]).filter(|location| **location != dir) {
@@ -93,7 +97,7 @@ fn is_same(one: &Path, other: &Path) -> bool {
 
 fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<PathBuf>, StorageError> {
     let path = member_dir.join(FILE_NAME);
-    let failed = |error| StorageError::io(&path, "reading", error);
+    let failed = |error| StorageError::reading(&path, 0, error);
     if !disk.exists(&path).map_err(failed)? {
         return Ok(None);
     }
