@@ -77,7 +77,7 @@ const BANS: &[(&str, &[&str], &str)] = &[
     ("tokio::time", &["env/", "server/system/local_cluster.rs", "ctl/", "client/"], "env.clock"),
     (
         "task::spawn_blocking",
-        &["env/", "server/http/gateway/", "server/http/offload.rs"],
+        &["env/", "server/http/gateway/", "server/http/offload.rs", "ctl/detcdctl/top/"],
         "env.disk",
     ),
     (

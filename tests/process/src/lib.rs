@@ -1,7 +1,7 @@
 //! Starts members of a cluster as real processes on loopback, and ends each of them by its id.
 //!
-//! The binary may be detcd or etcd: both are started with the same flags. This package needs
-//! nothing that detcd does not need too, so tests and measurements share it at no cost.
+//! The binary may be detcd or etcd: both are started with the same flags. Tests and
+//! measurements share this package.
 
 mod cargo;
 /// Makes members with TLS.
@@ -12,6 +12,8 @@ pub mod faults;
 pub mod forwarder;
 /// Runs the simulator as a binary.
 pub mod simulator;
+/// Runs a program in a terminal.
+pub mod terminal;
 /// Reads from `/proc` what a process uses.
 pub mod usage;
 

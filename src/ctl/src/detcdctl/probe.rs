@@ -68,7 +68,7 @@ impl Seen {
     }
 
     /// The id that the server at this address gives itself.
-    fn own_id(&self) -> Option<u64> {
+    pub(crate) fn own_id(&self) -> Option<u64> {
         let header = self.responses.as_ref().ok().and_then(|responses| responses.status.header);
         header.map(|header| header.member_id).or_else(|| id(&self.page.as_ref()?.member_id))
     }
@@ -141,7 +141,7 @@ fn id(hex: &str) -> Option<u64> {
 }
 
 /// Whether an endpoint means this URL. It may lack the scheme, or have the wrong one.
-fn is_same_port(url: &str, endpoint: &str) -> bool {
+pub(crate) fn is_same_port(url: &str, endpoint: &str) -> bool {
     let bare = |text: &str| text.trim_end_matches('/').rsplit("://").next().map(str::to_string);
     bare(url) == bare(endpoint)
 }
@@ -169,10 +169,20 @@ async fn ask_member(member: &Member, options: &Options) -> Seen {
 }
 
 async fn ask(connector: &Connector, options: &Options) -> Seen {
+    ask_again(connector, options, &mut None).await
+}
+
+/// Asks one endpoint. `client` keeps the connection and the login for the next time.
+pub(crate) async fn ask_again(
+    connector: &Connector,
+    options: &Options,
+    client: &mut Option<Client>,
+) -> Seen {
     let limit = options.client.command_timeout;
     let calls = async {
         let failed = |text: String| Unreached { failure: ConnectFailure::of(&text), text };
-        with_timeout(limit, call(connector.address(), options)).await.map_err(|e| failed(e.text))
+        let called = with_timeout(limit, call(connector.address(), options, client));
+        called.await.map_err(|failure| failed(failure.text))
     };
     let status = async {
         let mut page = pin!(async { timeout(limit, StatusPage::read(connector)).await.ok()? });
@@ -201,8 +211,11 @@ async fn ask(connector: &Connector, options: &Options) -> Seen {
 }
 
 /// Makes each call once, so that its own error shows.
-async fn call(address: &str, options: &Options) -> Result<Responses> {
-    let mut client = Client::connect_once(options.client.with_endpoint(address)).await?;
+async fn call(address: &str, options: &Options, kept: &mut Option<Client>) -> Result<Responses> {
+    let mut client = match kept.take() {
+        Some(client) => client,
+        None => Client::connect_once(options.client.with_endpoint(address)).await?,
+    };
     let status = client.call_without_failover(StatusRequest {}).await?;
     let listed = client.call_without_failover(MemberListRequest { linearizable: false }).await;
     // A learner of etcd tells its status, and refuses the list.
@@ -210,7 +223,8 @@ async fn call(address: &str, options: &Options) -> Result<Responses> {
         Err(_) if status.is_learner => Vec::new(),
         listed => listed?.members,
     };
-    Ok(Responses { status, members, is_secure: client.connector().is_secure() })
+    let is_secure = kept.insert(client).connector().is_secure();
+    Ok(Responses { status, members, is_secure })
 }
 
 /// Compares the member's clock with the one here. HTTP writes whole seconds, so half a second is

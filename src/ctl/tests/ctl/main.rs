@@ -2,9 +2,11 @@
 //! users of etcd know, and what its `doctor` finds.
 //!
 //! `testdata/commands.txt` has commands and what they must print (`!` for the error output, `=` for
-//! the exit code). The same texts came from etcdctl 3.7.1. `REWRITE=1` writes the file anew.
+//! the exit code). The same texts, but for the hints, came from etcdctl 3.7.1. `REWRITE=1` writes
+//! the file anew.
 
 mod doctor;
+mod top;
 
 use process::{Cluster, scratch_dir};
 use std::io::Write;

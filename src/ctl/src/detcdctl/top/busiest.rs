@@ -1,0 +1,166 @@
+//! The keys that change most often. A task watches all keys, and moves to another member when its
+//! own no longer serves.
+
+use crate::failure::{Failure, Result};
+use crate::options::Options;
+use bytes::Bytes;
+use detcd_proto::etcdserverpb::WatchCreateRequest;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// Changes are counted for this long, so that the list stands still enough to be read.
+pub(super) const WINDOW: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Directories of a key that are told apart: `/registry/pods/` has two.
+const DEPTH: usize = 2;
+/// Further prefixes within one second are not counted.
+const PREFIX_COUNT_MAX: usize = 10_000;
+/// No screen shows more of a prefix.
+const PREFIX_BYTES_MAX: usize = 200;
+
+pub(super) struct Busiest {
+    counts: Arc<Mutex<Counts>>,
+    addresses: watch::Sender<Vec<String>>,
+}
+
+/// Prefixes with their numbers of changes, the highest first; or why they are unknown.
+pub(super) type Keys = std::result::Result<Vec<(Vec<u8>, u64)>, String>;
+
+#[derive(Default)]
+struct Counts {
+    /// The changes by prefix, for each second of the window.
+    seconds: VecDeque<(Instant, BTreeMap<Vec<u8>, u64>)>,
+    /// Why there is no watch.
+    failure: Option<String>,
+}
+
+impl Busiest {
+    pub(super) fn start(options: Options) -> Busiest {
+        let (addresses, receiver) = watch::channel(Vec::new());
+        let counts = Arc::default();
+        tokio::spawn(keep_watching(options, receiver, Arc::clone(&counts)));
+        Busiest { counts, addresses }
+    }
+
+    /// Names the members that may serve the watch.
+    pub(super) fn watch_at(&self, addresses: Vec<String>) {
+        self.addresses.send_replace(addresses);
+    }
+
+    pub(super) fn view(&self) -> Keys {
+        if self.addresses.borrow().is_empty() {
+            return Err("no member with a leader responds".to_string());
+        }
+        let counts = lock(&self.counts);
+        if let Some(failure) = &counts.failure {
+            return Err(failure.clone());
+        }
+        let mut sums: BTreeMap<&[u8], u64> = BTreeMap::new();
+        let recent = counts.seconds.iter().filter(|(at, _)| at.elapsed() < WINDOW);
+        for (prefix, count) in recent.flat_map(|(_, second)| second) {
+            *sums.entry(prefix).or_default() += count;
+        }
+        let mut keys: Vec<_> = sums.into_iter().map(|(key, sum)| (key.to_vec(), sum)).collect();
+        keys.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        Ok(keys)
+    }
+}
+
+impl Counts {
+    fn add(&mut self, key: &[u8]) {
+        if self.seconds.back().is_none_or(|(at, _)| at.elapsed().as_secs() > 0) {
+            self.seconds.retain(|(at, _)| at.elapsed() < WINDOW);
+            self.seconds.push_back((Instant::now(), BTreeMap::new()));
+        }
+        let (_, second) = self.seconds.back_mut().expect("one was just added");
+        if second.len() < PREFIX_COUNT_MAX || second.contains_key(prefix(key)) {
+            *second.entry(prefix(key).to_vec()).or_default() += 1;
+        }
+    }
+}
+
+fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
+    counts.lock().expect("no holder panics")
+}
+
+async fn keep_watching(
+    options: Options,
+    mut addresses: watch::Receiver<Vec<String>>,
+    counts: Arc<Mutex<Counts>>,
+) {
+    // The revision at which the next watch starts; 0 for the current one.
+    let mut next_revision = 0;
+    for attempt in 0.. {
+        let Ok(serving) = addresses.wait_for(|all| !all.is_empty()).await.map(|all| all.clone())
+        else {
+            return;
+        };
+        let address = &serving[attempt % serving.len()];
+        tokio::select! {
+            biased;
+            _ = addresses.wait_for(|all| !all.contains(address)) => continue,
+            ended = count(&options, address, &mut next_revision, &counts) => {
+                lock(&counts).failure = ended.err().map(|failure| failure.text);
+            }
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Counts changes at one member, until the watch ends.
+async fn count(
+    options: &Options,
+    address: &str,
+    next_revision: &mut i64,
+    counts: &Mutex<Counts>,
+) -> Result<()> {
+    let all = Bytes::from_static(b"\0");
+    let (key, range_end, start_revision) = (all.clone(), all, *next_revision);
+    let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+    let client = options.connect_to(address).await?;
+    let mut responses = client.watch(create).await?;
+    while let Some(response) = responses.message().await? {
+        let revision = response.header.map_or(0, |header| header.revision);
+        if response.canceled && response.compact_revision == 0 {
+            return Err(Failure::of(response.cancel_reason));
+        }
+        // The history is compacted, or the cluster was restored from an older backup.
+        if response.canceled || response.created && revision + 1 < start_revision {
+            *next_revision = 0;
+            return Ok(());
+        }
+        if start_revision == 0 && response.created {
+            *next_revision = revision + 1;
+        }
+        let mut counts = lock(counts);
+        counts.failure = None;
+        for changed in response.events.into_iter().filter_map(|event| event.kv) {
+            counts.add(&changed.key);
+            *next_revision = changed.mod_revision + 1;
+        }
+    }
+    Ok(())
+}
+
+fn prefix(key: &[u8]) -> &[u8] {
+    let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
+    let slashes = key.iter().enumerate().filter(|(at, byte)| **byte == b'/' && *at > 0);
+    let end = slashes.map(|(at, _)| at + 1).take(DEPTH).last();
+    end.map_or(key, |end| &key[..end])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_grouped_by_two_directories() {
+        for (key, expected) in
+            [("/registry/pods/a/b", "/registry/pods/"), ("jobs/7", "jobs/"), ("/lock", "/lock")]
+        {
+            assert_eq!(prefix(key.as_bytes()), expected.as_bytes());
+        }
+    }
+}

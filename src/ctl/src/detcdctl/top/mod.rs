@@ -1,0 +1,208 @@
+//! `top`: a cluster as it works, drawn again each second.
+//!
+//! Each endpoint is asked by a task of its own, so a member that hangs delays neither the others
+//! nor the keyboard. `members` keeps what they report, `busiest` watches the keys, and `screen`
+//! draws both.
+
+mod busiest;
+mod members;
+mod rates;
+mod screen;
+mod table;
+mod units;
+
+use crate::args::exactly;
+use crate::connect_failure::ConnectFailure;
+use crate::failure::{Failure, Result};
+use crate::options::Options;
+use crate::output::Format;
+use crate::probe::{Seen, Unreached, ask_again};
+use busiest::Busiest;
+use clap::Args;
+use detcd_client::Connector;
+use members::Members;
+use ratatui::DefaultTerminal;
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use ratatui::crossterm::terminal;
+use screen::Screen;
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+/// Samples and key presses that wait for the screen. Their senders wait when it is full.
+const INBOX_SIZE: usize = 64;
+/// The width of output that goes to no terminal.
+const PIPE_COLUMNS: u16 = 80;
+const INTERVAL_SECONDS_MAX: u64 = 3600;
+
+/// Shows members, load, latencies and the busiest keys, each second.
+#[derive(Args)]
+#[command(after_help = "Press s to sort the members by another column, and q to quit. A wide \
+                        terminal shows more columns.\nTo see the busiest keys it watches all of \
+                        them, so it needs permission to read them.")]
+pub(crate) struct Top {
+    #[arg(hide = true)]
+    words: Vec<String>,
+    /// Seconds between two samples.
+    #[arg(long, default_value_t = 1)]
+    interval: i64,
+    /// Print a single interval, without colours and charts.
+    #[arg(long)]
+    once: bool,
+}
+
+pub(crate) async fn top(args: Top, options: &Options) -> Result<()> {
+    let [] = exactly(args.words, "top takes no arguments: name the members with --endpoints")?;
+    let forms = [Format::Json, Format::Table, Format::Fields, Format::Protobuf];
+    options.output.refuse(&forms)?;
+    let seconds = u64::try_from(args.interval).unwrap_or(0).clamp(1, INTERVAL_SECONDS_MAX);
+    let mut sampler = Sampler::start(options, Duration::from_secs(seconds))?;
+    if args.once || !std::io::stdout().is_terminal() {
+        return print_once(&mut sampler).await;
+    }
+    let mut terminal = ratatui::try_init()?;
+    let ended = draw_until_quit(&mut sampler, &mut terminal).await;
+    ratatui::restore();
+    ended
+}
+
+/// The tasks that ask the members, and what they have reported.
+struct Sampler {
+    options: Options,
+    pause: Duration,
+    members: Members,
+    busiest: Busiest,
+    tasks: BTreeMap<String, AbortHandle>,
+    sender: mpsc::Sender<Seen>,
+    samples: mpsc::Receiver<Seen>,
+}
+
+impl Sampler {
+    fn start(options: &Options, pause: Duration) -> Result<Sampler> {
+        Connector::all(&options.client)?;
+        let mut options = options.clone();
+        // Their lines would break the screen, which shows the same.
+        options.client.on_warning = |_| {};
+        options.client.on_dial = |_| {};
+        let members = Members::new(options.client.endpoints.clone(), pause);
+        let busiest = Busiest::start(options.clone());
+        let (sender, samples) = mpsc::channel(INBOX_SIZE);
+        let tasks = BTreeMap::new();
+        let mut sampler = Sampler { options, pause, members, busiest, tasks, sender, samples };
+        sampler.follow_members();
+        Ok(sampler)
+    }
+
+    /// Waits for the next sample, and keeps it. Cancelling it loses none.
+    async fn receive(&mut self) -> Result<()> {
+        let seen = self.samples.recv().await.expect("this value holds a sender");
+        // Later, a refusal is only shown in its row: an incident must not close the screen.
+        if !self.members.are_listed() {
+            check_login(&seen)?;
+        }
+        self.members.record(seen, Instant::now());
+        self.follow_members();
+        Ok(())
+    }
+
+    /// Keeps one task for each known address, and the watch at a member that has a leader.
+    fn follow_members(&mut self) {
+        let addresses = self.members.addresses();
+        for (_, task) in self.tasks.extract_if(.., |address, _| !addresses.contains(address)) {
+            task.abort();
+        }
+        for address in addresses {
+            self.tasks.entry(address.clone()).or_insert_with(|| {
+                let work = sample(address, self.options.clone(), self.pause, self.sender.clone());
+                tokio::spawn(work).abort_handle()
+            });
+        }
+        self.busiest.watch_at(self.members.serving_addresses(Instant::now()));
+    }
+}
+
+/// Asks one endpoint in each interval.
+async fn sample(address: String, options: Options, pause: Duration, samples: mpsc::Sender<Seen>) {
+    let connector = Connector::new(&address, &options.client);
+    let mut client = None;
+    loop {
+        let next = sleep(pause);
+        let seen = match &connector {
+            Ok(connector) => ask_again(connector, &options, &mut client).await,
+            Err(error) => {
+                Seen::unreached(&address, ConnectFailure::UnknownHost, &error.to_string())
+            }
+        };
+        if samples.send(seen).await.is_err() {
+            return;
+        }
+        next.await;
+    }
+}
+
+/// A member that refuses this user is not down.
+fn check_login(seen: &Seen) -> Result<()> {
+    match &seen.responses {
+        Err(Unreached { failure: ConnectFailure::Login | ConnectFailure::Permission, text }) => {
+            Err(Failure::of(format!("{}: {text}", seen.address)))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn print_once(sampler: &mut Sampler) -> Result<()> {
+    while !sampler.members.are_sampled() {
+        sampler.receive().await?;
+    }
+    let columns = match terminal::size() {
+        Ok((columns, _)) if columns > 0 && std::io::stdout().is_terminal() => columns,
+        _ => PIPE_COLUMNS,
+    };
+    let cluster = sampler.members.view(Instant::now());
+    print!("{}", Screen::default().text(&cluster, &sampler.busiest.view(), columns));
+    sampler.members.blindness().map_or(Ok(()), |reason| Err(Failure::of(reason)))
+}
+
+async fn draw_until_quit(sampler: &mut Sampler, terminal: &mut DefaultTerminal) -> Result<()> {
+    let mut events = terminal_events();
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut ticks = interval(sampler.pause);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut screen = Screen::default();
+    loop {
+        tokio::select! {
+            biased;
+            _ = terminate.recv() => return Ok(()),
+            _ = interrupt.recv() => return Ok(()),
+            event = events.recv() => match event {
+                None => return Ok(()),
+                Some(Event::Key(key)) => match (key.code, key.modifiers) {
+                    (KeyCode::Char('q' | 'Q') | KeyCode::Esc, _)
+                    | (KeyCode::Char('c'), KeyModifiers::CONTROL) => return Ok(()),
+                    (KeyCode::Char('s'), _) => screen.sort_by_next_column(),
+                    _ => {}
+                },
+                // Such as a new size.
+                Some(_) => {}
+            },
+            _ = ticks.tick() => screen.extend_charts(&sampler.members.view(Instant::now())),
+            received = sampler.receive() => received?,
+        }
+        let (cluster, keys) = (sampler.members.view(Instant::now()), sampler.busiest.view());
+        terminal.draw(|frame| screen.draw(&cluster, &keys, frame.area(), frame.buffer_mut()))?;
+    }
+}
+
+/// Key presses and changes of size. The channel closes when the terminal does.
+fn terminal_events() -> mpsc::Receiver<Event> {
+    let (sender, receiver) = mpsc::channel(INBOX_SIZE);
+    tokio::task::spawn_blocking(move || {
+        while event::read().is_ok_and(|event| sender.blocking_send(event).is_ok()) {}
+    });
+    receiver
+}

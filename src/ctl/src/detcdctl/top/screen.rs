@@ -1,0 +1,202 @@
+//! The screen: a summary, the members, charts and the busiest keys, from top to bottom.
+
+use super::busiest::{Keys, WINDOW};
+use super::members::Cluster;
+use super::rates::Rates;
+use super::table::Table;
+use super::units::{count, time};
+use ratatui::buffer::Buffer;
+use ratatui::layout::Constraint::{Fill, Length};
+use ratatui::layout::{Layout, Rect};
+use ratatui::style::{Color, Stylize};
+use ratatui::symbols::bar::FULL;
+use ratatui::text::{Line, Span, Text};
+use ratatui::widgets::{RenderDirection, Sparkline, Widget};
+use std::collections::{BTreeSet, VecDeque};
+
+/// More intervals than a chart has columns.
+const HISTORY_SIZE: usize = 500;
+/// Charts cut higher latencies to this. It lies beyond the histograms' last buckets.
+const SECONDS_MAX: f64 = 16.0;
+/// The charts shrink before the list of keys has fewer lines than this.
+const KEY_LINES_MIN: u16 = 5;
+/// The keys of `--once`.
+const PRINTED_KEYS: usize = 8;
+const HELP: &str = "s sort  q quit";
+
+struct Chart {
+    title: &'static str,
+    colour: Color,
+    unit: fn(f64) -> String,
+    /// A member's value.
+    value: fn(Rates) -> Option<f64>,
+    /// Makes the cluster's value of two members' values.
+    combine: fn(f64, f64) -> f64,
+}
+
+const CHARTS: [Chart; 4] = [
+    // Every member applies every write, but only one serves a read.
+    Chart {
+        title: "writes/s",
+        colour: Color::Cyan,
+        unit: count,
+        value: |rates| Some(rates.writes),
+        combine: f64::max,
+    },
+    Chart {
+        title: "reads/s",
+        colour: Color::Cyan,
+        unit: count,
+        value: |rates| Some(rates.reads),
+        combine: |a, b| a + b,
+    },
+    Chart {
+        title: "request p99",
+        colour: Color::Yellow,
+        unit: time,
+        value: |rates| Some(rates.request?.min(SECONDS_MAX)),
+        combine: f64::max,
+    },
+    Chart {
+        title: "sync p99",
+        colour: Color::Yellow,
+        unit: time,
+        value: |rates| Some(rates.sync?.min(SECONDS_MAX)),
+        combine: f64::max,
+    },
+];
+
+#[derive(Default)]
+pub(super) struct Screen {
+    table: Table,
+    /// The value of each chart in each interval, the newest first.
+    history: VecDeque<[Option<f64>; CHARTS.len()]>,
+}
+
+impl Screen {
+    pub(super) fn sort_by_next_column(&mut self) {
+        self.table.sort_by_next_column();
+    }
+
+    /// Adds one interval.
+    pub(super) fn extend_charts(&mut self, cluster: &Cluster<'_>) {
+        let rates = || cluster.samples().filter_map(|sample| sample.rates);
+        self.history
+            .push_front(CHARTS.map(|chart| rates().filter_map(chart.value).reduce(chart.combine)));
+        self.history.truncate(HISTORY_SIZE);
+    }
+
+    pub(super) fn draw(
+        &mut self,
+        cluster: &Cluster<'_>,
+        keys: &Keys,
+        area: Rect,
+        buffer: &mut Buffer,
+    ) {
+        let members = self.members(cluster, area.width);
+        let members_height = u16::try_from(members.len()).unwrap_or(u16::MAX);
+        let left = area.height.saturating_sub(members_height).saturating_sub(KEY_LINES_MIN);
+        // A row of charts has a title, bars and an empty line.
+        let charts_height = if left < 6 { 0 } else { (left / 2).min(7) * 2 };
+        let heights = [Length(members_height), Length(charts_height), Fill(1)];
+        let [members_area, charts_area, keys_area] = Layout::vertical(heights).areas(area);
+        if members[0].width() + HELP.len() < area.width.into() {
+            Line::from(HELP).dim().right_aligned().render(members_area, buffer);
+        }
+        Text::from(members).render(members_area, buffer);
+        let rows = Layout::vertical([Fill(1); 2]).areas::<2>(charts_area);
+        let cells = rows.map(|row| Layout::horizontal([Fill(1); 2]).spacing(2).areas::<2>(row));
+        for (at, cell) in cells.into_iter().flatten().enumerate() {
+            self.draw_chart(at, cell, buffer);
+        }
+        let key_count = keys_area.height.saturating_sub(1).into();
+        Text::from(busiest(keys, area.width, key_count)).render(keys_area, buffer);
+    }
+
+    /// The screen without charts and colours.
+    pub(super) fn text(&mut self, cluster: &Cluster<'_>, keys: &Keys, width: u16) -> String {
+        let lines = [self.members(cluster, width), busiest(keys, width, PRINTED_KEYS)].concat();
+        let plain = |line: &Line<'_>| {
+            let text = line.to_string().replace(FULL, "#").replace(char::is_control, "");
+            text.chars().take(width.into()).collect::<String>().trim_end().to_string() + "\n"
+        };
+        lines.iter().map(plain).collect()
+    }
+
+    fn members(&mut self, cluster: &Cluster<'_>, width: u16) -> Vec<Line<'static>> {
+        let mut lines = vec![summary(cluster), alarms(cluster)];
+        lines.extend(self.table.lines(cluster, width.into()));
+        lines.push(Line::default());
+        lines
+    }
+
+    fn draw_chart(&self, at: usize, area: Rect, buffer: &mut Buffer) {
+        let Chart { title, colour, unit, .. } = CHARTS[at];
+        let [head, bars, _] = Layout::vertical([Length(1), Fill(1), Length(1)]).areas(area);
+        let values = || self.history.iter().take(bars.width.into()).map(|values| values[at]);
+        let peak = values().flatten().reduce(f64::max);
+        let shown = |value: Option<f64>| value.map_or("-".to_string(), unit);
+        let now = shown(values().next().flatten());
+        Line::from(format!("peak {}", shown(peak))).dim().right_aligned().render(head, buffer);
+        Line::from(vec![format!("{title} ").into(), now.bold()]).render(head, buffer);
+        // A cell has eight steps. Any value above zero shows.
+        let steps = u64::from(bars.height) * 8;
+        let height = |value: f64| (value / peak.unwrap_or(1.0) * steps as f64).ceil() as u64;
+        Sparkline::default()
+            .data(values().map(|value| value.map_or(0, height)))
+            .max(steps)
+            .direction(RenderDirection::RightToLeft)
+            .fg(colour)
+            .render(bars, buffer);
+    }
+}
+
+/// Only the members' own words count: one that can't be reached from here may still lead.
+fn summary(cluster: &Cluster<'_>) -> Line<'static> {
+    let responding = cluster.samples().count();
+    let all = cluster.rows.iter().filter(|row| row.id != 0 || !cluster.is_listed).count();
+    let noun = if cluster.is_listed { "members" } else { "endpoints" };
+    let colour = if responding == all { Color::Green } else { Color::Red };
+    let leader = match cluster.leader_id {
+        Some(id) => match cluster.rows.iter().find(|row| row.id == id) {
+            Some(row) => Span::from(format!("led by {}", row.name)),
+            None => Span::from(format!("led by {id:x}")),
+        },
+        None if cluster.lacks_leader => "no leader".red().bold(),
+        None => "leader unknown".yellow(),
+    };
+    let members = format!("{responding} of {all} {noun} respond").fg(colour).bold();
+    let revision = cluster.samples().filter_map(|one| Some(one.status.header?.revision)).max();
+    let revision = revision.map(|revision| format!(", revision {revision}")).unwrap_or_default();
+    Line::from(vec![members, ", ".into(), leader, revision.into()])
+}
+
+/// The alarms that members report, such as `NOSPACE`. Without any, the line is empty.
+fn alarms(cluster: &Cluster<'_>) -> Line<'static> {
+    let errors = cluster.samples().flat_map(|sample| &sample.status.errors);
+    let kinds: BTreeSet<&str> =
+        errors.filter_map(|error| Some(error.split_once("alarm:")?.1.trim())).collect();
+    match kinds.into_iter().collect::<Vec<_>>().join(", ") {
+        kinds if kinds.is_empty() => Line::default(),
+        kinds => Line::from(format!("alarm {kinds}: detcdctl doctor says what to do")).red().bold(),
+    }
+}
+
+fn busiest(keys: &Keys, width: u16, key_count: usize) -> Vec<Line<'static>> {
+    let width = usize::from(width);
+    let name_width = width / 2;
+    let changes = format!("IN {} s", WINDOW.as_secs());
+    let head = format!("{:name_width$}{changes:>8}", "BUSIEST KEYS");
+    let mut lines = vec![Line::from(format!("{head:width$}")).reversed()];
+    match keys {
+        Err(reason) => lines.push(Line::from(format!("unknown: {reason}")).yellow()),
+        Ok(keys) => lines.extend(keys.iter().take(key_count).map(|(prefix, changes)| {
+            let name = String::from_utf8_lossy(prefix).escape_debug().to_string();
+            let bar_width = width.saturating_sub(name_width + 10) as u64;
+            let bar = FULL.repeat((changes * bar_width).div_ceil(keys[0].1) as usize);
+            let text = format!("{name:name_width$.name_width$}{changes:>8}  ");
+            Line::from(vec![text.into(), bar.blue()])
+        })),
+    }
+    lines
+}

@@ -1,0 +1,73 @@
+//! `top` in a terminal, while members die and hang.
+
+use crate::{printed, run, start, words};
+use process::terminal::Terminal;
+
+fn top(endpoint: &str, columns: u16, rows: u16) -> Terminal {
+    let line = format!("{} --endpoints {endpoint} top", env!("CARGO_BIN_EXE_detcdctl"));
+    Terminal::start(&line, columns, rows).expect("there is script")
+}
+
+fn has_row(screen: &str, name: &str, words: &str) -> bool {
+    screen.lines().any(|line| line.starts_with(name) && line.contains(words))
+}
+
+#[test]
+fn it_outlives_its_endpoint_and_the_quorum() {
+    let mut cluster = start(3, &[]);
+    let endpoints = cluster.endpoints();
+    let put = |at: usize, key: &str| drop(run(&endpoints[at], &words(&format!("put {key} v")), ""));
+    let mut top = top(&endpoints[0], 80, 24);
+    let is_whole = |screen: &str| screen.starts_with("3 of 3 members respond, led by m");
+    let screen = top.wait_for(|s| is_whole(s) && s.contains("/before/"), || put(0, "/before/a"));
+    for title in ["MEMORY", "writes/s", "reads/s", "request p99", "sync p99"] {
+        assert!(screen.contains(title), "no {title} in\n{screen}");
+    }
+
+    cluster.kill(0).expect("it runs");
+    let survives = |screen: &str| {
+        screen.starts_with("2 of 3 members respond, led by m")
+            && has_row(screen, "m0", "no response for")
+            && screen.contains("/after/")
+    };
+    top.wait_for(survives, || put(1, "/after/a"));
+
+    cluster.freeze(1).expect("it runs");
+    let screen = top.wait_for(|s| s.starts_with("1 of 3 members respond, no leader"), || {});
+    let names: Vec<&str> = screen.lines().skip(3).take(3).map(|line| &line[..2]).collect();
+    assert_eq!(names, ["m0", "m1", "m2"], "{screen}");
+
+    cluster.spawn(0).expect("it starts");
+    top.wait_for(|screen| screen.contains("/again/"), || put(2, "/again/a"));
+    top.press("q").expect("it runs");
+    assert!(top.wait_exit().expect("it ends").success());
+}
+
+#[test]
+fn it_sorts_by_a_column() {
+    let cluster = start(2, &[]);
+    let endpoints = cluster.endpoints();
+    let mut top = top(&endpoints[0], 160, 24);
+    top.wait_for(|screen| screen.contains("PEER p99") && has_row(screen, "m1", "B"), || {});
+    // The third column is that of the reads.
+    top.press("sss").expect("it runs");
+    let is_first = |screen: &str| screen.lines().nth(3).is_some_and(|row| row.starts_with("m1"));
+    top.wait_for(is_first, || drop(run(&endpoints[1], &words("get a"), "")));
+}
+
+#[test]
+fn it_runs_in_a_tiny_terminal_without_a_cluster() {
+    let mut top = top("127.0.0.1:1", 12, 2);
+    top.wait_for(|screen| screen.starts_with("0 of 1"), || {});
+    top.press("s\x03").expect("it runs");
+    assert!(top.wait_exit().expect("it ends").success());
+}
+
+#[test]
+fn a_pipe_gets_one_plain_screen() {
+    let cluster = start(1, &[]);
+    let screen = printed(&cluster.endpoints()[0], "top", "");
+    assert!(screen.starts_with("1 of 1 members respond, led by m0"), "{screen}");
+    assert!(screen.is_ascii() && screen.lines().all(|line| line.len() <= 80), "{screen}");
+    assert_eq!(run("127.0.0.1:1", &words("top"), "").status.code(), Some(1));
+}

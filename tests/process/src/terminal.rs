@@ -1,0 +1,84 @@
+//! A program in a terminal of its own, which `script` of util-linux provides.
+
+use std::io::{self, Read, Write};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Generous, because the machine may be busy.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_PAUSE: Duration = Duration::from_millis(50);
+
+/// The program ends with this value.
+pub struct Terminal {
+    child: Child,
+    parser: Arc<Mutex<vt100::Parser>>,
+}
+
+impl Terminal {
+    /// Runs a command line of the shell on a screen of this size.
+    pub fn start(line: &str, columns: u16, rows: u16) -> io::Result<Terminal> {
+        let line = format!("stty cols {columns} rows {rows}; exec {line}");
+        let mut command = Command::new("script");
+        command.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
+        command.env("SHELL", "/bin/sh").env_remove("NO_COLOR");
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let [rows, columns] = [rows, columns].map(|count| count.try_into().expect("it is not 0"));
+        let parser = Arc::new(Mutex::new(vt100::Parser::new(rows, columns, 0)));
+        let (mut output, shared) = (child.stdout.take().expect("a pipe"), parser.clone());
+        std::thread::spawn(move || {
+            let mut bytes = [0; 1 << 16];
+            while let Ok(count @ 1..) = output.read(&mut bytes) {
+                shared.lock().expect("no holder panics").process(&bytes[..count]);
+            }
+        });
+        Ok(Terminal { child, parser })
+    }
+
+    /// What the screen shows now.
+    pub fn screen(&self) -> vt100::Screen {
+        self.parser.lock().expect("no holder panics").screen().clone()
+    }
+
+    /// Repeats `work` until the lines of the screen are as wanted, and returns them.
+    ///
+    /// # Panics
+    /// With the screen, after two minutes.
+    pub fn wait_for(&self, is_wanted: impl Fn(&str) -> bool, mut work: impl FnMut()) -> String {
+        let begin = Instant::now();
+        loop {
+            work();
+            let text = self.screen().rows(0, u16::MAX).collect::<Vec<_>>().join("\n");
+            if is_wanted(&text) {
+                return text;
+            }
+            assert!(begin.elapsed() < TIMEOUT, "the screen stays\n{text}");
+            std::thread::sleep(POLL_PAUSE);
+        }
+    }
+
+    /// Types these keys.
+    pub fn press(&mut self, keys: &str) -> io::Result<()> {
+        self.child.stdin.as_mut().expect("a pipe").write_all(keys.as_bytes())
+    }
+
+    /// Waits for the end of the program, for two minutes at most.
+    pub fn wait_exit(&mut self) -> io::Result<ExitStatus> {
+        let begin = Instant::now();
+        while begin.elapsed() < TIMEOUT {
+            if let Some(status) = self.child.try_wait()? {
+                return Ok(status);
+            }
+            std::thread::sleep(POLL_PAUSE);
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
+}
+
+impl Drop for Terminal {
+    /// The program gets SIGHUP when its terminal closes.
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
