@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 #[derive(Args)]
 #[group(skip)]
 pub(crate) struct Timeline {
-    /// Data directories, copies of their flight directories, or files of those.
+    /// Data directories, their parent, copies of their flight directories, or files of those.
     #[arg(value_name = "DIR|FILE", required = true)]
     recordings: Vec<PathBuf>,
     /// Also draws an HTML page, a single file for any browser.

@@ -127,7 +127,8 @@ fn downtimes(
         };
         let is_alive = i + 1 == incarnations.len()
             && !incarnation.stopped_cleanly()
-            && to <= incarnation.to() + 2 * LIVENESS_GAP;
+            && to <= incarnation.to() + 2 * LIVENESS_GAP
+            && !is_known_dead(recordings, roster, member, incarnation.to());
         if is_alive {
             continue;
         }
@@ -142,6 +143,25 @@ fn downtimes(
         };
         found.push(ObservedFault { member, kind: Kind::Down, from, to });
     }
+}
+
+/// Whether the others have seen the end of a member whose last line is at `last`: its port has
+/// refused them since, or they have lost contact and it has missed a summary.
+fn is_known_dead(
+    recordings: &[Recording],
+    roster: &Roster,
+    member: usize,
+    last: WallMicros,
+) -> bool {
+    let is_meant = |peer: &str| roster.ids.get(&id_of(peer)) == Some(&member);
+    let is_overdue = end(recordings) > last + LIVENESS_GAP;
+    let later = ordered(recordings).into_iter().filter(|(at, _)| *at >= last);
+    later.fold(false, |is_dead, (_, what)| match what {
+        What::PeerGone { peer } if is_meant(peer) => true,
+        What::PeerLost { peer } if is_meant(peer) => is_dead || is_overdue,
+        What::PeerBack { peer } if is_meant(peer) => false,
+        _ => is_dead,
+    })
 }
 
 /// The times at which other members lost contact with a member, in order. A contact that was back

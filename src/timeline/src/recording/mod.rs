@@ -73,9 +73,9 @@ impl Incarnation {
     }
 }
 
-/// Reads recordings: files, or directories that hold them, also a data directory. The files of one
-/// member must be in their order. A file whose first line is torn is skipped, and given to
-/// `on_torn`.
+/// Reads recordings: files, or directories that hold them, also a data directory or a directory of
+/// such. The files of one member must be in their order. A file whose first line is torn is
+/// skipped, and given to `on_torn`.
 pub fn read(
     disk: &dyn Disk,
     paths: &[PathBuf],
@@ -83,7 +83,10 @@ pub fn read(
 ) -> Result<Vec<Recording>, String> {
     let mut recordings: BTreeMap<String, Recording> = BTreeMap::new();
     for path in paths {
-        let files = files_of(disk, path).map_err(|e| format!("{}: {e}", path.display()))?;
+        let mut files = files_of(disk, path).map_err(|e| format!("{}: {e}", path.display()))?;
+        if files.is_empty() {
+            files = files_one_level_down(disk, path);
+        }
         if files.is_empty() {
             return Err(format!(
                 "{} holds no flight recording (*.jsonl); a member writes one to DATA_DIR/flight, \
@@ -118,6 +121,14 @@ fn files_of(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
     };
     let recordings = names.iter().filter(|name| name.ends_with(".jsonl"));
     Ok(recordings.map(|name| dir.join(name)).collect())
+}
+
+/// The recordings of the members in a directory such as that of `local-cluster`. Whatever else lies
+/// there, readable or not, is left out.
+fn files_one_level_down(disk: &dyn Disk, dir: &Path) -> Vec<PathBuf> {
+    let inner = disk.list(dir).unwrap_or_default().into_iter().map(|name| dir.join(name));
+    let inner = inner.filter(|path| disk.list(path).is_ok());
+    inner.flat_map(|path| files_of(disk, &path).unwrap_or_default()).collect()
 }
 
 fn text_of(disk: &dyn Disk, path: &Path) -> io::Result<String> {
@@ -219,6 +230,18 @@ mod reading {
         assert_eq!((read[1].id, read[1].incarnations.len()), (0x8e, 2));
         let ats: Vec<u64> = read[1].incarnations[0].lines.iter().map(|line| line.at).collect();
         assert_eq!(ats, [1_000, 1_000, 1_400, 1_400]);
+    }
+
+    #[test]
+    fn the_directory_of_a_local_cluster_stands_for_its_members() {
+        let disk = MemDisk::new();
+        for name in ["m1", "m2"] {
+            let dir = Path::new("/cluster").join(name).join("flight");
+            disk.create_dir_all(&dir).expect("the disk works");
+            let file = disk.create(&dir.join("0.jsonl")).expect("the disk works");
+            file.write_at(0, segment(name, 1, 1, &[]).as_bytes()).expect("the disk works");
+        }
+        assert_eq!(read(&disk, &["/cluster".into()], |_| {}).map(|all| all.len()), Ok(2));
     }
 
     #[test]

@@ -105,6 +105,22 @@ fn a_contact_that_came_back_is_not_the_end_of_a_member() {
 }
 
 #[test]
+fn a_leader_that_is_killed_in_the_last_seconds_is_down() {
+    let downtimes = |end, seen: &[(u64, What)]| {
+        let leader = incarnation(1, 0, 100, &[(15, role("leader", 2, Some(1)))]);
+        let follower = incarnation(0, 0, end, seen);
+        let recordings = [recording(0, vec![follower]), recording(1, vec![leader])];
+        find_faults(&recordings, &Roster::of(&recordings)).iter().map(seconds).collect::<Vec<_>>()
+    };
+    let gone = What::PeerGone { peer: id_text(ids()[1]) };
+    assert_eq!(downtimes(110, &[(104, lost(1)), (105, gone)]), [(1, 10.4, 11.0)]);
+    assert_eq!(downtimes(120, &[(104, lost(1))]), [(1, 10.4, 12.0)]);
+    // Its next summary is not due yet; or its recording was only copied earlier.
+    assert_eq!(downtimes(110, &[(104, lost(1))]), []);
+    assert_eq!(downtimes(120, &[]), []);
+}
+
+#[test]
 fn a_survivor_alone_tells_nearly_the_same() {
     let recordings = outage()[..1].to_vec();
     let roster = Roster::of(&recordings);
