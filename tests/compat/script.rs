@@ -212,8 +212,10 @@ impl Run<'_> {
         let _ = output.1.join();
         let output = output.0.lock().expect("the reader does not panic");
         let mut printed = self.readable(&output);
-        // The client's own log contains times and addresses.
-        for line in errors.lines().filter(|line| !line.starts_with('{')) {
+        // The client's own log contains times and addresses. Only detcdctl gives hints.
+        for line in
+            errors.lines().filter(|line| !line.starts_with('{') && !line.starts_with("Hint: "))
+        {
             printed.push_str(&format!("{line}\n"));
         }
         Ok((status, printed))

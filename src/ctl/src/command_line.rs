@@ -22,6 +22,17 @@ pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, String> {
     }
 }
 
+/// The program and the command that the arguments of this process name: `detcdctl member add`.
+pub(crate) fn called(root: &Command) -> String {
+    let (mut command, mut names) = (root, vec![root.get_name()]);
+    for word in names_first(root, std::env::args_os().skip(1).collect()) {
+        let Some(inner) = subcommand(command, &word) else { break };
+        command = inner;
+        names.push(inner.get_name());
+    }
+    names.join(" ")
+}
+
 /// Applies these rules to a derived command and to all its subcommands.
 pub(crate) fn go_style(command: Command) -> Command {
     command.args_override_self(true).mut_args(go_flag).mut_subcommands(|inner| {

@@ -52,7 +52,7 @@ pub(crate) async fn backup(args: Backup, options: &Options) -> Result<()> {
         }
         let Some(every) = every else { return done };
         if let Err(failure) = done {
-            eprintln!("Error: {}", failure.text);
+            crate::report(&failure, Some(&options.client)).await;
         }
         tokio::time::sleep(every).await;
     }

@@ -1,9 +1,10 @@
 //! `check`: puts load on a cluster, and says whether it bears it.
 
-use crate::failure::{BAD_FEATURE, BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
+use crate::failure::{BAD_FEATURE, BAD_INPUT, Cause, ERROR, Failure, INTERRUPTED, Result};
 use crate::metrics::Metrics;
 use crate::options::Options;
 use crate::output::progress_bar;
+use crate::server_hint::TOO_SLOW;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use detcd_client::Client;
@@ -70,11 +71,11 @@ pub(crate) async fn check(command: Check, options: &Options) -> Result<()> {
     tokio::select! {
         biased;
         cleaned = clean_up(&mut client, args, options) => cleaned?,
-        _ = tokio::signal::ctrl_c() => return Err(Failure::new(INTERRUPTED, LEFT)),
+        _ = tokio::signal::ctrl_c() => return Err(Failure::new(INTERRUPTED, LEFT).explained()),
     }
     match outcome? {
         true => Ok(()),
-        false => Err(Failure::new(ERROR, "")),
+        false => Err(Failure::new(ERROR, "").because(Cause::Unprinted(TOO_SLOW.to_string()))),
     }
 }
 
@@ -200,7 +201,8 @@ async fn collect(mut writes: Writes, all: u64) -> Result<(Vec<f64>, bool)> {
     }
     drop(progress);
     if is_interrupted {
-        return Err(Failure::new(INTERRUPTED, "interrupted; the keys of this check are deleted"));
+        return Err(Failure::new(INTERRUPTED, "interrupted; the keys of this check are deleted")
+            .explained());
     }
     if !errors.is_empty() {
         println!("FAIL: too many errors");

@@ -61,8 +61,12 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
         print(&seen, &findings);
     }
     match findings.first() {
-        Some(worst) if worst.severity == Severity::Broken => Err(Failure::new(ERROR, "")),
-        Some(worst) if worst.severity == Severity::Unknown => Err(Failure::new(BAD_CONNECTION, "")),
+        Some(worst) if worst.severity == Severity::Broken => {
+            Err(Failure::new(ERROR, "").explained())
+        }
+        Some(worst) if worst.severity == Severity::Unknown => {
+            Err(Failure::new(BAD_CONNECTION, "").explained())
+        }
         _ => Ok(()),
     }
 }

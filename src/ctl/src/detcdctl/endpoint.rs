@@ -2,7 +2,7 @@
 
 use crate::args::exactly;
 use crate::backups::table::{size, table};
-use crate::failure::{ERROR, Failure, Result, with_timeout};
+use crate::failure::{Cause, ERROR, Failure, Result, with_timeout};
 use crate::options::Options;
 use crate::output::duration::duration;
 use crate::output::fields::Fields;
@@ -146,7 +146,16 @@ async fn health(addresses: &[String], options: &Options) -> Result<()> {
             }
         }
     }
-    if all.iter().all(is_healthy) { Ok(()) } else { Err(Failure::of("unhealthy cluster")) }
+    let failed = all.into_iter().filter(|health| !is_healthy(health));
+    fail_at(failed.map(|health| (health.address, health.error)).collect(), "unhealthy cluster")
+}
+
+/// Fails with this text if any address has an error.
+fn fail_at(errors: Vec<(String, String)>, text: &str) -> Result<()> {
+    match errors.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::new(ERROR, text).because(Cause::Endpoints(errors))),
+    }
 }
 
 /// A member is healthy if a read with a quorum succeeds and no alarm is raised.
@@ -184,17 +193,18 @@ async fn ask_each<R: Rpc>(
     what: &str,
     request: R,
 ) -> (Vec<(String, R::Response)>, Option<Failure>) {
-    let (mut responses, mut failure) = (Vec::new(), None);
+    let (mut responses, mut errors, mut failure) = (Vec::new(), Vec::new(), None);
     for address in addresses {
         match call_at(address, options, request.clone()).await {
             Ok(response) => responses.push((address.clone(), response)),
             Err(reason) => {
                 eprintln!("Failed to get the {what} of endpoint {address} ({})", reason.text);
+                errors.push((address.clone(), reason.text.clone()));
                 failure = Some(reason);
             }
         }
     }
-    (responses, failure)
+    (responses, failure.map(|last| last.because(Cause::Endpoints(errors))))
 }
 
 /// A list in JSON as Go writes it: an empty one is `null`.
@@ -233,7 +243,7 @@ async fn status(addresses: &[String], options: &Options) -> Result<()> {
         _ => rows.iter().for_each(|row| println!("{}", row.join(", "))),
     }
     // etcdctl says no more than which member did not respond.
-    failure.map_or(Ok(()), |_| Err(Failure::new(ERROR, "")))
+    failure.map_or(Ok(()), |failure| Err(Failure::new(ERROR, "").because(failure.cause)))
 }
 
 const STATUS_HEAD: [&str; 16] = [
@@ -332,7 +342,7 @@ async fn hash(revision: i64, addresses: &[String], options: &Options) -> Result<
 }
 
 pub(crate) async fn defrag(args: Defrag, options: &Options) -> Result<()> {
-    let mut failed = false;
+    let mut errors = Vec::new();
     for address in addresses(args.cluster, options).await? {
         let begin = Instant::now();
         let asked = call_at(&address, options, DefragmentRequest {}).await;
@@ -342,11 +352,11 @@ pub(crate) async fn defrag(args: Defrag, options: &Options) -> Result<()> {
             Err(failure) => {
                 let text = failure.text;
                 eprintln!("Failed to defragment etcd member[{address}]. took {took}. ({text})");
-                failed = true;
+                errors.push((address, text));
             }
         }
     }
-    if failed { Err(Failure::new(ERROR, "")) } else { Ok(()) }
+    fail_at(errors, "")
 }
 
 fn list_alarms() -> AlarmRequest {

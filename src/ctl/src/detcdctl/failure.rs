@@ -1,6 +1,6 @@
 //! A failed command: a text for people and an exit code for scripts, both as in etcdctl.
 
-use detcd_client::Error;
+use detcd_client::{Config, Error};
 use std::fmt::Display;
 use std::time::Duration;
 use tonic::Status;
@@ -13,17 +13,40 @@ pub(crate) const BAD_FEATURE: u8 = 4;
 pub(crate) const INTERRUPTED: u8 = 5;
 pub(crate) const BAD_ARGUMENTS: u8 = 128;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
     pub(crate) text: String,
+    pub(crate) cause: Cause,
+}
+
+/// What the hint below an error is about.
+#[derive(Clone)]
+pub(crate) enum Cause {
+    /// The text of the failure.
+    Text,
+    /// An error that etcdctl's last line leaves out.
+    Unprinted(String),
+    /// These addresses, each with its error.
+    Endpoints(Vec<(String, String)>),
+    /// The destination of a mirror.
+    Destination(Box<Config>),
+    /// Nothing: the output has said what to do, or the user has ended the command.
+    Explained,
+}
+
+impl std::fmt::Debug for Failure {
+    /// Without the cause, which may hold a password.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} (exit code {})", self.text, self.code)
+    }
 }
 
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
 impl Failure {
     pub(crate) fn new(code: u8, text: impl Into<String>) -> Failure {
-        Failure { code, text: text.into() }
+        Failure { code, text: text.into(), cause: Cause::Text }
     }
 
     /// The command line has too few or too many words, or words that do not fit together.
@@ -38,6 +61,15 @@ impl Failure {
     /// Puts the text into a sentence, in which `{}` stands for it.
     pub(crate) fn within(self, sentence: &str) -> Failure {
         Failure { text: sentence.replace("{}", &self.text), ..self }
+    }
+
+    pub(crate) fn because(self, cause: Cause) -> Failure {
+        Failure { cause, ..self }
+    }
+
+    /// Needs no hint.
+    pub(crate) fn explained(self) -> Failure {
+        self.because(Cause::Explained)
     }
 
     pub(crate) fn with_code(self, code: u8) -> Failure {

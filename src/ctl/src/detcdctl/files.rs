@@ -28,9 +28,13 @@ enum Command {
     Version,
 }
 
+pub(crate) fn command() -> clap::Command {
+    go_style(Cli::command())
+}
+
 /// Runs as `etcdutl`.
 pub(crate) async fn run(name: String) -> Result<()> {
-    let parsed = command_line::parse(go_style(Cli::command()).name(name));
+    let parsed = command_line::parse(command().name(name));
     let Some(matches) = parsed.map_err(Failure::of)? else { return Ok(()) };
     let cli = Cli::from_arg_matches(&matches).map_err(Failure::of)?;
     let format = &cli.options.write_out;

@@ -68,7 +68,7 @@ impl Session {
     ) -> Result<T> {
         let failure = tokio::select! {
             biased;
-            () = stopped() => Failure::of("context canceled"),
+            () = stopped() => Failure::of("context canceled").explained(),
             result = call => match result {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status.into(),
@@ -163,7 +163,7 @@ async fn run(program: &[String], key: &Bytes, revision: i64) -> Result<()> {
         Some(signal) => format!("signal: {signal}"),
         None => format!("exit status {}", status.code().unwrap_or(1)),
     };
-    Err(Failure::new(u8::try_from(status.code().unwrap_or(1)).unwrap_or(ERROR), text))
+    Err(Failure::new(u8::try_from(status.code().unwrap_or(1)).unwrap_or(ERROR), text).explained())
 }
 
 pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {

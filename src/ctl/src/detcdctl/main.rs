@@ -24,9 +24,12 @@ mod endpoint;
 mod failure;
 mod files;
 mod finding;
+mod hint;
 mod history;
 mod keys;
 mod lease;
+#[path = "../local_hint.rs"]
+mod local_hint;
 mod lock;
 mod metrics;
 mod mirror;
@@ -35,6 +38,7 @@ mod output;
 mod peer_port;
 mod probe;
 mod quoting;
+mod server_hint;
 mod snapshot;
 mod top;
 mod txn;
@@ -43,9 +47,11 @@ mod watch;
 
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
 use clap_complete::Shell;
+use detcd_client::Config;
 use failure::{Failure, Result};
 use options::Options;
 use snapshot::Snapshot;
+use std::cell::OnceCell;
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -55,14 +61,27 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const NAME: &str = "detcdctl";
 
 fn main() -> ExitCode {
-    match run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(Failure { code, text }) => {
-            if !text.is_empty() {
-                eprintln!("Error: {text}");
-            }
-            ExitCode::from(code)
-        }
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = runtime.expect("the process can open files and start threads");
+    let code = runtime.block_on(async {
+        let config = OnceCell::new();
+        let Err(failure) = run(&config).await else { return ExitCode::SUCCESS };
+        report(&failure, config.get()).await;
+        ExitCode::from(failure.code)
+    });
+    // A read of the input can't be stopped.
+    runtime.shutdown_background();
+    code
+}
+
+/// Prints etcdctl's line, and the hints below it.
+async fn report(failure: &Failure, config: Option<&Config>) {
+    if !failure.text.is_empty() {
+        eprintln!("Error: {}", failure.text);
+    }
+    let root = if is_for_files() { files::command() } else { command() };
+    for hint in hint::hints(failure, config, &root.name(own_name())).await {
+        eprintln!("Hint: {hint}");
     }
 }
 
@@ -173,22 +192,27 @@ fn command() -> Command {
     command.help_template(overview)
 }
 
-fn run() -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    if matches!(&own_name()[..], "etcdutl" | "detcdutl") {
-        return runtime.block_on(files::run(own_name()));
+fn is_for_files() -> bool {
+    matches!(&own_name()[..], "etcdutl" | "detcdutl")
+}
+
+/// Leaves the client's settings in `config`, for the hints.
+async fn run(config: &OnceCell<Config>) -> Result<()> {
+    if is_for_files() {
+        return files::run(own_name()).await;
     }
     let parsed = command_line::parse(command().name(own_name()));
     let Some(matches) = parsed.map_err(Failure::of)? else { return Ok(()) };
     let cli = Cli::from_arg_matches(&matches).map_err(Failure::of)?;
-    let outcome = runtime.block_on(dispatch(cli, &matches));
-    // A read of the input can't be stopped.
-    runtime.shutdown_background();
-    outcome
+    dispatch(cli, &matches, config).await
 }
 
-async fn dispatch(cli: Cli, matches: &ArgMatches) -> Result<()> {
-    let options = || Options::read(matches);
+async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> Result<()> {
+    let options = || {
+        Options::read(matches).inspect(|options| {
+            config.get_or_init(|| options.client.clone());
+        })
+    };
     match cli {
         Cli::Get(args) => keys::get(args, &options()?).await,
         Cli::Put(args) => keys::put(args, &options()?).await,

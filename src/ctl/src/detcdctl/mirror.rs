@@ -1,7 +1,7 @@
 //! `make-mirror`: copies keys to another cluster, and then every change.
 
 use crate::args::exactly;
-use crate::failure::{Failure, Result};
+use crate::failure::{Cause, Failure, Result};
 use crate::keys::{below, exclude};
 use crate::options::{Options, split_user};
 use bytes::Bytes;
@@ -90,7 +90,9 @@ pub(crate) async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
     let to = if args.no_dest_prefix || !to.is_empty() { to } else { prefix };
     let copied = Arc::new(AtomicU64::new(0));
     let mut mirror = Mirror {
-        client: Client::connect(there).await?,
+        client: Client::connect(there.clone())
+            .await
+            .map_err(|error| Failure::from(error).because(Cause::Destination(Box::new(there))))?,
         from: prefix.to_string().into(),
         to: to.to_string().into(),
         ops_max: usize::try_from(args.max_txn_ops).unwrap_or(0).max(1),

@@ -1,7 +1,7 @@
 //! `watch`: prints the changes of keys as they happen, or runs a program for each.
 
 use crate::args::{bytes, parse_words};
-use crate::failure::{BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
+use crate::failure::{BAD_INPUT, Cause, ERROR, Failure, INTERRUPTED, Result};
 use crate::keys::below;
 use crate::options::Options;
 use crate::output::simple::Texts;
@@ -102,10 +102,12 @@ pub(crate) async fn watch(args: Watch, options: &Options) -> Result<()> {
     }
     let wanted = wanted(args, key.as_deref(), end.as_deref())?;
     let client = options.connect().await?;
-    follow(client, options.output, wanted, None).await?;
-    Err(Failure::new(INTERRUPTED, "watch is canceled by the server"))
+    let reason = follow(client, options.output, wanted, None).await?;
+    Err(Failure::new(INTERRUPTED, "watch is canceled by the server")
+        .because(Cause::Unprinted(reason)))
 }
 
+/// Prints events until the server cancels the watch. Returns its reason.
 /// Asks all open watches for their progress.
 type Progress = mpsc::UnboundedSender<()>;
 
@@ -142,7 +144,7 @@ async fn follow(
     output: Output,
     mut wanted: Wanted,
     mut asked: Option<mpsc::UnboundedReceiver<()>>,
-) -> Result<()> {
+) -> Result<String> {
     loop {
         let mut responses = match client.watch(wanted.create.clone()).await {
             Ok(responses) => responses,
@@ -164,9 +166,10 @@ async fn follow(
             };
             let Ok(Some(response)) = response else { break };
             if response.canceled {
-                show_end(&response);
+                let reason = end_reason(&response);
+                eprintln!("watch was canceled ({reason})");
                 show(output, &response);
-                return Ok(());
+                return Ok(reason);
             }
             if response.created && response.events.is_empty() {
                 let revision = response.header.map_or(0, |header| header.revision);
@@ -187,16 +190,15 @@ async fn follow(
     }
 }
 
-/// Says why the server ended a watch.
-fn show_end(response: &WatchResponse) {
-    let reason = match response.compact_revision {
+/// Why the server ended a watch.
+fn end_reason(response: &WatchResponse) -> String {
+    match response.compact_revision {
         0 if response.cancel_reason.is_empty() => {
             "etcdserver: mvcc: required revision is a future revision".to_string()
         }
         0 => response.cancel_reason.clone(),
         _ => "etcdserver: mvcc: required revision has been compacted".to_string(),
-    };
-    eprintln!("watch was canceled ({reason})");
+    }
 }
 
 fn show(output: Output, response: &WatchResponse) {

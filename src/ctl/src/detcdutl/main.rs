@@ -11,6 +11,8 @@ mod backups;
 mod check;
 #[path = "../command_line.rs"]
 mod command_line;
+#[path = "../local_hint.rs"]
+mod local_hint;
 mod shown;
 mod timeline;
 mod wal_dump;
@@ -71,6 +73,10 @@ async fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(text) => {
             eprintln!("Error: {text}");
+            let usage = || local_hint::for_usage(&text, &command_line::go_style(Cli::command()));
+            if let Some(hint) = local_hint::for_file(&text).map(str::to_string).or_else(usage) {
+                eprintln!("Hint: {hint}");
+            }
             ExitCode::FAILURE
         }
     }

@@ -6,6 +6,7 @@
 //! the file anew.
 
 mod doctor;
+mod hints;
 mod top;
 
 use process::{Cluster, scratch_dir};

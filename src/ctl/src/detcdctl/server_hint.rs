@@ -1,0 +1,145 @@
+//! What to do about each error that a server returns.
+
+use detcd_proto::{Error, to_status};
+
+const ANOTHER_MEMBER: &str = "Try again, and name all members with --endpoints.";
+const LOG_IN_AGAIN: &str = "Log in again, with --user or a new --auth-jwt-token.";
+const CORRUPT: &str =
+    "Use another member. `detcdctl doctor` names the corrupt one: docs/runbooks/corruption.md";
+
+/// The errors that are no rows here mean that the cluster does not respond: `hint` examines it.
+const CURES: &[(Error, &str)] = &[
+    (Error::EmptyKey, "Name a key. For all keys, use \"\" with --prefix."),
+    (Error::KeyNotFound, "The key must exist for --ignore-value and --ignore-lease. Put it first."),
+    (Error::ValueProvided, "Leave out either the value or --ignore-value."),
+    (Error::LeaseProvided, "Leave out either --lease or --ignore-lease."),
+    (Error::TooManyOps, "Split the transaction, or raise the members' --max-txn-ops."),
+    (Error::DuplicateKey, "Change each key only once in a transaction."),
+    (Error::InvalidSortOption, "`detcdctl get --help` lists the orders."),
+    (Error::RequestTooLarge, "Write less at once, or raise the members' --max-request-bytes."),
+    (
+        Error::Compacted,
+        "That history is gone. Read the keys again without --rev, and go on from that revision.",
+    ),
+    (Error::FutureRevision, "`detcdctl endpoint status -w fields` shows the current revision."),
+    (
+        Error::LeaseNotFound,
+        "It has expired, or was revoked. See `detcdctl lease list`, or grant a new one.",
+    ),
+    (Error::LeaseExists, "Use that lease, or let the server choose the id."),
+    (Error::LeaseTtlTooLarge, "Ask for at most 9000000000 seconds."),
+    (
+        Error::NoSpace,
+        "The quota is exceeded, or a disk is full. `detcdctl doctor` says which: \
+         docs/runbooks/space-exceeded.md",
+    ),
+    (Error::Corrupt, CORRUPT),
+    (Error::Unreadable, CORRUPT),
+    (Error::MemberExists, "`detcdctl member list` shows it. To replace it, remove it first."),
+    (
+        Error::PeerUrlExists,
+        "`detcdctl member list` shows its owner. Remove it, or use another URL.",
+    ),
+    (
+        Error::NotEnoughStartedMembers,
+        "The change would cost the quorum. First start or remove the members that are down.",
+    ),
+    (Error::MemberBadUrls, "Write each URL with a scheme and a port: https://10.0.0.4:2380"),
+    (Error::MemberNotFound, "Use an id from the first column of `detcdctl member list`."),
+    (Error::MemberNotLearner, "It votes already. `detcdctl member list` shows the learners."),
+    (Error::LearnerNotReady, "Start the learner, and try again when `detcdctl top` shows no lag."),
+    (Error::TooManyLearners, "Promote or remove a learner first, or raise --max-learners."),
+    (Error::ClusterIdMismatch, "Name only members of one cluster with --endpoints."),
+    (
+        Error::UnhealthyCluster,
+        "Members must have been connected for five seconds. Try again, or see `detcdctl doctor`.",
+    ),
+    (Error::NotSupportedForLearner, "Name a voting member with --endpoints."),
+    (Error::WrongDowngradeFormat, "Write the version as MAJOR.MINOR."),
+    (Error::InvalidDowngradeTarget, "To go back to an older version, see docs/upgrades.md"),
+    (Error::NoClusterVersion, "Start all members, and try again."),
+    (Error::DowngradeInProcess, "Finish it, or end it with `detcdctl downgrade cancel`."),
+    (Error::NoInflightDowngrade, "Nothing is to be cancelled. `downgrade enable` begins one."),
+    (Error::RootUserNotExist, "Add it first: `detcdctl user add root`."),
+    (Error::RootRoleNotExist, "Grant it first: `detcdctl user grant-role root root`."),
+    (Error::UserExists, "Choose another name, or change it with `detcdctl user passwd`."),
+    (Error::UserNotFound, "`detcdctl user list` shows the users, and `user add` makes one."),
+    (Error::UserEmpty, "Log in with --user NAME:PASSWORD, or with a certificate (--cert, --key)."),
+    (Error::RoleExists, "Choose another name. `detcdctl role get NAME` shows this role."),
+    (Error::RoleNotFound, "`detcdctl role list` shows the roles, and `role add` makes one."),
+    (Error::RoleEmpty, "Name the role."),
+    (Error::AuthFailed, "Check the name and the password. Root can set one with `user passwd`."),
+    (Error::NoPasswordUser, "This user has no password. Use its certificate (--cert, --key)."),
+    (Error::PasswordTooLong, "Choose a password of at most 72 bytes."),
+    (Error::PermissionNotGiven, "Name read, write or readwrite, and a key."),
+    (
+        Error::PermissionDenied,
+        "Log in as another user (--user), or have root grant it: `detcdctl role grant-permission`.",
+    ),
+    (Error::RoleNotGranted, "`detcdctl user get NAME` shows the user's roles."),
+    (Error::PermissionNotGranted, "Name the range exactly as `detcdctl role get NAME` shows it."),
+    (Error::AuthNotEnabled, "Leave out --user, or run `detcdctl auth enable` first."),
+    (Error::InvalidAuthToken, LOG_IN_AGAIN),
+    (Error::AuthOldRevision, LOG_IN_AGAIN),
+    (
+        Error::InvalidAuthManagement,
+        "Root keeps its role while authentication is on, and a range must end after its key.",
+    ),
+    (Error::NotLeader, "Name the leader with --endpoints. `detcdctl top` shows it."),
+    (Error::LeaderChanged, "Try again. If it happens often, see `detcdctl doctor`."),
+    (Error::NotCapable, "Upgrade all members first: docs/upgrades.md"),
+    (Error::Stopped, ANOTHER_MEMBER),
+    (Error::Canceled, ANOTHER_MEMBER),
+    (Error::BackupInterrupted, ANOTHER_MEMBER),
+    (Error::TooManyRequests, "Wait, and try again. `detcdctl top` shows the load."),
+    (Error::ResponseTooLarge, "Read in pages (--limit), or only the keys (--keys-only)."),
+    (Error::BadLeaderTransferee, "Use the id of a voting member from `detcdctl member list`."),
+];
+
+/// The cause of a `check` that has failed.
+pub(crate) const TOO_SLOW: &str = "the cluster is too slow for this load";
+
+/// Errors that have no variant: those of gRPC, and of sessions.
+const OTHERS: [(&str, &str); 7] = [
+    (TOO_SLOW, "`detcdctl doctor` finds slow disks and links. See also docs/sizing.md"),
+    ("encoded message length too large", "Write less at once, or raise --max-request-bytes."),
+    ("decoded message length too large", "Read in pages (--limit), or raise --max-recv-bytes."),
+    ("message larger than max", "Write less at once, or raise the members' --max-request-bytes."),
+    ("session expired", "Its lease has ended. See `detcdctl doctor`, and run the command again."),
+    (
+        "session is expired",
+        "Its lease has ended. See `detcdctl doctor`, and run the command again.",
+    ),
+    ("Active Alarm(s): ", "`detcdctl doctor` says what ends each alarm."),
+];
+
+/// The cure for the server's error within this text, if there is one.
+pub(crate) fn for_error(text: &str) -> Option<&'static str> {
+    let signs = CURES.iter().map(|(error, cure)| (to_status(error.clone()), *cure));
+    // One text may begin with another.
+    let found = signs.filter(|(status, _)| text.contains(status.message()));
+    let found = found.max_by_key(|(status, _)| status.message().len()).map(|(_, cure)| cure);
+    found.or_else(|| Some(OTHERS.iter().find(|(sign, _)| text.contains(sign))?.1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_error_of_the_server_has_a_cure() {
+        let examined = ["NoLeader", "NotServing", "Timeout", "Unimplemented", "UnknownEnum"];
+        let source = include_str!("../../../proto/src/error.rs");
+        let body = source.split("pub enum Error {").nth(1).expect("the enum is there");
+        let lines = body.lines().skip(1).take_while(|line| *line != "}").map(str::trim);
+        let variants = lines.filter(|line| !line.starts_with("//") && line.ends_with(','));
+        let missing: Vec<&str> = variants
+            .filter(|name| !examined.iter().any(|one| name.starts_with(one)))
+            .filter(|name| !CURES.iter().any(|(error, _)| format!("{error:?},") == *name))
+            .collect();
+        assert!(missing.is_empty(), "add these to CURES: {missing:?}");
+        for (error, cure) in CURES {
+            assert_eq!(for_error(to_status(error.clone()).message()), Some(*cure));
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Each error is followed by a hint, which must name the real cause.
+
+use crate::{printed, run, start, words};
+use process::certificates::Certificates;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// Repeats a command until its hint has these words: on a busy machine, the endpoints may not
+/// respond in the short time for which they are examined. Returns the error output.
+fn hints(endpoints: &str, line: &str, cure: &str) -> String {
+    let begin = Instant::now();
+    loop {
+        let output = run(endpoints, &words(&format!("--command-timeout=1s {line}")), "");
+        let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+        if errors.lines().any(|line| line.starts_with("Hint: ") && line.contains(cure)) {
+            assert!(!output.status.success(), "{errors}");
+            return errors;
+        }
+        assert!(begin.elapsed() < Duration::from_secs(120), "{line}: no {cure:?} in\n{errors}");
+    }
+}
+
+#[test]
+fn a_lost_quorum() {
+    let mut cluster = start(3, &[]);
+    let endpoints = cluster.endpoints();
+    (1..3).for_each(|index| cluster.kill(index).expect("it runs"));
+    let errors = hints(&endpoints[0], "put a b", "1 of 3 voting members");
+    assert!(errors.starts_with("Error: context deadline exceeded\nHint: "), "{errors}");
+    hints(&endpoints.join(","), "endpoint health", "Start the members that have stopped");
+    hints(&endpoints[1], "endpoint status", "Nothing listens there");
+    hints(&endpoints[0], "defrag --cluster", &endpoints[2]);
+}
+
+#[test]
+fn a_wrong_scheme_or_certificate() {
+    let (ours, others) = (Certificates::new().expect("made"), Certificates::new().expect("made"));
+    let secure = ours.start(Path::new(process::binary("detcd")), 1, true).expect("it starts");
+    let url = secure.endpoints().remove(0);
+    hints(&url.replace("https:", "http:"), "get a", "speaks TLS. Use https://");
+    hints(&url, &format!("get a --cacert={}", others.ca()), "Name its CA with --cacert");
+    hints(&url, &format!("get a --cacert={}", ours.ca()), "with --cert and --key");
+}
+
+#[test]
+fn a_wrong_port_or_user() {
+    let port = process::free_ports(1).expect("a port")[0];
+    let metrics = format!("http://127.0.0.1:{port}");
+    let cluster = start(1, &[&format!("--listen-metrics-urls={metrics}")]);
+    let url = cluster.endpoints().remove(0);
+    hints(&url.replace("http:", "https:"), "get a", "Try http://");
+    hints(&cluster.members[0].peer_url, "put a b", "This is a peer port");
+    hints(&metrics, "put a b", "only metrics");
+    hints(&url, "make-mirror 127.0.0.1:1", "127.0.0.1:1: Nothing listens there");
+    hints(&url, "snapshot save /nowhere/a.db", "Check the path");
+    for line in ["put a 1", "put a 2", "compaction 3"] {
+        printed(&url, line, "");
+    }
+    hints(&url, "watch a --rev=1", "Read the keys again");
+    for line in ["user add root:secret", "auth enable"] {
+        printed(&url, line, "");
+    }
+    hints(&url, "get a", "Log in with --user");
+    hints(&url, "top", "Log in with --user");
+    hints(&url, "get a --user=root:wrong --command-timeout=60s", "Check the name and the password");
+}
+
+#[test]
+fn wrong_files() {
+    for (line, cure) in [
+        ("snapshot status Cargo.toml", "detcdctl snapshot save"),
+        ("verify --data-dir src", "holds the directory member"),
+        ("timeline nowhere", "Check the path"),
+        ("wal dump --nonsense", "`detcdutl wal dump --help`"),
+    ] {
+        let output = Command::new(env!("CARGO_BIN_EXE_detcdutl")).args(words(line)).output();
+        let errors = String::from_utf8_lossy(&output.expect("it starts").stderr).into_owned();
+        let hint = errors.lines().last().and_then(|line| line.strip_prefix("Hint: "));
+        assert!(hint.is_some_and(|hint| hint.contains(cure)), "{line}: {errors}");
+    }
+}
