@@ -14,8 +14,6 @@ use std::time::{Duration, Instant};
 
 const ALERTS: &str = "packaging/prometheus/alerts.yaml";
 const DASHBOARD: &str = "packaging/prometheus/dashboard.json";
-/// A panel that stays empty here: nothing fails.
-const EMPTY: &str = "Calls that fail";
 /// How long an alert may take. The real ones wait for minutes.
 const ALERT_MAX: Duration = Duration::from_secs(60);
 
@@ -293,23 +291,25 @@ fn slow_disk(prometheus: &Prometheus, cluster: &mut Cluster) -> Result<(), Strin
     Ok(())
 }
 
-/// Runs every query of the dashboard as Grafana would.
+/// Runs every query of the dashboard as Grafana would. Each must have a number under a light load.
 fn dashboard(prometheus: &Prometheus, cluster: &Cluster) -> Result<(), String> {
     let text = std::fs::read_to_string(DASHBOARD).map_err(|error| error.to_string())?;
     let dashboard: Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
-    for number in 0..20 {
-        ctl(cluster, &["put", &format!("k{number}"), "v"]);
-        ctl(cluster, &["get", "k"]);
-    }
     let mut queries = 0;
     for panel in dashboard["panels"].as_array().ok_or("it has panels")? {
         let title = panel["title"].as_str().unwrap_or_default();
         for target in panel["targets"].as_array().unwrap_or(&Vec::new()) {
             let query = target["expr"].as_str().unwrap_or_default();
             let query = query.replace("$job", ".*").replace("$instance", ".*");
-            let results = prometheus.query(&query.replace("$__rate_interval", "30s"))?;
-            if results == 0 && title != EMPTY {
-                return Err(format!("the panel {title:?} stays empty: {query}"));
+            // A quantile of no measurements is NaN, which draws nothing.
+            let query = format!("({}) > -Inf", query.replace("$__rate_interval", "30s"));
+            let begin = Instant::now();
+            while prometheus.query(&query)? == 0 {
+                if begin.elapsed() > ALERT_MAX {
+                    return Err(format!("the panel {title:?} stays empty: {query}"));
+                }
+                ctl(cluster, &["put", "k", "v"]);
+                std::thread::sleep(Duration::from_secs(1));
             }
             queries += 1;
         }
