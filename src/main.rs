@@ -6,5 +6,5 @@ use detcd_server::system;
 static ALLOCATOR: system::Allocator = system::Allocator;
 
 fn main() -> std::process::ExitCode {
-    system::main()
+    system::main(env!("DETCD_VERSION"))
 }

@@ -5,6 +5,7 @@
 //! comparison.
 
 mod audit;
+mod auto_join;
 mod backup;
 mod checkpoint;
 mod client;

@@ -132,10 +132,23 @@ impl Connector {
         path: &str,
         bytes_max: usize,
     ) -> std::result::Result<Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
+        self.get_with_token(path, None, bytes_max).await
+    }
+
+    /// Like [`Connector::get`], with a bearer token (RFC 6750).
+    pub async fn get_with_token(
+        &self,
+        path: &str,
+        token: Option<&str>,
+        bytes_max: usize,
+    ) -> std::result::Result<Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
         let stream = self.open("http/1.1").await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
-        let request = Request::get(path).header("host", self.host());
+        let mut request = Request::get(path).header("host", self.host());
+        if let Some(token) = token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
         let response = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
         let (head, body) = response.into_parts();
         Ok(Response::from_parts(head, Limited::new(body, bytes_max).collect().await?.to_bytes()))

@@ -194,6 +194,19 @@ pub const FLAGS: &[Flag] = &[
         "Before an election, ask whether it can be won, so that it disturbs no working leader.",
     ),
     on("max-learners", Int, "1", "The most learners at the same time."),
+    on("auto-promote", Bool, "false", "As a learner, become a voter once caught up (detcd only)."),
+    on(
+        "auto-join",
+        Bool,
+        "false",
+        "Without data, add this member to the cluster; implies --auto-promote (detcd only).",
+    ),
+    on(
+        "statefulset",
+        Bool,
+        "false",
+        "The members follow the replicas of this pod's set; implies --auto-join (detcd only).",
+    ),
     on("auto-compaction-mode", Text, "periodic", "'periodic' or 'revision'."),
     on(
         "auto-compaction-retention",

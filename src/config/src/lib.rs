@@ -7,6 +7,7 @@
 //! unauthenticated clients. This crate does no input or output; the caller passes the texts.
 
 pub mod auth_token;
+mod automation;
 pub mod duration;
 pub mod flags;
 mod gates;

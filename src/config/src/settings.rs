@@ -15,6 +15,7 @@ use core::net::{IpAddr, SocketAddr};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use crate::automation::Automation;
 pub use crate::gates::GATES;
 pub use crate::sources::ConfigError;
 
@@ -90,6 +91,7 @@ pub struct Config {
     pub force_new_cluster: bool,
     pub strict_reconfig_check: bool,
     pub max_learners: usize,
+    pub automation: Automation,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
     pub pre_vote: bool,
@@ -281,6 +283,8 @@ impl Config {
                  {ELECTION_MS_MAX}ms"
             ));
         }
+        let own = (self.name.as_str(), url::texts(&self.initial_advertise_peer_urls));
+        self.automation.check(own, &self.initial_cluster, &self.wal_dir)?;
         let clients = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
         self.tls.check(&clients, &self.listen_peer_urls, &self.listen_metrics_urls)
     }
@@ -309,6 +313,7 @@ impl Raw {
             force_new_cluster: self.bool("force-new-cluster"),
             strict_reconfig_check: self.bool("strict-reconfig-check"),
             max_learners: self.count("max-learners")?,
+            automation: Automation::read(self),
             heartbeat_ms: self.uint("heartbeat-interval"),
             election_ms: self.uint("election-timeout"),
             pre_vote: self.bool("pre-vote"),
@@ -544,6 +549,15 @@ mod tests {
             Err(ConfigError::Invalid(text)) => text,
             other => panic!("{args:?} gives {other:?}"),
         }
+    }
+
+    #[test]
+    fn a_member_that_adds_itself_must_be_listed_at_its_own_url() {
+        let other = "--initial-cluster=a=http://10.0.0.1:2380";
+        assert!(refusal(&["--auto-join", other]).contains("needs default in --initial-cluster"));
+        assert!(refusal(&["--auto-join", "--name=a", other]).contains("http://localhost:2380"));
+        assert!(refusal(&["--statefulset", "--wal-dir=a"]).contains("remove --wal-dir"));
+        assert_eq!(config(&["--auto-promote", other]).automation, Automation::Promote);
     }
 
     #[test]

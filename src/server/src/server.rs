@@ -30,12 +30,14 @@
 //! | `checkpoints/scrub` | reads all data files again and again to find corruption |
 //! | `background/publish` | publishes this member's name and client URLs, and then ends |
 //! | `background/publish`, `catch_up` | finds out when this member has caught up |
+//! | `background/auto_promote` | with `--auto-promote`: makes this learner a voter, and then ends |
 //! | `background/versions` | on the leader: raises the cluster version |
 //! | `background/auto_compactor` | on the leader: requests compactions |
 //! | `background/space_driver` | checks the quota and the disk, and raises the alarm NOSPACE |
 //! | `background/state_check` | compares this member's state with those of the others |
 //! | `member/quarantine` | checks the values in memory (`--corrupt-check-time`) |
 //! | `background/quorum` | logs which members are missing; only the daemon starts it |
+//! | `daemon/scaling` | with `--statefulset`: removes the members that were scaled away |
 //! | `system/directories` | stops the member if its directories are removed or replaced |
 //!
 //! Some short tasks come and go: one writes the key of a Lock or Campaign call, one asks why a

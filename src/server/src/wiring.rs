@@ -4,6 +4,7 @@ use super::checkpoints::checkpoint_dir;
 use super::handle::{Handle, Internals, wire};
 use super::peer_service::PeerService;
 use crate::background::auto_compactor::AutoCompactor;
+use crate::background::auto_promote::AutoPromoter;
 use crate::background::publish::Publisher;
 use crate::background::quorum::QuorumLog;
 use crate::background::space_driver::SpaceDriver;
@@ -147,6 +148,11 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         tokio::spawn(compactor.run()),
         tokio::spawn(checkpoint_dir::run(checkpointer, offered, rebuild_requests)),
     ];
+    if config.auto_promote {
+        let promoter = wire!(AutoPromoter from services: clock, settings, status, lifecycle,
+            cluster);
+        tasks.push(tokio::spawn(promoter.run()));
+    }
     tasks.extend(handles.spawn_background(config, &services, rebuilds));
     let quorum_log = wire!(QuorumLog from handles: clock, settings, state, status, lifecycle,
         peers);
@@ -322,6 +328,7 @@ impl ServerConfig {
             limits: self.limits.clone(),
             election_timeout: Duration::from_millis(self.election_ms),
             peer_urls: self.advertise_peer_urls.clone(),
+            version: self.version,
             feature_version: self.feature_version,
             // A joining member was told of further ones.
             configured: Members::of(configured.iter().chain(&recovery.remotes).cloned()),

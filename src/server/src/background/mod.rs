@@ -2,6 +2,7 @@
 //! requests.
 
 pub(crate) mod auto_compactor;
+pub(crate) mod auto_promote;
 pub(crate) mod publish;
 pub(crate) mod quorum;
 pub(crate) mod space_driver;

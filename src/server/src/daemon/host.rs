@@ -18,6 +18,11 @@ use std::sync::Arc;
 /// The machine of one daemon: the real one (`system`), or one of the simulator. Errors of the type
 /// `String` are texts for the operator. The methods are listed in the order of their use.
 pub trait Host: Send + Sync {
+    /// The version and the commit of this build.
+    fn version(&self) -> &'static str {
+        env!("CARGO_PKG_VERSION")
+    }
+
     /// Reads the file of `--config-file`.
     fn read_file(&self, path: &str) -> Result<String, String>;
 
@@ -75,6 +80,11 @@ pub trait Host: Send + Sync {
     /// Whether the CAs of members accept the certificates of clients; `None` if that is unknown.
     fn shares_ca(&self, _config: &Config) -> Option<bool> {
         Some(false)
+    }
+
+    /// Deletes the data of the stopped member, all or nothing.
+    fn erase_data(&self, _config: &Config) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Gives the outputs of `logs` a moment for their last lines.

@@ -8,6 +8,7 @@
 mod host;
 mod log_format;
 mod logs;
+mod scaling;
 
 use crate::api::audit::Audit;
 use crate::api::audit::rules::Rules;
@@ -17,9 +18,10 @@ use crate::member::{CheckpointOptions, Limits, StopReason};
 use crate::metrics::{Metrics, hex};
 use crate::node::reconfig_check::MembershipOptions;
 use crate::server::Server;
+use crate::startup::auto_join::find_cluster;
 use crate::startup::server_config::ServerConfig;
 use crate::startup::start_error::StartError;
-use detcd_config::settings::{ClusterState, Config, ConfigError, GATES, Start};
+use detcd_config::settings::{Automation, ClusterState, Config, ConfigError, GATES, Start};
 use detcd_config::{security_warnings, settings, url};
 use detcd_env::flight::Recording;
 use detcd_env::flight::line::Writer;
@@ -27,6 +29,8 @@ use detcd_env::recorder::Both;
 use detcd_env::{Env, ProcessSignal, ProcessSignals, Signal};
 use detcd_proto::ETCD_VERSION;
 use detcd_storage::FIRST_SEGMENT_BYTES;
+use futures::future::OptionFuture;
+use scaling::Scaling;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +57,7 @@ pub async fn run(args: &[String], variables: &[(String, String)], host: &dyn Hos
     Exit(match settings::load(args, variables, |path| host.read_file(path)) {
         Ok(Start::Help) => Ended::Printed(detcd_config::flags::help()),
         Ok(Start::Version) => {
-            let own = env!("CARGO_PKG_VERSION");
+            let own = host.version();
             Ended::Printed(format!("etcd Version: {ETCD_VERSION}\ndetcd Version: {own}\n"))
         }
         Ok(Start::Run(config)) => {
@@ -102,7 +106,7 @@ async fn run_logged(config: &Config, logs: &Logs, host: &dyn Host) -> Result<(),
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
-    log_settings(config);
+    log_settings(config, host.version());
     serve(config, host.env(), Signals { source, logs }, host).await
 }
 
@@ -142,15 +146,20 @@ async fn serve(
     if let Some(flight) = &flight {
         env.recorder = Arc::new(Both(env.recorder, flight.recorder.clone()));
     }
-    let dialer = ports.dialer.clone();
-    let server_config = host.fit(config, ServerConfig { dialer, ..server_config(config) })?;
+    let (dialer, version) = (ports.dialer.clone(), host.version());
+    let server_config = ServerConfig { dialer, version, ..server_config(config) };
+    let server_config = host.fit(config, server_config)?;
+    let scaling = Scaling::new(&server_config, &env);
     let policy = HostPolicy::new(&config.cors, &config.host_whitelist);
-    let Ports { clients, probes, .. } = &ports;
+    let Ports { clients, probes, peers, .. } = &ports;
+    let say_empty = http::starting::serve_empty(peers, &config.name, &policy, &clock);
+    let start =
+        start(server_config, env, (config.automation >= Automation::Join).then_some(say_empty));
     let started = tokio::select! {
         biased;
         // A start survives a crash at any point, so it can be given up at any point.
         () = signals.stop() => Err(None),
-        started = Server::start(server_config, env) => started.map_err(|e| Some(Failure::from(e))),
+        started = start => started.map_err(|e| Some(Failure::from(e))),
         () = http::starting::serve(clients, probes, &config.name, &policy, &clock) => {
             unreachable!("it never completes")
         }
@@ -172,7 +181,9 @@ async fn serve(
                 observes_process: ports.observes_process,
             };
             let ports = OpenPorts::open(&server, ports, options, config, host);
-            run_until_signal(server, ports, config, signals, host).await.map_err(Failure::from)
+            run_until_signal(server, ports, config, signals, scaling, host)
+                .await
+                .map_err(Failure::from)
         }
         Err(reason) => reason.map_or(Ok(()), Err),
     };
@@ -180,6 +191,18 @@ async fn serve(
         flight.finish(ended.as_ref().err().map(|failure| &failure.reason), FLIGHT_STOP).await;
     }
     ended
+}
+
+/// Starts the server. With `say_empty`, a member without data first looks for a cluster.
+async fn start(
+    mut config: ServerConfig,
+    env: Env,
+    say_empty: Option<impl Future<Output = ()>>,
+) -> Result<Server, StartError> {
+    if let Some(say_empty) = say_empty {
+        config = Box::pin(find_cluster(config, &env, say_empty)).await?;
+    }
+    Server::start(config, env).await
 }
 
 /// Why the daemon ends, and the level at which the log says so.
@@ -203,7 +226,7 @@ impl From<StartError> for Failure {
 }
 
 /// Writes down the settings that explain most incidents, with the names of their flags.
-fn log_settings(config: &Config) {
+fn log_settings(config: &Config, version: &str) {
     let urls = |urls: &[url::Url]| url::texts(urls).join(",");
     let initial_member = |(name, urls): &(String, Vec<String>)| {
         urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>()
@@ -212,7 +235,7 @@ fn log_settings(config: &Config) {
         config.initial_cluster.iter().flat_map(initial_member).collect();
     tracing::info!(
         "etcd-version" = ETCD_VERSION,
-        "detcd-version" = env!("CARGO_PKG_VERSION"),
+        "detcd-version" = version,
         "name" = config.name,
         "data-dir" = config.data_dir,
         "wal-dir" = config.wal_dir,
@@ -259,13 +282,26 @@ async fn run_until_signal(
     ports: OpenPorts,
     config: &Config,
     mut signals: Signals<'_>,
+    scaling: Option<Scaling>,
     host: &dyn Host,
 ) -> Result<(), String> {
+    let handle = server.handle();
+    let signalled = async {
+        signals.stop().await;
+        let Some(scaling) = &scaling else { return };
+        tokio::select! {
+            biased;
+            () = signals.stop() => {}
+            () = scaling.put_off_stop() => {}
+        }
+    };
+    let scales = OptionFuture::from(scaling.as_ref().map(|scaling| scaling.run(&handle)));
     tokio::select! {
         biased;
-        () = signals.stop() => {}
+        () = signalled => {}
         _ = server.stopped() => {}
         () = announce(&server, config, host) => {}
+        Some(()) = scales => {}
     }
     tracing::info!("stopping");
     let drained = async {
@@ -277,9 +313,16 @@ async fn run_until_signal(
         () = signals.stop() => {}
         () = drained => {}
     }
-    let reason = server.handle().lifecycle.stop_reason();
+    let reason = handle.lifecycle.stop_reason();
     server.stop();
     ports.close().await;
+    if let (Some(StopReason::Removed), Some(scaling)) = (&reason, &scaling)
+        && scaling.is_wanted().await
+    {
+        let erased = host.erase_data(config);
+        erased.map_err(|error| format!("cannot delete the data of the removed member: {error}"))?;
+        tracing::warn!("deleted the data of the removed member: its pod joins anew at its restart");
+    }
     reason.map_or(Ok(()), text)
 }
 
@@ -422,6 +465,7 @@ pub fn server_config(config: &Config) -> ServerConfig {
         initial_cluster: config.initial_cluster.clone(),
         initial_cluster_token: config.initial_cluster_token.clone(),
         joins: config.initial_cluster_state == ClusterState::Existing,
+        auto_promote: config.automation >= Automation::Promote,
         force_new_cluster: config.force_new_cluster,
         advertise_client_urls: url::texts(&config.advertise_client_urls),
         advertise_peer_urls: url::texts(&config.initial_advertise_peer_urls),

@@ -68,6 +68,15 @@ pub(crate) fn serve_starting<B>(name: &str, request: &Request<B>) -> Response<Bo
     })
 }
 
+/// Responds on the peer port of the member `name` while it has no data and looks for a cluster.
+pub(crate) fn serve_empty<B>(name: &str, request: &Request<B>) -> Response<Body> {
+    let page = serde_json::json!({ "empty_member": name });
+    match request.uri().path() {
+        "/version" => get(request, || reply(StatusCode::OK, JSON, page.to_string())),
+        _ => not_found(),
+    }
+}
+
 /// Responds on the peer port.
 pub(crate) fn serve_peer<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
     match request.uri().path() {
@@ -139,7 +148,7 @@ fn version(pages: &Pages) -> String {
     let cluster = pages.state.read().members.cluster_version().to_string();
     let cluster = if cluster.is_empty() { "not_decided" } else { &cluster };
     let storage = storage_version(&pages.state.read().members).to_string();
-    let own = env!("CARGO_PKG_VERSION");
+    let own = pages.settings.version;
     format!(
         "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{cluster}\",\
          \"storage\":\"{storage}\",\"detcd\":\"{own}\"}}"
@@ -151,7 +160,7 @@ fn state_json(state: MemberState, name: &str) -> serde_json::Value {
 }
 
 /// The state of this member and its view of consensus. It needs no login, so it has nothing that
-/// the metrics and `/debug/vars` do not show too, except the name.
+/// the metrics and `/debug/vars` do not show too, except the name and the version.
 fn status(pages: &Pages) -> String {
     let view = pages.status.view();
     let voters = pages.state.known().map(|known| known.voters()).unwrap_or_default();
@@ -165,6 +174,7 @@ fn status(pages: &Pages) -> String {
     ] {
         status[name] = format!("{id:x}").into();
     }
+    status["version"] = pages.settings.version.into();
     status["term"] = view.term.into();
     status["commit"] = view.commit.into();
     status["applied"] = view.applied.into();

@@ -25,34 +25,60 @@ const TIME: Duration = Duration::from_secs(2);
 
 /// Responds to plain HTTP/1 requests for the member `name`, and closes the connections of all
 /// calls. It never completes; the caller drops it when the server has started.
-pub(crate) async fn serve<'a>(
-    clients: &'a [Box<dyn Listen>],
-    probes: &'a [Box<dyn Listen>],
+pub(crate) async fn serve(
+    clients: &[Box<dyn Listen>],
+    probes: &[Box<dyn Listen>],
     name: &str,
     policy: &HostPolicy,
     clock: &Arc<dyn Clock>,
 ) {
     clock.sleep(DELAY).await;
-    let serve_one = |accepted: std::io::Result<Accepted>, is_probe| async move {
+    serve_ports(&[(clients, Port::Clients), (probes, Port::Probes)], name, policy, clock).await;
+}
+
+/// Tells the other members that this one has no data (`startup/auto_join.rs`). It never completes.
+pub(crate) async fn serve_empty(
+    peers: &[Box<dyn Listen>],
+    name: &str,
+    policy: &HostPolicy,
+    clock: &Arc<dyn Clock>,
+) {
+    serve_ports(&[(peers, Port::Peers)], name, policy, clock).await;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Port {
+    Clients,
+    Probes,
+    Peers,
+}
+
+async fn serve_ports<'a>(
+    ports: &[(&'a [Box<dyn Listen>], Port)],
+    name: &str,
+    policy: &HostPolicy,
+    clock: &Arc<dyn Clock>,
+) {
+    let serve_one = |accepted: std::io::Result<Accepted>, port| async move {
         // Accepting fails while no file descriptor is free.
         let Ok(accepted) = accepted else { return clock.sleep(TIME).await };
         tokio::select! {
             biased;
-            () = respond(accepted, name, policy, is_probe, clock) => {}
+            () = respond(accepted, name, policy, port, clock) => {}
             () = clock.sleep(TIME) => {}
         }
     };
-    let serve_all = |listener: &'a dyn Listen, is_probe| {
+    let serve_all = |listener: &'a dyn Listen, port| {
         let accept =
             |listener: &'a dyn Listen| async move { Some((listener.accept().await, listener)) };
         let most = usize::try_from(PROBES_MAX).ok();
         futures::stream::unfold(listener, accept)
-            .for_each_concurrent(most, move |accepted| serve_one(accepted, is_probe))
+            .for_each_concurrent(most, move |accepted| serve_one(accepted, port))
     };
     let mut all = Vec::new();
-    for (listeners, is_probe) in [(clients, false), (probes, true)] {
+    for (listeners, port) in ports.iter().copied() {
         for listener in listeners {
-            all.push(serve_all(&**listener, is_probe));
+            all.push(serve_all(&**listener, port));
         }
     }
     join_all(all).await;
@@ -63,12 +89,17 @@ async fn respond(
     accepted: Accepted,
     name: &str,
     policy: &HostPolicy,
-    is_probe: bool,
+    port: Port,
     clock: &Arc<dyn Clock>,
 ) {
     let Ok(Opened { socket: stream, is_secure, .. }) = (accepted.open)(false).await else { return };
     let service = service_fn(|request: Request<Incoming>| {
-        let refusal = if is_probe { HostPolicy::refusal_of_name } else { HostPolicy::refusal };
+        // The caller names no host. It learns only the name of a member that has no data.
+        if port == Port::Peers {
+            return ready(Ok(plain::serve_empty(name, &request)));
+        }
+        let refusal =
+            if port == Port::Probes { HostPolicy::refusal_of_name } else { HostPolicy::refusal };
         ready(match refusal(policy, &request).filter(|_| !is_secure) {
             Some(refusal) => Ok(plain::misdirected(refusal)),
             None if behind_prefix(request.uri().path()).is_some() => Err("no calls are served yet"),

@@ -14,6 +14,8 @@ pub struct Settings {
     pub election_timeout: Duration,
     /// The addresses at which the other members reach this one.
     pub peer_urls: Vec<String>,
+    /// The version and the commit of this build.
+    pub version: &'static str,
     /// The operations that this member knows (`apply/operations.rs`).
     pub feature_version: u32,
     /// The members as the settings of this process name them, for log lines.

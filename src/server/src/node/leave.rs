@@ -40,8 +40,6 @@ impl Leave {
         }
     }
 
-    /// Whether a quorum of the voters has applied the removal. The list of voters comes from the
-    /// member that has applied the most entries.
     async fn others_know(&self) -> bool {
         let others: Vec<NodeId> = {
             let state = self.state.read();
@@ -51,14 +49,7 @@ impl Leave {
         let responses = others.iter().map(|other| self.ask(*other));
         let responses: Vec<InfoResponse> =
             futures::future::join_all(responses).await.into_iter().flatten().collect();
-        let Some(newest) = responses.iter().max_by_key(|info| info.applied) else { return false };
-        let is_voter =
-            |member: &&Member| !member.is_learner && member.id != self.settings.member_id;
-        let voters: Vec<NodeId> = newest.members.iter().filter(is_voter).map(|m| m.id).collect();
-        let knows = |info: &&InfoResponse| {
-            voters.contains(&info.member_id) && info.removed.contains(&self.settings.member_id)
-        };
-        responses.iter().filter(knows).count() >= majority(voters.len())
+        quorum_knows(&responses, self.settings.member_id)
     }
 
     async fn ask(&self, other: NodeId) -> Option<InfoResponse> {
@@ -71,4 +62,16 @@ impl Leave {
         };
         (response.cluster_id == self.settings.cluster_id).then_some(response)
     }
+}
+
+/// Whether a quorum of the voters has applied the removal of `me`. The list of voters comes from
+/// the member that has applied the most entries.
+pub(crate) fn quorum_knows(responses: &[InfoResponse], me: NodeId) -> bool {
+    let Some(newest) = responses.iter().max_by_key(|info| info.applied) else { return false };
+    let is_voter = |member: &&Member| !member.is_learner && member.id != me;
+    let voters: Vec<NodeId> = newest.members.iter().filter(is_voter).map(|m| m.id).collect();
+    let knows = |voter: &&NodeId| {
+        responses.iter().any(|info| info.member_id == **voter && info.removed.contains(&me))
+    };
+    voters.iter().filter(knows).count() >= majority(voters.len())
 }

@@ -117,8 +117,11 @@ impl ClusterService {
         kind: ConfChangeKind,
         member: Member,
     ) -> Result<Vec<Member>> {
-        self.proposer.admit_write(caller)?;
-        self.permissions.check_admin(caller).await?;
+        // A learner refuses the changes of clients, but may ask for its own promotion.
+        if caller.who != Identity::Server {
+            self.proposer.admit_write(caller)?;
+            self.permissions.check_admin(caller).await?;
+        }
         let deadline = self.clock.now() + self.settings.request_timeout();
         let removes_me = kind == ConfChangeKind::Remove && member.id == self.settings.member_id;
         let change = ConfChange { id: 0, kind: kind.into(), member: Some(member) };
@@ -182,14 +185,16 @@ impl ClusterService {
             () = self.clock.sleep(self.settings.election_timeout) => return Err(Error::NotLeader),
         };
         let caller = match who {
-            Identity::User(user) => {
-                raftpb::Caller { username: user.name.to_string(), auth_revision: user.revision }
-            }
+            Identity::User(user) => raftpb::Caller {
+                username: user.name.to_string(),
+                auth_revision: user.revision,
+                is_member: false,
+            },
+            Identity::Server => raftpb::Caller { is_member: true, ..Default::default() },
             Identity::Anonymous
             | Identity::Unchecked(_)
             | Identity::BadToken
-            | Identity::Member(_)
-            | Identity::Server => raftpb::Caller::default(),
+            | Identity::Member(_) => raftpb::Caller::default(),
         };
         let (header, change, caller) = (Some(header), Some(change), Some(caller));
         let request = raftpb::ChangeMembersRequest { header, change, caller };
@@ -212,6 +217,7 @@ impl ClusterService {
         caller: Option<raftpb::Caller>,
     ) -> raftpb::ChangeMembersResponse {
         let who = match &caller {
+            Some(raftpb::Caller { is_member: true, .. }) => Identity::Server,
             None | Some(raftpb::Caller { auth_revision: 0, .. }) => Identity::Anonymous,
             Some(user) => Identity::user(&user.username, user.auth_revision),
         };
@@ -252,7 +258,8 @@ const REFUSALS: [(ChangeRefusal, Error); 14] = [
     (ChangeRefusal::AuthOldRevision, Error::AuthOldRevision),
 ];
 
-fn refused(refusal: i32) -> Option<Error> {
+/// The error in the response of a leader to a forwarded change.
+pub(crate) fn refused(refusal: i32) -> Option<Error> {
     if refusal == i32::from(ChangeRefusal::NotRefused) {
         return None;
     }

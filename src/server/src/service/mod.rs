@@ -21,6 +21,7 @@ mod watch;
 pub use auth::AuthService;
 pub(crate) use backup::{BackupChunk, BackupChunks, Backups};
 pub use cluster::ClusterService;
+pub(crate) use cluster::refused;
 pub(crate) use consensus::Consensus;
 pub use election::ElectionService;
 pub(crate) use keep_alive_queue::KeepAlives;

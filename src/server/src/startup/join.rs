@@ -11,7 +11,7 @@ use super::start_error::StartError;
 use crate::transport::dialer::first_ok;
 use detcd_env::Env;
 use detcd_net::{check_advertised, check_same_urls};
-use detcd_proto::raftpb::Member;
+use detcd_proto::raftpb::{InfoResponse, Member};
 use detcd_state::membership::{Members, member_id};
 use detcd_storage::WalMetadata;
 use futures::FutureExt;
@@ -78,13 +78,7 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
              from the given URLs{causes}"
         ));
     };
-    if info.needed_feature_version > config.feature_version {
-        return refuse(format!(
-            "this version of detcd is too old for the cluster (it knows feature version {}, and \
-             needs {}): install the version of the other members",
-            config.feature_version, info.needed_feature_version
-        ));
-    }
+    check_feature_version(config, &info)?;
     let names = match_members(config, &info.members).await?;
     let me = names.iter().position(|name| *name == config.name);
     let me = &info.members[me.expect("each name of the initial cluster has its member")];
@@ -93,6 +87,21 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
     }
     let metadata = WalMetadata { cluster_id: info.cluster_id, member_id: me.id };
     Ok(Joined { metadata, members: info.members })
+}
+
+/// Refuses to join a cluster whose log this build may not understand.
+pub(super) fn check_feature_version(
+    config: &ServerConfig,
+    info: &InfoResponse,
+) -> Result<(), StartError> {
+    if info.needed_feature_version <= config.feature_version {
+        return Ok(());
+    }
+    refuse(format!(
+        "this version of detcd is too old for the cluster (it knows feature version {}, and needs \
+         {}): install the version of the other members",
+        config.feature_version, info.needed_feature_version
+    ))
 }
 
 /// Asks the other members of the initial cluster for the members of this member's cluster. Returns

@@ -2,6 +2,7 @@
 //! cluster, or converts a directory of etcd's tools.
 
 pub(crate) mod adopt;
+pub(crate) mod auto_join;
 pub(crate) mod first_state;
 pub(crate) mod identity;
 pub(crate) mod import_advice;
@@ -11,3 +12,4 @@ pub(crate) mod neighbors;
 pub(crate) mod recovery;
 pub(crate) mod server_config;
 pub(crate) mod start_error;
+pub(crate) mod statefulset;

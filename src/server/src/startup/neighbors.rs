@@ -46,7 +46,7 @@ impl Neighbors {
     }
 
     /// Asks all members in parallel, each at all its URLs until it responds at one.
-    async fn ask(
+    pub(crate) async fn ask(
         config: &ServerConfig,
         env: &Env,
         me: Option<WalMetadata>,

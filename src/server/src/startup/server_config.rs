@@ -1,5 +1,6 @@
 //! The settings with which a server starts, and their defaults.
 
+use super::statefulset::StatefulSet;
 use crate::member::{CheckpointOptions, Limits};
 use crate::node::reconfig_check::MembershipOptions;
 use crate::transport::dialer::Dialer;
@@ -26,6 +27,12 @@ pub struct ServerConfig {
     pub initial_cluster: Vec<(String, Vec<String>)>,
     /// A member without data joins a running cluster instead of bootstrapping a new one.
     pub joins: bool,
+    /// As a learner, ask to become a voter after catching up.
+    pub auto_promote: bool,
+    /// The StatefulSet whose pods are the members. Only the daemon acts on it.
+    pub statefulset: Option<StatefulSet>,
+    /// The version and the commit of this build, as `/version` and `/status` show them.
+    pub version: &'static str,
     /// Make this member the only one of a new cluster, with the data that it has.
     pub force_new_cluster: bool,
     /// Goes into the ids of a new cluster and its members.
@@ -107,6 +114,9 @@ impl Default for ServerConfig {
                 vec!["http://localhost:2380".to_string()],
             )],
             joins: false,
+            auto_promote: false,
+            statefulset: None,
+            version: env!("CARGO_PKG_VERSION"),
             force_new_cluster: false,
             initial_cluster_token: "etcd-cluster".to_string(),
             advertise_client_urls: vec!["http://localhost:2379".to_string()],

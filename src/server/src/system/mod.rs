@@ -2,6 +2,7 @@
 //! This is the part of the server that the simulator replaces.
 
 mod directories;
+mod kubernetes;
 mod local_cluster;
 mod machine;
 mod memory;
@@ -12,10 +13,11 @@ use crate::daemon::{self, Host, Logs, Ports};
 use crate::http::Threads;
 use crate::server::{Server, peer_http_service};
 use crate::startup::server_config::ServerConfig;
+use crate::startup::statefulset::StatefulSet;
 use crate::transport::dialer::Dialer;
 use detcd_config::auth_token::AuthToken;
 use detcd_config::log::{LogOutput, LogRotation};
-use detcd_config::settings::Config;
+use detcd_config::settings::{Automation, Config};
 use detcd_env::log::{FileOutput, Lines, print_last};
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, ProcessSignals, RealClock, RealDisk, Resolver, SystemSecrets};
@@ -42,8 +44,9 @@ const RUNTIME_STOP: Duration = Duration::from_secs(2);
 /// The usual limit on open files, if the system does not tell it.
 const DESCRIPTORS_USUAL: u64 = 1024;
 
-/// Runs the daemon with the arguments and variables of this process, until it stops.
-pub fn main() -> ExitCode {
+/// Runs the daemon with the arguments and variables of this process, until it stops. `version`
+/// names the build, as in `0.3.0+1a2b3c4d`.
+pub fn main(version: &'static str) -> ExitCode {
     if let Err(text) = machine::check_encoding() {
         return fail(&text);
     }
@@ -64,7 +67,8 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format!("cannot start: {error}")),
     };
-    let host = System { clock: Arc::new(RealClock::new()), certificates: Mutex::default() };
+    let host =
+        System { version, clock: Arc::new(RealClock::new()), certificates: Mutex::default() };
     let exit = runtime.block_on(daemon::run(&args, &variables, &host));
     runtime.shutdown_timeout(RUNTIME_STOP);
     ExitCode::from(exit.report(&host))
@@ -76,12 +80,17 @@ fn fail(text: &str) -> ExitCode {
 }
 
 struct System {
+    version: &'static str,
     clock: Arc<dyn Clock>,
     /// The files whose dates are watched once the server has started.
     certificates: Mutex<Vec<CertificateFile>>,
 }
 
 impl Host for System {
+    fn version(&self) -> &'static str {
+        self.version
+    }
+
     fn read_file(&self, path: &str) -> Result<String, String> {
         std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))
     }
@@ -147,7 +156,12 @@ impl Host for System {
 
     fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, String> {
         tokio::spawn(memory::give_back_freed(self.clock.clone()));
-        Ok(directories::fit_to_volume(ServerConfig { signer: signer(config)?, ..server }))
+        let statefulset = (config.automation == Automation::StatefulSet).then(|| {
+            let api = Arc::new(kubernetes::ApiServer::new(self.clock.clone())?);
+            StatefulSet::new(&server.name, &server.advertise_peer_urls, api)
+        });
+        let (signer, statefulset) = (signer(config)?, statefulset.transpose()?);
+        Ok(directories::fit_to_volume(ServerConfig { signer, statefulset, ..server }))
     }
 
     fn started(&self, server: &Server) -> HttpService {
@@ -173,6 +187,10 @@ impl Host for System {
     fn shares_ca(&self, config: &Config) -> Option<bool> {
         // The files were read at the start. If one is being replaced, the next start looks again.
         tls::shares_ca(&config.tls, self.clock.wall()).unwrap_or(Some(false))
+    }
+
+    fn erase_data(&self, config: &Config) -> io::Result<()> {
+        directories::erase(Path::new(&config.data_dir))
     }
 
     fn flush(&self, logs: &Logs) {

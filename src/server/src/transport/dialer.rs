@@ -75,6 +75,14 @@ impl Dialer {
         let version = page["etcdserver"].as_str().filter(|_| page["detcd"].is_null())?;
         Some(version.escape_default().take(32).collect())
     }
+
+    /// The name of the server at this address, if it has no data and looks for a cluster
+    /// (`startup/auto_join.rs`). The caller limits the time.
+    pub(crate) async fn empty_member(&self, route: &Route) -> Option<String> {
+        let page = self.connect.version_page(route).await?;
+        let page: serde_json::Value = serde_json::from_slice(&page).ok()?;
+        page["empty_member"].as_str().map(str::to_string)
+    }
 }
 
 impl Default for Dialer {

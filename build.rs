@@ -1,0 +1,40 @@
+//! Sets `DETCD_VERSION` for the binaries: the version and the commit, as in `0.3.0+1a2b3c4d`.
+//!
+//! Only the two packages with binaries run this, and only when their sources have changed. So a
+//! commit rebuilds nothing, and no library depends on it. Changes that were not committed at the
+//! time of the build add `.dirty`. The variable `DETCD_COMMIT` replaces what git says.
+
+use std::path::Path;
+use std::process::Command;
+use std::{env, fs};
+
+fn main() {
+    let package = env::var("CARGO_MANIFEST_DIR").expect("cargo sets it");
+    let is_server = env!("CARGO_PKG_NAME") == "detcd";
+    let root = Path::new(&package).join(if is_server { "." } else { "../.." });
+    let crates = fs::read_dir(root.join("src")).expect("the sources are there").flatten();
+    let crates = crates.map(|entry| format!("src/{}", entry.file_name().display()));
+    let unused: &[&str] = if is_server { &["src/ctl"] } else { &["src/server", "src/main.rs"] };
+    let mut sources = ["proto", "Cargo.toml", "Cargo.lock"].map(String::from).to_vec();
+    sources.extend(crates.filter(|path| !unused.contains(&path.as_str())));
+    for path in &sources {
+        println!("cargo::rerun-if-changed={}", root.join(path).display());
+    }
+    println!("cargo::rerun-if-env-changed=DETCD_COMMIT");
+    let commit = env::var("DETCD_COMMIT").ok().or_else(|| commit(&root, &sources));
+    let commit = commit.unwrap_or_else(|| "unknown".to_string());
+    println!("cargo::rustc-env=DETCD_VERSION={}+{commit}", env!("CARGO_PKG_VERSION"));
+}
+
+fn commit(root: &Path, sources: &[String]) -> Option<String> {
+    let git = |words: &[&str], paths: &[String]| {
+        let mut git = Command::new("git");
+        git.current_dir(root).arg("--no-optional-locks").args(words).args(paths);
+        let output = git.output().ok().filter(|output| output.status.success())?;
+        String::from_utf8(output.stdout).ok()
+    };
+    // An unpacked archive may lie in the repository of another project.
+    let head = git(&["rev-parse", "HEAD"], &[]).filter(|_| root.join(".git").exists())?;
+    let is_clean = git(&["status", "--porcelain", "--"], sources)?.is_empty();
+    Some(format!("{}{}", head.get(..8)?, if is_clean { "" } else { ".dirty" }))
+}

@@ -1,0 +1,41 @@
+//! Makes this member a voter once it has caught up as a learner (`--auto-promote`).
+
+use crate::member::{Lifecycle, MemberState, RaftStatus, Settings};
+use crate::service::{Caller, ClusterService};
+use detcd_env::{Clock, RateLimiter};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time between two log lines about refusals.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The task that asks the leader for the promotion. The leader checks it like that of a client.
+pub(crate) struct AutoPromoter {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) cluster: Arc<ClusterService>,
+}
+
+impl AutoPromoter {
+    /// Runs until this member is a voter.
+    pub(crate) async fn run(self) {
+        let logged = RateLimiter::every(LOG_INTERVAL);
+        loop {
+            // In any other state it lacks entries, or its data is in doubt, or it is leaving.
+            self.lifecycle.await_state(|state| state == MemberState::Serving).await;
+            if !self.status.view().is_learner {
+                return;
+            }
+            match self.cluster.promote(&Caller::server(), self.settings.member_id).await {
+                Ok(_) => return tracing::info!("this member has promoted itself to a voter"),
+                Err(error) if logged.allows(self.clock.now()).is_some() => {
+                    tracing::warn!(%error, "this member is not promoted yet, and asks again");
+                }
+                Err(_) => {}
+            }
+            self.clock.sleep(self.settings.election_timeout).await;
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The members that a StatefulSet of Kubernetes wants (`--statefulset`).
+//!
+//! Its pods are named `SET-0`, `SET-1` and so on, and each has its name as the first label of its
+//! host name. So the number of replicas gives the names and the peer URLs of all members.
+
+use futures::future::BoxFuture;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+/// The source of the number of replicas.
+pub trait Replicas: Debug + Send + Sync {
+    /// `spec.replicas` of the StatefulSet `name` at this moment. It returns within a few seconds.
+    /// The error is a text for the operator.
+    fn count<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, String>>;
+}
+
+/// The StatefulSet that this member is a pod of.
+#[derive(Clone, Debug)]
+pub struct StatefulSet {
+    name: String,
+    /// The number of this pod.
+    pub(crate) ordinal: usize,
+    /// The peer URLs of this pod: what stands before the ordinal, and after it.
+    urls: Vec<(String, String)>,
+    replicas: Arc<dyn Replicas>,
+}
+
+impl StatefulSet {
+    /// The set of the pod with this name and these peer URLs.
+    ///
+    /// # Errors
+    /// A text for the operator, if they are not those of a pod.
+    pub fn new(
+        pod: &str,
+        peer_urls: &[String],
+        replicas: Arc<dyn Replicas>,
+    ) -> Result<StatefulSet, String> {
+        let parsed = pod.rsplit_once('-').and_then(|(name, n)| Some((name, n.parse().ok()?)));
+        let (name, ordinal) = parsed.ok_or_else(|| {
+            format!("--statefulset needs the pod's name in --name, such as detcd-0, not {pod}")
+        })?;
+        let split = |url: &String| match url.split_once(&format!("://{name}-{ordinal}.")) {
+            Some((scheme, rest)) => Ok((format!("{scheme}://{name}-"), format!(".{rest}"))),
+            None => Err(format!(
+                "--statefulset needs the pod's host name in --initial-advertise-peer-urls, such as \
+                 {pod}.SERVICE, not {url}"
+            )),
+        };
+        let urls = peer_urls.iter().map(split).collect::<Result<_, _>>()?;
+        Ok(StatefulSet { name: name.to_string(), ordinal, urls, replicas })
+    }
+
+    /// How many pods are wanted now.
+    pub(crate) async fn replicas(&self) -> Result<usize, String> {
+        let count = self.replicas.count(&self.name).await;
+        count.map_err(|why| format!("cannot read the replicas of StatefulSet {}: {why}", self.name))
+    }
+
+    /// The name and the peer URLs of each pod that is wanted now, from ordinal 0 on.
+    pub(crate) async fn members(&self) -> Result<Vec<(String, Vec<String>)>, String> {
+        let member = |n: usize| {
+            let urls = self.urls.iter().map(|(before, after)| format!("{before}{n}{after}"));
+            (format!("{}-{n}", self.name), urls.collect())
+        };
+        Ok((0..self.replicas().await?).map(member).collect())
+    }
+
+    /// The ordinal of the pod at these peer URLs; `None` for a member outside of this set.
+    pub(crate) fn ordinal_at(&self, peer_urls: &[String]) -> Option<usize> {
+        self.urls.iter().find_map(|(before, after)| {
+            let ordinal =
+                |url: &String| url.strip_prefix(before)?.strip_suffix(after)?.parse().ok();
+            peer_urls.iter().find_map(ordinal)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[derive(Debug)]
+    struct Two;
+
+    impl Replicas for Two {
+        fn count<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, String>> {
+            assert_eq!(name, "db-1");
+            Box::pin(async { Ok(2) })
+        }
+    }
+
+    fn urls(host: &str) -> Vec<String> {
+        vec![format!("https://{host}:2380")]
+    }
+
+    #[test]
+    fn the_name_and_the_url_of_one_pod_give_those_of_all() {
+        let set = StatefulSet::new("db-1-10", &urls("db-1-10.db-1-10.a"), Arc::new(Two));
+        let set = set.expect("it is a pod");
+        let members = [0, 1].map(|n| (format!("db-1-{n}"), urls(&format!("db-1-{n}.db-1-10.a"))));
+        assert_eq!(set.members().now_or_never(), Some(Ok(members.to_vec())));
+        assert_eq!((set.ordinal, set.ordinal_at(&urls("db-1-12.db-1-10.a"))), (10, Some(12)));
+        for foreign in ["db-1-12.db-1-10.b", "db-1-2-12.db-1-10.a", "10.0.0.1"] {
+            assert_eq!(set.ordinal_at(&urls(foreign)), None, "{foreign}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_pod_is_refused() {
+        let refusal = |pod, host| StatefulSet::new(pod, &urls(host), Arc::new(Two)).unwrap_err();
+        assert!(refusal("db", "db.a").contains("--name"));
+        assert!(refusal("db-1", "db-10.a").contains("--initial-advertise-peer-urls"));
+    }
+}
