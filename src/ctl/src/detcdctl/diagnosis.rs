@@ -7,7 +7,7 @@ use crate::finding::Severity::{Advice, Broken, Warning};
 use crate::finding::{Finding, Report};
 use crate::metrics::Metrics;
 use crate::probe::{Responses, Seen};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
 const SPACE: &str = "docs/runbooks/space-exceeded.md";
@@ -216,6 +216,24 @@ fn resources(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
     }
 }
 
+/// Members that run different builds of detcd, which report the same version of etcd's API.
+fn builds(seen: &[Seen], report: &mut Report) {
+    let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for one in seen {
+        if let Some(version) = &one.version {
+            names.entry(version).or_default().push(one.name());
+        }
+    }
+    if names.len() > 1 {
+        let builds =
+            names.iter().map(|(version, names)| format!("{version} on {}", names.join(", ")));
+        let what =
+            format!("An upgrade is half finished: {}.", builds.collect::<Vec<_>>().join("; "));
+        let remedy = "Restart the remaining members with the same version, one at a time.";
+        report.add(Warning, UPGRADES, what, remedy);
+    }
+}
+
 /// Troubles that show only when members are compared.
 fn differences(seen: &[Seen], report: &mut Report) {
     let all = || responding(seen);
@@ -235,6 +253,7 @@ fn differences(seen: &[Seen], report: &mut Report) {
         let what = format!("The members have different versions: {versions}.");
         report.add(Warning, UPGRADES, what, remedy);
     }
+    builds(seen, report);
     let newest = all().map(|(_, a)| a.status.raft_index).max().unwrap_or(0);
     for (one, responses) in all() {
         let lag = newest.saturating_sub(responses.status.raft_applied_index);
@@ -309,6 +328,7 @@ mod tests {
             responses: Ok(Responses { status, members: Vec::new(), is_secure: true }),
             page: None,
             metrics: Some(Metrics::parse(metrics)),
+            version: Some("0.3.0+a".to_string()),
             clock_ahead: Some(0.0),
         }
     }
@@ -436,7 +456,7 @@ mod tests {
             status(&mut seen[2]).leader = 0;
         });
         assert_eq!((severity, &what[..9]), (Broken, "No quorum"));
-        let troubles: [(Change, &str); 8] = [
+        let troubles: [(Change, &str); 9] = [
             (&|seen| seen.iter_mut().for_each(|one| status(one).leader = 0), "No leader"),
             (
                 &|seen| status(&mut seen[0]).errors = vec!["memberID:1 alarm:NOSPACE ".into()],
@@ -444,6 +464,7 @@ mod tests {
             ),
             (&|seen| status(&mut seen[0]).raft_index = 9999, "9999 entries behind"),
             (&|seen| status(&mut seen[0]).version = "3.6.0".into(), "different versions"),
+            (&|seen| seen[1].version = Some("0.2.0".into()), "0.2.0 on m2; 0.3.0+a on m1, m3."),
             (&|seen| seen[2].clock_ahead = Some(9.0), "clock of m3"),
             (
                 &|seen| seen[1] = member(2, "process_open_fds 90\nprocess_max_fds 100"),

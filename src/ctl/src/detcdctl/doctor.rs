@@ -12,6 +12,7 @@ use crate::probe::{Seen, look};
 use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::AuthStatusRequest;
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -81,6 +82,10 @@ fn print(seen: &[Seen], findings: &[Finding]) {
     let are_members = seen.iter().all(|one| one.member.is_some());
     let noun = if are_members { "members" } else { "endpoints" };
     println!("{responding} of {} {noun} respond.", seen.len());
+    let versions: BTreeSet<&str> = seen.iter().filter_map(|one| one.version.as_deref()).collect();
+    if !versions.is_empty() {
+        println!("They run detcd {}.", Vec::from_iter(versions).join(" and "));
+    }
     if findings.is_empty() {
         println!("{}", paint("32", "Nothing is wrong."));
     }

@@ -188,6 +188,8 @@ enum Cli {
 fn command() -> Command {
     let options = options::args().into_iter().map(|arg| arg.hide(true));
     let command = command_line::go_style(Cli::command()).args(options);
+    // etcdctl has no such flag, and scripts take a version that it prints for that of etcd.
+    let command = if own_name() == NAME { command.version(env!("DETCD_VERSION")) } else { command };
     let overview = overview(&command);
     command.help_template(overview)
 }
@@ -258,7 +260,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         }
         Cli::Version => {
             if own_name() == NAME {
-                println!("{NAME} version: {}", env!("CARGO_PKG_VERSION"));
+                println!("{NAME} version: {}", env!("DETCD_VERSION"));
             }
             files::print_version("etcdctl");
             Ok(())

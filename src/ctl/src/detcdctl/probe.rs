@@ -7,7 +7,7 @@ use crate::metrics::Metrics;
 use crate::options::Options;
 use detcd_client::{Client, Connector, StatusPage};
 use detcd_proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
@@ -15,6 +15,8 @@ use tokio::time::timeout;
 
 /// A slower response says too little about the member's clock.
 const CLOCK_RESPONSE_MAX: Duration = Duration::from_secs(1);
+/// The page is much shorter.
+const VERSION_BYTES_MAX: usize = 1 << 12;
 
 /// One member as it was seen, or an endpoint at which none was found.
 pub(crate) struct Seen {
@@ -26,6 +28,8 @@ pub(crate) struct Seen {
     /// These two need no login and no leader, so they may be there without the responses.
     pub(crate) page: Option<StatusPage>,
     pub(crate) metrics: Option<Metrics>,
+    /// detcd's own version, with its commit since 0.3.0. etcd has none.
+    pub(crate) version: Option<String>,
     /// How far the member's clock is ahead of the clock here, in seconds.
     pub(crate) clock_ahead: Option<f64>,
 }
@@ -52,6 +56,7 @@ impl Seen {
             responses: Err(Unreached { failure, text: text.to_string() }),
             page: None,
             metrics: None,
+            version: None,
             clock_ahead: None,
         }
     }
@@ -204,10 +209,18 @@ pub(crate) async fn ask_again(
         let metrics = timeout(limit, Metrics::read(connector)).await.ok()?.ok()?;
         Some((ahead(&metrics, begin), metrics))
     };
-    let ((responses, page), metrics) = join(status, metrics).await;
+    let version = async { timeout(limit, version(connector)).await.ok()? };
+    let ((responses, page), metrics, version) = join3(status, metrics, version).await;
     let (clock_ahead, metrics) = metrics.unzip();
     let (address, clock_ahead) = (connector.address().to_string(), clock_ahead.flatten());
-    Seen { address, member: None, responses, page, metrics, clock_ahead }
+    Seen { address, member: None, responses, page, metrics, version, clock_ahead }
+}
+
+/// Reads `/version`, which every release has. The status of gRPC has only the version of the API.
+async fn version(connector: &Connector) -> Option<String> {
+    let page = connector.get("/version", VERSION_BYTES_MAX).await.ok()?;
+    let page: serde_json::Value = serde_json::from_slice(page.body()).ok()?;
+    Some(page["detcd"].as_str()?.escape_default().to_string())
 }
 
 /// Makes each call once, so that its own error shows.

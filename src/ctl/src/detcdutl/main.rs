@@ -30,7 +30,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Works on backups and on the files of members.
 #[derive(Parser)]
-#[command(name = "detcdutl", version, infer_subcommands = true)]
+#[command(name = "detcdutl", version = env!("DETCD_VERSION"), infer_subcommands = true)]
 struct Cli {
     #[command(flatten)]
     options: FileOptions,
@@ -88,7 +88,7 @@ async fn run() -> Result<(), String> {
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.to_string())?;
     let format = &cli.options.write_out;
     match cli.command {
-        Command::Version => println!("detcdutl version: {}", env!("CARGO_PKG_VERSION")),
+        Command::Version => println!("detcdutl version: {}", env!("DETCD_VERSION")),
         Command::Backup { words } => backup(&words)?,
         Command::ExampleConfig => print!("{}", detcd_config::flags::example()),
         Command::Snapshot(args) => backups::snapshot(args, format).await?,

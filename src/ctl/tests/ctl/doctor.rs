@@ -65,6 +65,12 @@ fn members_that_are_down_and_a_quota_that_is_exceeded() {
     assert_eq!((healthy.contains("BROKEN"), code), (false, Some(0)), "{healthy}");
     assert!(healthy.contains("Everybody who reaches a client port"), "{healthy}");
     assert!(healthy.contains("are not encrypted"), "{healthy}");
+    let version =
+        Command::new(process::binary("detcd")).arg("--version").output().expect("it runs");
+    let version = String::from_utf8_lossy(&version.stdout).into_owned();
+    let version = version.split_whitespace().last().expect("the last word is detcd's version");
+    assert!(version.starts_with(concat!(env!("CARGO_PKG_VERSION"), "+")), "{version}");
+    assert!(healthy.contains(&format!("They run detcd {version}.")), "{healthy}");
 
     for (size, share) in [(50_000, "% of the quota is used"), (5_000, ""), (500, "")] {
         let put = ["put".to_string(), "a".to_string(), "x".repeat(size)];

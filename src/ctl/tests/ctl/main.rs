@@ -210,3 +210,14 @@ fn the_guide_works_as_it_is_written() {
     assert_eq!(ctl("endpoint health --cluster").matches(" is healthy").count(), 3);
     ctl("alarm disarm");
 }
+
+#[test]
+fn each_binary_tells_its_version_and_commit() {
+    for name in ["detcd", "detcdctl", "detcdutl"] {
+        let output =
+            Command::new(process::binary(name)).arg("--version").output().expect("it runs");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let commit = printed.split_once(concat!(" ", env!("CARGO_PKG_VERSION"), "+"));
+        assert!(commit.is_some_and(|(_, commit)| commit.trim().len() >= 7), "{name}: {output:?}");
+    }
+}
