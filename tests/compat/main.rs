@@ -9,7 +9,7 @@
 //! | `DETCD_H2SPEC`, `DETCD_NGINX` | h2spec, as `h2spec/go.mod` names it, and nginx |
 //! | `DETCD_JARS`, `DETCD_NODE_MODULES` | directories with the libraries of `java/` and `node/` |
 //! | `DETCD_PROMETHEUS` | Prometheus, with `promtool` beside it |
-//! | `DETCD_OLD` | an older build of detcd |
+//! | `DETCD_OLD` | a build of the last release |
 //! | `DETCD_PROGRAM` | a server in the place of this build: an optimised one, or etcd |
 //! | `DETCD_SEED`, `DETCD_REQUESTS` | the random requests |
 //! | `DETCD_VERBOSE=true` | print each fuzzed request, and the outputs of clients |

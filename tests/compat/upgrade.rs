@@ -1,172 +1,102 @@
-//! Upgrades a running cluster of an older build, one member after the other, while a client writes.
+//! Upgrades a running cluster of the last release one member after the other, takes it back, and
+//! upgrades it again, while clients read and write at all members.
 //!
-//! No acknowledged write may be lost, all members must have the same data at the end, and
-//! operations that the older build does not know must be refused until the last member is upgraded.
-//! One member also goes back to the older build and forward again.
+//! Their history must be linearizable, each member must report all changes to a watcher, and all
+//! must have the same data at the end. Each member is down until the others have dropped the log
+//! that it needs, so both versions send and receive snapshots. `doctor` must find each mix.
 
-use crate::{Outcome, runtime, text};
-use detcd_proto::etcdserverpb as pb;
-use pb::auth_client::AuthClient;
-use pb::kv_client::KvClient;
-use pb::maintenance_client::MaintenanceClient;
+use crate::partitions::clients::{self, Observations};
+use crate::partitions::{round, watchers};
+use crate::{Outcome, text};
 use process::Cluster;
-use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread::{Builder, JoinHandle, sleep};
+use std::process::Command;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
-use tonic::transport::{Channel, Endpoint};
 
-const READY_MAX: Duration = Duration::from_secs(60);
-const CALL_MAX: Duration = Duration::from_secs(10);
-/// Writes that must be acknowledged between two replacements.
-const WRITES: usize = 50;
-const PREFIX: &str = "load/";
+const WAIT_MAX: Duration = Duration::from_secs(120);
+const FLAGS: [&str; 2] = ["--snapshot-count=40", "--snapshot-catchup-entries=5"];
+/// Calls that succeed while a member is down. About half of them write.
+const CALLS_WHILE_DOWN: usize = 400;
 const NEW: &str = env!("CARGO_BIN_EXE_detcd");
 
 pub(crate) fn run(old: &Path) -> Outcome {
-    let runtime = runtime();
-    let mut cluster = Cluster::start(old, 3, &[]).map_err(text)?;
-    let urls = cluster.endpoints();
-    let load = Load::start(urls.clone())?;
-    let new = Path::new(NEW);
-    // Forward, back, and forward again.
-    for binary in [new, old, new] {
-        replace(&mut cluster, 0, binary)?;
-        load.go_on()?;
+    let mut cluster = Cluster::start(old, 3, &FLAGS).map_err(text)?;
+    let (urls, observations) = (cluster.endpoints(), Observations::new());
+    // What is not in the history must survive too.
+    ctl(&urls[0], "user add ann:secret")?;
+    let lease = ctl(&urls[0], "lease grant 86400")?;
+    let lease = lease.split(' ').nth(1).ok_or("no lease was granted")?;
+    std::thread::scope(|scope| {
+        scope.spawn(|| clients::run(&urls, 1, &observations));
+        let binaries = [Path::new(NEW), old, Path::new(NEW)];
+        let rolled = binaries.iter().try_for_each(|it| roll(&mut cluster, it, &observations));
+        observations.stop();
+        rolled
+    })?;
+    let mut history = observations.history();
+    history.streams = watchers::all_changes(&urls, &observations)?;
+    round::check(&history)?;
+    ctl(&urls[0], "user get ann")?;
+    if !ctl(&urls[0], "lease list")?.contains(lease) {
+        return Err(format!("lease {lease} is lost"));
     }
-    for member in [1, 2] {
-        let refused = runtime.block_on(add_user(&urls[0]));
-        if !refused.as_ref().is_err_and(|error| error.contains("not capable")) {
-            return Err(format!("member {member} is old, and a user is added: {refused:?}"));
-        }
-        replace(&mut cluster, member, new)?;
-        load.go_on()?;
-    }
-    runtime.block_on(add_user(&urls[0])).map_err(|error| format!("all are new: {error}"))?;
-    let acknowledged = load.stop();
-    runtime.block_on(compare(&urls, &acknowledged))?;
-    println!("{} writes were acknowledged, and none was lost", acknowledged.len());
-    Ok(())
+    wait("equal hashes of all members", || {
+        let hashes = ctl(&urls.join(","), "endpoint hashkv").unwrap_or_default();
+        let hashes: Vec<_> = hashes.lines().map(|line| line.split(", ").nth(1)).collect();
+        hashes.len() == 3 && hashes.iter().all(|hash| hash.is_some() && *hash == hashes[0])
+    })
 }
 
-/// Ends a member as an operator does, and starts another binary with its data.
-fn replace(cluster: &mut Cluster, member: usize, binary: &Path) -> Outcome<()> {
-    cluster.terminate(member).map_err(text)?;
-    let ended = cluster.wait_exit(member, READY_MAX).map_err(text)?;
-    ended.ok_or_else(|| format!("member {member} does not end"))?;
+/// Restarts each member with this binary. The second one is killed, and the others stop in order.
+fn roll(cluster: &mut Cluster, binary: &Path, observations: &Observations) -> Outcome {
+    let urls = cluster.endpoints().join(",");
     cluster.set_binary(binary);
-    cluster.spawn(member).map_err(text)?;
-    cluster.wait_ready(member, READY_MAX).map_err(text)?;
-    println!("member {member} runs {}", binary.display());
+    for member in 0..3 {
+        if member == 1 {
+            cluster.kill(member).map_err(text)?;
+        } else {
+            cluster.terminate(member).map_err(text)?;
+            let ended = cluster.wait_exit(member, WAIT_MAX).map_err(text)?;
+            ended.ok_or_else(|| format!("member {member} does not end"))?;
+        }
+        let calls = observations.history().acknowledged() + CALLS_WHILE_DOWN;
+        wait("calls to two members", || observations.history().acknowledged() >= calls)?;
+        cluster.spawn(member).map_err(text)?;
+        let from = observations.now();
+        wait(&format!("a write at member {member}"), || {
+            let now = observations.now();
+            observations.longest_gap(&[member], from, now) < now - from
+        })
+        .map_err(|error| format!("{error}\n{}", cluster.log(member).unwrap_or_default()))?;
+        let log = cluster.log(member).map_err(text)?;
+        if !log.contains("installed") {
+            return Err(format!("member {member} has needed no snapshot:\n{log}"));
+        }
+        let found = ctl(&urls, "doctor")?;
+        if found.contains("upgrade is half finished") != (member < 2) {
+            return Err(format!("after member {member}, doctor says\n{found}"));
+        }
+        println!("member {member} runs {}", binary.display());
+    }
     Ok(())
 }
 
-fn channel(url: &str) -> Channel {
-    let endpoint = Endpoint::from_shared(url.to_string()).expect("an address of a member");
-    endpoint.connect_timeout(Duration::from_secs(1)).timeout(CALL_MAX).connect_lazy()
-}
-
-/// Tries to add a user, for as long as the cluster may be without a leader.
-async fn add_user(url: &str) -> Outcome<()> {
+fn wait(what: &str, is_done: impl Fn() -> bool) -> Outcome {
     let begun = Instant::now();
-    loop {
-        let user = pb::AuthUserAddRequest {
-            name: "ann".to_string(),
-            password: "secret".to_string(),
-            ..Default::default()
-        };
-        match AuthClient::new(channel(url)).user_add(user).await {
-            Err(error) if error.message().contains("leader") && begun.elapsed() < READY_MAX => {}
-            added => return added.map(drop).map_err(text),
+    while !is_done() {
+        if begun.elapsed() > WAIT_MAX {
+            return Err(format!("gave up waiting for {what}"));
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(200));
     }
+    Ok(())
 }
 
-/// The revisions of acknowledged writes, by key.
-type Acknowledged = BTreeMap<String, i64>;
-
-/// Checks that every acknowledged write is there, and that all members have the same data.
-async fn compare(urls: &[String], acknowledged: &Acknowledged) -> Outcome<()> {
-    let request =
-        pb::RangeRequest { key: PREFIX.into(), range_end: "load0".into(), ..Default::default() };
-    let found = KvClient::new(channel(&urls[1])).range(request).await.map_err(text)?.into_inner();
-    let found: BTreeMap<&[u8], i64> =
-        found.kvs.iter().map(|kv| (&kv.key[..], kv.mod_revision)).collect();
-    for (key, revision) in acknowledged {
-        if found.get(key.as_bytes()) != Some(revision) {
-            return Err(format!("{key} was acknowledged at revision {revision} and is lost"));
-        }
-    }
-    let revision = *acknowledged.values().max().ok_or("no write was acknowledged")?;
-    let mut hashes = Vec::new();
-    for url in urls {
-        let request = pb::HashKvRequest { revision };
-        let response = MaintenanceClient::new(channel(url)).hash_kv(request).await.map_err(text)?;
-        hashes.push(response.into_inner().hash);
-    }
-    match hashes.iter().all(|hash| *hash == hashes[0]) {
-        true => Ok(()),
-        false => Err(format!("the members differ at revision {revision}: {hashes:?}")),
-    }
-}
-
-/// A client that writes one key after the other, and never repeats a write.
-struct Load {
-    ended: Arc<AtomicBool>,
-    /// How many writes are acknowledged.
-    count: Arc<AtomicUsize>,
-    writing: JoinHandle<Acknowledged>,
-}
-
-impl Load {
-    fn start(urls: Vec<String>) -> Outcome<Load> {
-        let (ended, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (told, counted) = (ended.clone(), count.clone());
-        let writing =
-            Builder::new().spawn(move || runtime().block_on(write(&urls, &told, &counted)));
-        Ok(Load { ended, count, writing: writing.map_err(text)? })
-    }
-
-    /// Waits for more acknowledged writes.
-    fn go_on(&self) -> Outcome<()> {
-        let (before, begun) = (self.count.load(Ordering::Relaxed), Instant::now());
-        while self.count.load(Ordering::Relaxed) < before + WRITES {
-            if begun.elapsed() > READY_MAX {
-                return Err("the cluster takes no more writes".to_string());
-            }
-            sleep(Duration::from_millis(10));
-        }
-        Ok(())
-    }
-
-    fn stop(self) -> Acknowledged {
-        self.ended.store(true, Ordering::Relaxed);
-        self.writing.join().expect("the client does not panic")
-    }
-}
-
-async fn write(urls: &[String], ended: &AtomicBool, count: &AtomicUsize) -> Acknowledged {
-    let mut clients: Vec<_> = urls.iter().map(|url| KvClient::new(channel(url))).collect();
-    let mut acknowledged = Acknowledged::new();
-    let mut last = 0;
-    for number in 0_usize.. {
-        if ended.load(Ordering::Relaxed) {
-            break;
-        }
-        let key = format!("{PREFIX}{number:08}");
-        let request = pb::PutRequest { key: key.clone().into(), ..Default::default() };
-        let client = number % clients.len();
-        if let Ok(response) = clients[client].put(request).await {
-            let revision = response.into_inner().header.map_or(0, |header| header.revision);
-            assert!(revision > last, "revision {revision} was acknowledged after {last}");
-            last = revision;
-            acknowledged.insert(key, revision);
-            count.store(acknowledged.len(), Ordering::Relaxed);
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    acknowledged
+fn ctl(endpoints: &str, words: &str) -> Outcome<String> {
+    let mut command = Command::new(process::binary("detcdctl"));
+    command.args(["--endpoints", endpoints, "--command-timeout=60s"]).args(words.split(' '));
+    let output = command.output().map_err(text)?;
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    output.status.success().then_some(printed).ok_or_else(|| format!("{words}: {output:?}"))
 }

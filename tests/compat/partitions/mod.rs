@@ -9,12 +9,12 @@
 //! `DETCD_ROUNDS` says how often each partition is repeated. If `DETCD_TEST_DIR` and
 //! `DETCD_TEST_KEEP` are set, the data and the logs of the members are kept there.
 
-mod clients;
+pub(crate) mod clients;
 mod members;
 mod network;
 mod partition;
-mod round;
-mod watchers;
+pub(crate) mod round;
+pub(crate) mod watchers;
 
 use crate::Outcome;
 use partition::Partition;

@@ -121,7 +121,7 @@ fn wait_writable(members: &[usize], observations: &Observations) -> Result<Durat
 
 /// Checks the history and what the watchers were told. Returns the history without writes of
 /// unknown outcome, for an external checker: a search over dozens of such writes would never end.
-fn check(history: &History) -> Result<History, String> {
+pub(crate) fn check(history: &History) -> Result<History, String> {
     let unknown =
         |o: &&Operation| matches!(o.outcome, Outcome::Unknown(_)) && o.request.may_write();
     let unknown = history.operations.iter().filter(unknown).count();
