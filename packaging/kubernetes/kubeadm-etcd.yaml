@@ -1,6 +1,6 @@
 # The static pod that kubeadm writes to /etc/kubernetes/manifests/etcd.yaml, with detcd in the place
 # of etcd. The paths, the probes and all flags but one are kubeadm's own; NODE and IP are those of
-# the machine.
+# the machine, and REGISTRY is where you have pushed the image.
 # The data of an existing cluster must be imported, on all nodes from one file: docs/migration.md.
 apiVersion: v1
 kind: Pod
@@ -13,7 +13,7 @@ metadata:
 spec:
   containers:
     - name: etcd
-      image: detcd
+      image: REGISTRY/detcd:0.3.0
       command:
         - etcd
         - --advertise-client-urls=https://IP:2379

@@ -1,10 +1,13 @@
-//! `cargo xtask`: runs the checks of the project, and installs the tools that they need.
+//! `cargo xtask`: runs the checks of the project with the tools that they need, and makes releases.
 
 mod package;
+mod published;
+mod release;
 mod runner;
 mod stages;
 mod tools;
 
+use release::Release;
 use runner::Stage;
 use std::env;
 use std::error::Error;
@@ -15,6 +18,8 @@ use xshell::{Shell, cmd};
 const USAGE: &str = "\
 cargo xtask ci [--list | STAGE...]       what must hold on every change
 cargo xtask nightly [--list | STAGE...]  the slow checks, and those with many foreign tools
+cargo xtask release [--profile PROFILE] [--image NAME]
+                                         makes the files of a release in target/publish
 cargo xtask sweep [ARGUMENT...]          cargo sim run
 cargo xtask mutants [ARGUMENT...]        cargo sim mutants";
 
@@ -37,12 +42,19 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
     match arguments {
         ["ci", names @ ..] => return run_set(stages::CI, names),
         ["nightly", names @ ..] => return run_set(stages::NIGHTLY, names),
+        // As a process without cargo's variables, like a stage.
+        ["release", rest @ ..] => {
+            let xtask = env::current_exe()?;
+            runner::forward(cmd!(sh, "{xtask} run-release {rest...}").into())?;
+        }
+        ["run-release", rest @ ..] => Release::parse(&sh, rest)?.make(&sh)?,
         ["sweep", rest @ ..] => runner::forward(cmd!(sh, "cargo sim run {rest...}").into())?,
         ["mutants", rest @ ..] => runner::forward(cmd!(sh, "cargo sim mutants {rest...}").into())?,
         [runner::CHILD, name] => {
             let mut all = stages::CI.iter().chain(stages::NIGHTLY);
             (all.find(|stage| stage.name == *name).ok_or("no such stage")?.run)(&sh)?;
         }
+        [published::CHILD] => published::in_namespaces(&sh)?,
         [package::CHILD] => package::in_namespaces(&sh)?,
         _ => return Err(format!("the commands are\n{USAGE}").into()),
     }

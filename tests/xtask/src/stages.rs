@@ -5,7 +5,7 @@
 
 use crate::runner::Stage;
 use crate::tools::{self, require, require_binaries, work};
-use crate::{Result, package};
+use crate::{Result, package, published, release};
 use std::thread;
 use xshell::{Shell, cmd};
 
@@ -130,6 +130,12 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     }),
     stage("partitions", 25, partitions),
     stage("package", 30, package::run),
+    stage("release", 45, published::run),
+    stage("chart", 45, chart),
+    stage("workflows", 10, |sh| {
+        tools::conda(sh, "actionlint", "actionlint");
+        Ok(cmd!(sh, "actionlint").run()?)
+    }),
     // An unoptimised build must give the traces whose hashes an optimised one wrote.
     stage("determinism-debug", 25, |sh| {
         Ok(cmd!(sh, "cargo run {SIMULATOR...} -- hashes sim/trace-hashes.toml").run()?)
@@ -175,8 +181,8 @@ fn with_node(sh: &Shell, filter: &str) -> Result {
 }
 
 fn upgrade(sh: &Shell) -> Result {
-    /// The last commit without authentication.
-    const OLD: &str = "6497e64bcea3895f832de9b32682d76c0e38f7b8";
+    /// The last release, 0.2.0.
+    const OLD: &str = "401dcd74dbb221961e1b16a16de469555e14fae6";
     // A shallow clone lacks it.
     require(cmd!(sh, "git cat-file -e {OLD}"));
     let dir = sh.create_dir(work("old"))?;
@@ -186,6 +192,18 @@ fn upgrade(sh: &Shell) -> Result {
     build.arg("--target-dir=target/old").run()?;
     sh.set_var("DETCD_OLD", sh.current_dir().join("target/old/debug/detcd"));
     compat(sh, "upgrade::")
+}
+
+fn chart(sh: &Shell) -> Result {
+    const UNSHARE: [&str; 5] = ["--net", "--mount", "--pid", "--fork", "--mount-proc"];
+    require_binaries(&["python3", "openssl", "nsenter", "chroot"]);
+    require(cmd!(sh, "unshare {UNSHARE...} ip link add port type veth peer name other"));
+    tools::conda(sh, "helm", "kubernetes-helm");
+    tools::conda(sh, "kubectl", "kubernetes-client=1.34");
+    tools::conda(sh, "kube-apiserver", "kubernetes-server=1.34");
+    cmd!(sh, "cargo build --bins --test ctl").run()?;
+    let (script, chart, dir) = ("tests/compat/python/chart.py", release::CHART, work("chart"));
+    Ok(cmd!(sh, "unshare {UNSHARE...} python3 -B {script} {chart} target/debug {dir}").run()?)
 }
 
 fn rust_client(sh: &Shell) -> Result {

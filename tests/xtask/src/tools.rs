@@ -4,6 +4,7 @@
 use crate::Result;
 use crate::runner::{WORK_DIR, skip};
 use std::env;
+use std::ffi::OsStr;
 use std::path::PathBuf;
 use xshell::{Cmd, Shell, cmd};
 
@@ -20,7 +21,26 @@ pub(crate) fn require(command: Cmd) {
 }
 
 fn is_installed(binary: &str) -> bool {
-    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join(binary).exists())
+    is_in(&env::var_os("PATH").unwrap_or_default(), binary)
+}
+
+fn is_in(path: &OsStr, binary: &str) -> bool {
+    env::split_paths(path).any(|dir| dir.join(binary).exists())
+}
+
+/// Unless the binary is installed, puts a package of conda-forge on the `PATH` of this shell.
+pub(crate) fn conda(sh: &Shell, binary: &str, package: &str) {
+    let mut path = sh.var_os("PATH").unwrap_or_default();
+    if is_in(&path, binary) {
+        return;
+    }
+    let dir = work(binary);
+    if !dir.exists() {
+        require(cmd!(sh, "micromamba create -q -y -p {dir} -c conda-forge {package}"));
+    }
+    path.push(":");
+    path.push(dir.join("bin"));
+    sh.set_var("PATH", path);
 }
 
 /// Skips the stage unless all of these binaries are installed.

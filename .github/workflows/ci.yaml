@@ -1,0 +1,46 @@
+# The stages are in tests/xtask/src/stages.rs, and fetch their own tools.
+name: ci
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  ci:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    runs-on: ubuntu-24.04
+    # The stages compare with Debian's etcd, and make namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup component add clippy rustfmt
+      - run: apt-get update && apt-get install -y iproute2
+      - run: cargo xtask ci
+  nightly:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    timeout-minutes: 360
+    steps:
+      # The stage `upgrade` builds the last release.
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+      - run: >-
+          apt-get update && apt-get install -y
+          buildah default-jdk-headless iproute2 maven musl-tools npm python3-venv systemd
+      - run: cargo xtask nightly

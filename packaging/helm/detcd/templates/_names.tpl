@@ -1,0 +1,63 @@
+{{/* It contains "detcd". With "-backup" it must fit the 52 letters of a CronJob. */}}
+{{- define "detcd.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-detcd" .Release.Name) (contains "detcd" .Release.Name) -}}
+{{- if gt (len $name) 45 }}{{ fail (printf "%s is longer than 45 letters: choose a shorter release name" $name) }}{{ end -}}
+{{- $name -}}
+{{- end }}
+
+{{/* The host name of a member is its pod's name, a dot, and this. */}}
+{{- define "detcd.domain" -}}
+{{ include "detcd.name" . }}-members.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{- define "detcd.scheme" -}}
+{{ ternary "https" "http" .Values.tls.clients }}
+{{- end }}
+
+{{- define "detcd.labels" -}}
+app.kubernetes.io/name: detcd
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "detcd.members" -}}
+{{ include "detcd.labels" . }}
+app.kubernetes.io/component: member
+{{- end }}
+
+{{/* What all pods have. */}}
+{{- define "detcd.pod" -}}
+enableServiceLinks: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+{{- end }}
+
+{{/* What all containers have. */}}
+{{- define "detcd.container" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+resources: {{ toJson .Values.resources }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* The variables with which detcdctl finds its certificate. */}}
+{{- define "detcd.clientVariables" -}}
+{{- if .Values.tls.clients -}}
+- {name: ETCDCTL_CACERT, value: /etc/detcd/client/ca.crt}
+- {name: ETCDCTL_CERT, value: /etc/detcd/client/tls.crt}
+- {name: ETCDCTL_KEY, value: /etc/detcd/client/tls.key}
+{{- end }}
+{{- end }}
+
+{{/* The volume of one Secret: (list . "peer"). */}}
+{{- define "detcd.secretVolume" -}}
+{{- $root := first . }}{{ $kind := last . -}}
+- name: {{ $kind }}
+  secret:
+    secretName: {{ get $root.Values.tls (printf "%sSecret" $kind) | default (printf "%s-%s" (include "detcd.name" $root) $kind) }}
+    defaultMode: 288 # 0440
+{{- end }}

@@ -1,0 +1,58 @@
+{{- /*
+One CA signs for the peer port and another for the client port, because whoever may use the peer
+port needs no permission. Secrets that exist are kept, so a deleted one is renewed by the same CA.
+*/}}
+{{- $name := include "detcd.name" . }}
+{{- $tls := .Values.tls }}
+{{- $namespace := .Release.Namespace }}
+{{- $service := printf "%s.%s.svc" $name $namespace }}
+{{- $pods := printf "*.%s" (include "detcd.domain" .) }}
+{{- $hosts := list "localhost" $name (printf "%s.%s" $name $namespace) $service $pods }}
+{{- $hosts = concat $hosts (list (printf "%s.%s" $service $tls.clusterDomain) (printf "%s.%s" $pods $tls.clusterDomain)) }}
+{{- if ne (empty $tls.serverSecret) (empty $tls.clientSecret) }}
+{{- fail "set both tls.serverSecret and tls.clientSecret, or neither: one CA must sign them" }}
+{{- end }}
+{{- if and $tls.peerSecret (has $tls.peerSecret (list $tls.serverSecret $tls.clientSecret)) }}
+{{- fail "tls.peerSecret needs a CA of its own: the peer port checks no permissions" }}
+{{- end }}
+
+{{- $issued := dict }}
+{{- if not $tls.peerSecret }}
+{{- $_ := set $issued "peer-ca" (list (dict "kind" "peer" "cn" "member" "hosts" (list $pods))) }}
+{{- end }}
+{{- if and $tls.clients (not $tls.serverSecret) }}
+{{- $server := dict "kind" "server" "cn" $name "hosts" $hosts "ips" (list "127.0.0.1" "::1") }}
+{{- $_ := set $issued "client-ca" (list $server (dict "kind" "client" "cn" "root")) }}
+{{- end }}
+
+{{- $secrets := dict }}
+{{- range $issuer, $certificates := $issued }}
+{{- $caName := printf "%s-%s" $name $issuer }}
+{{- $ca := dict }}
+{{- with (lookup "v1" "Secret" $namespace $caName).data }}
+{{- $ca = buildCustomCert (get . "tls.crt") (get . "tls.key") }}
+{{- else }}
+{{- $ca = genCA $caName (int $tls.days) }}
+{{- end }}
+{{- $_ := set $secrets $caName (dict "tls.crt" (b64enc $ca.Cert) "tls.key" (b64enc $ca.Key)) }}
+{{- range $certificates }}
+{{- $secret := printf "%s-%s" $name .kind }}
+{{- $data := (lookup "v1" "Secret" $namespace $secret).data | default dict }}
+{{- if ne (get $data "ca.crt") (b64enc $ca.Cert) }}
+{{- $new := genSignedCert .cn (.ips | default list) (.hosts | default list) (int $tls.days) $ca }}
+{{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
+{{- end }}
+{{- $_ := set $secrets $secret $data }}
+{{- end }}
+{{- end }}
+
+{{- range $secret, $data := $secrets }}
+---
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata:
+  name: {{ $secret }}
+  labels: {{- include "detcd.labels" $ | nindent 4 }}
+data: {{ toJson $data }}
+{{- end }}

@@ -1,0 +1,198 @@
+//! `cargo xtask release`: makes all files of a release for the processor of this machine.
+
+use crate::Result;
+use crate::tools::{cargo_install, require, require_binaries};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{env, os};
+use xshell::{Cmd, Shell, cmd};
+
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const BINARIES: [&str; 3] = ["detcd", "detcdctl", "detcdutl"];
+pub(crate) const CHART: &str = "packaging/helm/detcd";
+const PACKAGES: [&str; 2] = ["--package=detcd", "--package=detcdctl"];
+/// etcd's names, and the binary that behaves like each.
+const LINKS: [(&str, &str); 3] =
+    [("etcd", "detcd"), ("etcdctl", "detcdctl"), ("etcdutl", "detcdctl")];
+
+/// What the command line chooses.
+pub(crate) struct Release<'a> {
+    /// A profile of cargo.
+    pub(crate) profile: &'a str,
+    /// The name of the image without its tag, also in the chart.
+    pub(crate) image: &'a str,
+    /// The directory for the files. What it holds is deleted.
+    pub(crate) out: PathBuf,
+}
+
+/// The name that Debian and images have for this machine's processor.
+pub(crate) fn architecture() -> &'static str {
+    match env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+/// Runs buildah with its images in `dir`, so that it needs no registry, daemon or overlay.
+pub(crate) fn buildah<'a>(sh: &'a Shell, dir: &Path) -> Cmd<'a> {
+    cmd!(sh, "buildah --root {dir}/images --runroot {dir}/run --storage-driver vfs")
+}
+
+impl<'a> Release<'a> {
+    pub(crate) fn parse(sh: &Shell, arguments: &[&'a str]) -> Result<Release<'a>> {
+        let out = sh.current_dir().join("target/publish");
+        let mut release = Release { profile: "dist", image: "detcd", out };
+        for pair in arguments.chunks(2) {
+            match *pair {
+                ["--profile", profile] => release.profile = profile,
+                ["--image", image] => release.image = image,
+                _ => return Err("release takes --profile PROFILE and --image NAME".into()),
+            }
+        }
+        Ok(release)
+    }
+
+    pub(crate) fn make(&self, sh: &Shell) -> Result {
+        if self.profile == "dist" && !cmd!(sh, "git status --porcelain").read()?.is_empty() {
+            return Err("a version names one program: commit your changes first".into());
+        }
+        require_binaries(&["musl-gcc", "buildah"]);
+        require(cmd!(sh, "helm version --short"));
+        cargo_install(sh, "cargo-deb@3.8.0");
+        let target = &format!("{}-unknown-linux-musl", env::consts::ARCH);
+        require(cmd!(sh, "rustup target add {target}"));
+        let (profile, out, staging) = (self.profile, &self.out, sh.create_temp_dir()?);
+        let built = self.build(sh, target)?;
+        sh.remove_path(out)?;
+        sh.create_dir(out)?;
+        self.archive(sh, &built, staging.path())?;
+        cmd!(sh, "cargo deb --package detcd --no-build --no-strip --profile {profile}")
+            .args(["--target", target, "--deb-version", VERSION, "--output"])
+            .arg(out.join(format!("detcd_{VERSION}_{}.deb", architecture())))
+            .run()?;
+        self.image(sh, &built, staging.path())?;
+        self.chart(sh, staging.path())?;
+        let sbom = format!("detcd-{VERSION}-linux-{}.cdx.json", architecture());
+        sh.write_file(out.join(sbom), bill_of_materials(sh, target)?)?;
+        let files = sh.read_dir(out)?;
+        let (names, _dir) = (files.iter().filter_map(|file| file.file_name()), sh.push_dir(out));
+        let sums = cmd!(sh, "sha256sum").args(names).read()?;
+        sh.write_file("SHA256SUMS", format!("{sums}\n"))?;
+        println!("{}:\n{sums}", out.display());
+        Ok(())
+    }
+
+    /// Builds the static binaries, which keep the names of functions for backtraces. Returns their
+    /// directory.
+    fn build(&self, sh: &Shell, target: &str) -> Result<PathBuf> {
+        let profile = self.profile;
+        let mut build = cmd!(sh, "cargo build --locked --profile {profile} --target {target}");
+        // Otherwise they name the commit at which they were last compiled.
+        if profile == "dist" {
+            let head = cmd!(sh, "git rev-parse HEAD").read()?;
+            build = build.env("DETCD_COMMIT", &head[..8]);
+        }
+        let setting = |text| format!("--config=profile.{profile}.{text}");
+        let settings = ["debug=false", "strip='debuginfo'", "incremental=false"].map(setting);
+        build.args(settings).args(PACKAGES).arg("--target-dir=target").run()?;
+        let dir = if profile == "dev" { "debug" } else { profile };
+        Ok(sh.current_dir().join("target").join(target).join(dir))
+    }
+
+    fn archive(&self, sh: &Shell, built: &Path, staging: &Path) -> Result {
+        let name = format!("detcd-{VERSION}-linux-{}", architecture());
+        let (dir, out) = (sh.create_dir(staging.join(&name))?, &self.out);
+        let binaries = BINARIES.map(|binary| built.join(binary));
+        let pages = ["LICENSE", "README.md", "CHANGELOG.md", "SECURITY.md", "docs", "packaging"];
+        cmd!(sh, "cp -R {binaries...} {pages...} {dir}").run()?;
+        let owner = ["--owner=0", "--group=0", "--numeric-owner", "--sort=name"];
+        Ok(cmd!(sh, "tar {owner...} -czf {out}/{name}.tar.gz -C {staging} {name}").run()?)
+    }
+
+    fn image(&self, sh: &Shell, built: &Path, staging: &Path) -> Result {
+        let context = staging.join("context");
+        let bin = sh.create_dir(context.join("bin"))?;
+        sh.create_dir(context.join("empty"))?;
+        sh.copy_file("LICENSE", &context)?;
+        for binary in BINARIES {
+            sh.copy_file(built.join(binary), &bin)?;
+        }
+        for (link, binary) in LINKS {
+            os::unix::fs::symlink(binary, bin.join(link))?;
+        }
+        let tag = format!("{}:{VERSION}", self.image);
+        let file = self.out.join(format!("detcd-{VERSION}-image-{}.tar", architecture()));
+        buildah(sh, staging)
+            .args(["build", "--isolation=chroot", "--file=packaging/Containerfile", "--tag", &tag])
+            .arg(format!("--build-arg=VERSION={VERSION}"))
+            .arg(context)
+            .run()?;
+        let archive = format!("oci-archive:{}:{tag}", file.display());
+        buildah(sh, staging).args(["push", "--quiet", &tag, &archive]).run()?;
+        // Without root, only buildah may delete the files of other users.
+        Ok(buildah(sh, staging).args(["rmi", "--all"]).run()?)
+    }
+
+    fn chart(&self, sh: &Shell, staging: &Path) -> Result {
+        let (chart, out) = (staging.join("chart"), &self.out);
+        cmd!(sh, "cp -RL {CHART} {chart}").run()?;
+        let values = sh.read_file(chart.join("values.yaml"))?;
+        let named = values.replace("repository: detcd", &format!("repository: {}", self.image));
+        sh.write_file(chart.join("values.yaml"), named)?;
+        Ok(cmd!(sh, "helm package {chart} --destination {out}").run()?)
+    }
+}
+
+/// The crates in the binaries, in the format CycloneDX 1.5. Those of tests are not among them.
+fn bill_of_materials(sh: &Shell, target: &str) -> Result<String> {
+    let shape = ["--edges=normal,no-proc-macro", "--prefix=none", "--format={p}|{l}|"];
+    let tree = cmd!(sh, "cargo tree --locked {PACKAGES...} --target {target} {shape...}").read()?;
+    let components: BTreeSet<String> = tree.lines().filter_map(component).collect();
+    let components = Vec::from_iter(components).join(",\n");
+    Ok(format!(
+        r#"{{"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1,
+"metadata": {{"component": {{"type": "application", "name": "detcd", "version": "{VERSION}"}}}},
+"components": [
+{components}
+]}}
+"#
+    ))
+}
+
+/// The component of a line such as `ring v0.17.14|Apache-2.0 AND ISC|`.
+fn component(line: &str) -> Option<String> {
+    let (package, rest) = line.split_once('|')?;
+    let mut words = package.split(' ');
+    let (name, version) = (words.next()?, words.next()?.strip_prefix('v')?);
+    let license = rest.split('|').next()?.replace('/', " OR ").replace("  ", " ");
+    // Our own crates have their path here, and are not in the registry.
+    let purl = match words.next() {
+        Some(_) => String::new(),
+        None => format!(r#""purl": "pkg:cargo/{name}@{}", "#, version.replace('+', "%2B")),
+    };
+    let licenses = format!(r#""licenses": [{{"expression": "{license}"}}]"#);
+    Some(format!(
+        r#"{{"type": "library", "name": "{name}", "version": "{version}", {purl}{licenses}}}"#
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_component_has_a_license_expression_and_no_path() {
+        let foreign = component("fnv v1.0.7|Apache-2.0 / MIT| (*)").unwrap();
+        assert!(foreign.contains(r#""pkg:cargo/fnv@1.0.7""#), "{foreign}");
+        assert!(foreign.contains(r#""Apache-2.0 OR MIT""#), "{foreign}");
+        let own = component("detcd-raft v0.3.0 (/home/ann/raft)|Apache-2.0|").unwrap();
+        assert!(!own.contains("ann") && !own.contains("purl"), "{own}");
+    }
+
+    #[test]
+    fn the_chart_has_the_version_of_the_binaries() {
+        let chart = include_str!("../../../packaging/helm/detcd/Chart.yaml");
+        assert!(chart.contains(&format!("\nversion: {VERSION}\nappVersion: {VERSION}\n")));
+    }
+}
