@@ -44,7 +44,7 @@ pub(crate) async fn backup(args: Backup, options: &Options) -> Result<()> {
             Some(every.ok_or_else(|| Failure::misuse(format!("{text:?} is no duration")))?)
         }
     };
-    fs::create_dir_all(&dir)?;
+    fs::create_dir_all(&dir).map_err(|error| Failure::of(format!("{}: {error}", dir.display())))?;
     loop {
         let done = make(&dir, options).await;
         if done.is_ok() {

@@ -34,7 +34,7 @@ const SIGNS: [(&str, ConnectFailure); 18] = [
     ("tls handshake eof", ConnectFailure::NoTls),
     ("Connection refused", ConnectFailure::Refused),
     ("No such file", ConnectFailure::Refused),
-    ("failed to lookup address", ConnectFailure::UnknownHost),
+    ("lookup ", ConnectFailure::UnknownHost),
     ("closed the connection", ConnectFailure::Protocol),
     ("Connection reset", ConnectFailure::Protocol),
     ("protocol error", ConnectFailure::Protocol),

@@ -20,6 +20,21 @@ const PAGE_BYTES_MAX: usize = 1 << 16;
 const UNANSWERED: [&str; 4] = ["deadline exceeded", "rpc error", "etcdserver: ", "no clients"];
 const NO_LEADER: &str = "Start the members that have stopped, or repair the network between them: \
                          docs/runbooks/no-leader.md";
+const ENDPOINTS: &str =
+    "Write each endpoint as HOST:PORT or https://HOST:PORT, with commas between.";
+/// Parts of the errors of the options that all commands have, with their cures.
+const OF_OPTIONS: [(&str, &str); 10] = [
+    ("--cacert: ", "Name a PEM file with the certificate of the CA that has signed the server's."),
+    ("--cert: ", "Name a PEM certificate with --cert, and its private key with --key."),
+    ("must both be present", "Give --cert and --key together."),
+    ("URL address ", ENDPOINTS),
+    ("URL scheme ", ENDPOINTS),
+    ("is no host name", ENDPOINTS),
+    ("invalid duration", "Write a time with its unit, such as 500ms or 10s."),
+    ("unsupported output format", "Choose simple, json, fields, table or protobuf."),
+    ("cannot ask for the password", "Without a terminal, set ETCDCTL_PASSWORD."),
+    ("to one selected node", "Name a single member with --endpoints."),
+];
 const DOCTOR: &str = "`detcdctl doctor` examines the cluster. Then run the command again.";
 const SERVES: &str = "It responds now. Try again, with a longer --command-timeout, or see \
                       `detcdctl doctor`. A write that timed out may have been applied.";
@@ -44,11 +59,19 @@ pub(crate) async fn hints(
         }
         (Cause::Unprinted(error), _) => vec![known(error).unwrap_or(DOCTOR).to_string()],
         _ if let Some(cure) = known(text) => vec![cure.to_string()],
+        _ if let Some(cure) = of_option(text) => vec![cure.to_string()],
         (Cause::Destination(config), _) => examine_all(config).await,
         (_, Some(config)) if !is_misuse && is_unanswered(text) => examine_all(config).await,
         (_, Some(_)) if !is_misuse && !text.starts_with("strconv.") => vec![DOCTOR.to_string()],
         _ => Vec::from_iter(local_hint::for_usage(text, root)),
     }
+}
+
+/// An error that begins with another flag is about that one.
+fn of_option(error: &str) -> Option<&'static str> {
+    let fits =
+        |sign: &str| error.contains(sign) && (sign.starts_with('-') || !error.starts_with('-'));
+    OF_OPTIONS.iter().find(|(sign, _)| fits(sign)).map(|(_, cure)| *cure)
 }
 
 fn is_unanswered(error: &str) -> bool {

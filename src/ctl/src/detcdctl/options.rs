@@ -219,7 +219,10 @@ pub(crate) fn split_user(user: String, password: String, prompt: &str) -> Result
     }
     match user.split_once(':') {
         Some((name, password)) => Ok((name.to_string(), password.to_string())),
-        None => Ok((user, rpassword::prompt_password(prompt)?)),
+        None => match rpassword::prompt_password(prompt) {
+            Ok(password) => Ok((user, password)),
+            Err(error) => Err(Failure::of(format!("cannot ask for the password: {error}"))),
+        },
     }
 }
 

@@ -67,6 +67,15 @@ fn a_wrong_port_or_user() {
 }
 
 #[test]
+fn wrong_options() {
+    hints("nowhere", "get a", "HOST:PORT");
+    hints("127.0.0.1:1", "get a --cacert=Cargo.toml", "a PEM file");
+    hints("127.0.0.1:1", "get a --cert=Cargo.toml", "--cert and --key together");
+    hints("127.0.0.1:1", "get a --dial-timeout=3", "with its unit");
+    hints("127.0.0.1:1,127.0.0.1:2", "snapshot save a.db", "a single member");
+}
+
+#[test]
 fn wrong_files() {
     for (line, cure) in [
         ("snapshot status Cargo.toml", "detcdctl snapshot save"),

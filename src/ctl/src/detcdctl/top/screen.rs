@@ -9,7 +9,7 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Rect};
 use ratatui::style::{Color, Stylize};
-use ratatui::symbols::bar::FULL;
+use ratatui::symbols::bar::SEVEN_EIGHTHS as BAR;
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{RenderDirection, Sparkline, Widget};
 use std::collections::{BTreeSet, VecDeque};
@@ -101,11 +101,11 @@ impl Screen {
         let heights = [Length(members_height), Length(charts_height), Fill(1)];
         let [members_area, charts_area, keys_area] = Layout::vertical(heights).areas(area);
         if members[0].width() + HELP.len() < area.width.into() {
-            Line::from(HELP).dim().right_aligned().render(members_area, buffer);
+            Line::from(HELP.dim()).right_aligned().render(members_area, buffer);
         }
         Text::from(members).render(members_area, buffer);
         let rows = Layout::vertical([Fill(1); 2]).areas::<2>(charts_area);
-        let cells = rows.map(|row| Layout::horizontal([Fill(1); 2]).spacing(2).areas::<2>(row));
+        let cells = rows.map(|row| Layout::horizontal([Fill(1); 2]).spacing(4).areas::<2>(row));
         for (at, cell) in cells.into_iter().flatten().enumerate() {
             self.draw_chart(at, cell, buffer);
         }
@@ -117,7 +117,7 @@ impl Screen {
     pub(super) fn text(&mut self, cluster: &Cluster<'_>, keys: &Keys, width: u16) -> String {
         let lines = [self.members(cluster, width), busiest(keys, width, PRINTED_KEYS)].concat();
         let plain = |line: &Line<'_>| {
-            let text = line.to_string().replace(FULL, "#").replace(char::is_control, "");
+            let text = line.to_string().replace(BAR, "#").replace(char::is_control, "");
             text.chars().take(width.into()).collect::<String>().trim_end().to_string() + "\n"
         };
         lines.iter().map(plain).collect()
@@ -137,7 +137,7 @@ impl Screen {
         let peak = values().flatten().reduce(f64::max);
         let shown = |value: Option<f64>| value.map_or("-".to_string(), unit);
         let now = shown(values().next().flatten());
-        Line::from(format!("peak {}", shown(peak))).dim().right_aligned().render(head, buffer);
+        Line::from(format!("peak {}", shown(peak)).dim()).right_aligned().render(head, buffer);
         Line::from(vec![format!("{title} ").into(), now.bold()]).render(head, buffer);
         // A cell has eight steps. Any value above zero shows.
         let steps = u64::from(bars.height) * 8;
@@ -193,7 +193,7 @@ fn busiest(keys: &Keys, width: u16, key_count: usize) -> Vec<Line<'static>> {
         Ok(keys) => lines.extend(keys.iter().take(key_count).map(|(prefix, changes)| {
             let name = String::from_utf8_lossy(prefix).escape_debug().to_string();
             let bar_width = width.saturating_sub(name_width + 10) as u64;
-            let bar = FULL.repeat((changes * bar_width).div_ceil(keys[0].1) as usize);
+            let bar = BAR.repeat((changes * bar_width).div_ceil(keys[0].1) as usize);
             let text = format!("{name:name_width$.name_width$}{changes:>8}  ");
             Line::from(vec![text.into(), bar.blue()])
         })),

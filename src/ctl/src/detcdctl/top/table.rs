@@ -101,11 +101,11 @@ impl Table {
         let taken = |shown: &[usize], gap| shown.iter().map(|at| COLUMNS[*at].width + gap).sum();
         self.shown = (0..COLUMNS.len()).collect();
         for rank in (0..COLUMNS.len()).rev() {
-            if taken(&self.shown, 1) > width {
+            if taken(&self.shown, 2) > width {
                 self.shown.retain(|at| COLUMNS[*at].rank != rank);
             }
         }
-        let gap = (1..=3).rev().find(|gap| taken(&self.shown, *gap) <= width).unwrap_or(1);
+        let gap = (2..=4).rev().find(|gap| taken(&self.shown, *gap) <= width).unwrap_or(2);
         (gap, taken(&self.shown, gap))
     }
 
