@@ -55,14 +55,14 @@ const FAILOVER_MAX: Duration = Duration::from_secs(30);
 
 /// What was measured of one binary.
 #[derive(Default)]
-struct Measured {
-    reports: BTreeMap<&'static str, Vec<Report>>,
-    failovers_ms: BTreeMap<Loss, Vec<f64>>,
+pub(crate) struct Measured {
+    pub(crate) reports: BTreeMap<&'static str, Vec<Report>>,
+    pub(crate) failovers_ms: BTreeMap<Loss, Vec<f64>>,
 }
 
 /// How a leader is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Loss {
+pub(crate) enum Loss {
     /// The process ends, so its machine refuses connections.
     Killed,
     /// The process stands still, as if its machine were gone.
@@ -71,6 +71,12 @@ enum Loss {
 
 /// Runs all rounds and prints the table.
 pub(crate) async fn run(options: &CompareOptions) -> Result<(), String> {
+    print_table(options, &measure(options).await?);
+    Ok(())
+}
+
+/// Runs all rounds. Returns what was measured of etcd and of detcd.
+pub(crate) async fn measure(options: &CompareOptions) -> Result<[Measured; 2], String> {
     assert!(options.members > 0 && options.rounds > 0 && options.shrink > 0, "{options:?}");
     let baseline = options.etcd.as_ref().expect("clap requires it");
     let mut etcd = Measured::default();
@@ -87,8 +93,7 @@ pub(crate) async fn run(options: &CompareOptions) -> Result<(), String> {
             run_round(options, binary, certificates.as_ref(), measured).await?;
         }
     }
-    print_table(options, &etcd, &detcd);
-    Ok(())
+    Ok([etcd, detcd])
 }
 
 /// One fresh cluster through all groups, and its leaders killed at the end.
@@ -178,9 +183,21 @@ async fn lose_leader(cluster: &mut Cluster, loss: Loss) -> Result<f64, String> {
 }
 
 /// Prints medians and ratios; a cell is etcd's figure, ours, and how often ours is better.
-fn print_table(options: &CompareOptions, etcd: &Measured, detcd: &Measured) {
+fn print_table(options: &CompareOptions, both: &[Measured; 2]) {
     println!("\n{} members each, medians of {} rounds;", options.members, options.rounds);
     println!("a cell is etcd / detcd (how many times better detcd is)\n");
+    println!("{}", full_table(both));
+    let [etcd, detcd] = both;
+    for ((loss, theirs), ours) in etcd.failovers_ms.iter().zip(detcd.failovers_ms.values()) {
+        let pair = (median(theirs.clone()), median(ours.clone()));
+        let worst = |times: &[f64]| times.iter().copied().fold(f64::NAN, f64::max);
+        println!("\n{loss:?} leader to the next successful put, ms: {}", cell(pair, false));
+        println!("the longest: {:.0} / {:.0}", worst(theirs), worst(ours));
+    }
+}
+
+/// A row for each group that was measured.
+pub(crate) fn full_table([etcd, detcd]: &[Measured; 2]) -> Table {
     let mut table = markdown(
         "group | ops/s | p50 ms | p99 ms | p99.9 ms | server CPU s per 10k | peak RSS MiB \
          | detcd's busiest thread, CPU s per 10k",
@@ -206,13 +223,7 @@ fn print_table(options: &CompareOptions, etcd: &Measured, detcd: &Measured) {
             figure(pair(Report::busiest_thread_per_10k).1),
         ]);
     }
-    println!("{table}");
-    for ((loss, theirs), ours) in etcd.failovers_ms.iter().zip(detcd.failovers_ms.values()) {
-        let pair = (median(theirs.clone()), median(ours.clone()));
-        let worst = |times: &[f64]| times.iter().copied().fold(f64::NAN, f64::max);
-        println!("\n{loss:?} leader to the next successful put, ms: {}", cell(pair, false));
-        println!("the longest: {:.0} / {:.0}", worst(theirs), worst(ours));
-    }
+    table
 }
 
 /// An empty table in Markdown. The titles of the columns are separated by ` | `.

@@ -7,6 +7,7 @@ mod greedy;
 mod kubernetes;
 mod operate;
 mod options;
+mod publish;
 mod run;
 mod secure;
 mod stats;
@@ -48,6 +49,7 @@ fn start(cli: Cli, name: &str) -> Result<(), String> {
     };
     match comparison {
         Comparison::Compare(it) => runtime(it.threads)?.block_on(compare::run(&it)),
+        Comparison::Publish(it) => runtime(it.compare.threads)?.block_on(publish::run(&it)),
         Comparison::Distance(it) => runtime(it.threads)?.block_on(distance::run(&it)),
         Comparison::Operate(it) => runtime(it.threads)?.block_on(operate::run(&it)),
         Comparison::Kubernetes(it) => runtime(it.threads)?.block_on(kubernetes::run(&it)),

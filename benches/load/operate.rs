@@ -50,6 +50,9 @@ pub(crate) async fn run(options: &CompareOptions) -> Result<(), String> {
             let keys = options.keys / options.shrink;
             many_keys(binary, keys, options.val_size, &mut figures).await?;
         }
+        if wants("size") {
+            size(binary, options.keys / options.shrink, options.val_size, &mut figures).await?;
+        }
         if wants("loop") {
             write_in_a_loop(binary, LOOP_TOTAL_BYTES / options.shrink, &mut figures).await?;
         }
@@ -117,6 +120,20 @@ async fn many_keys(
     figures.insert("join of a new member, ms", millis(joined?));
     figures.insert("join, put p99 beside it, ms", beside.percentiles_ms[2]);
     figures.insert("join, put max beside it, ms", beside.percentiles_ms[4]);
+    Ok(())
+}
+
+/// The memory and the disk space that so many keys take, for `docs/sizing.md`.
+async fn size(binary: &Path, keys: u64, size: usize, figures: &mut Figures) -> Result<(), String> {
+    let cluster = Cluster::start(binary, 1, &QUOTA).map_err(text)?;
+    let (url, pids) = (cluster.endpoints().remove(0), cluster.pids());
+    let words = format!("--order sequential --total {keys} --val-size {size}");
+    let fill = load(&url, &pids, "fill", &words, keys).await?;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    figures.insert("size: memory, MiB", usage::rss_mib(&pids));
+    figures.insert("size: peak memory, MiB", fill.server_peak_mib);
+    figures
+        .insert("size: disk, MiB", disk_bytes(&cluster.members[0].dir) as f64 / f64::from(1 << 20));
     Ok(())
 }
 

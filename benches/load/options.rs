@@ -21,6 +21,9 @@ pub(crate) enum Comparison {
     /// Runs groups of workloads on members of etcd and of detcd in turn.
     #[command(mut_arg("etcd", |arg| arg.required(true)))]
     Compare(CompareOptions),
+    /// Compares, and writes the result into the README and docs/performance.md.
+    #[command(mut_arg("etcd", |arg| arg.required(true)))]
+    Publish(PublishOptions),
     /// Long puts, a member that catches up, and a backup, over each round trip of --rtt.
     #[command(mut_arg("etcd", |arg| arg.required(true)))]
     Distance(CompareOptions),
@@ -117,7 +120,7 @@ pub(crate) struct CompareOptions {
     /// compare, distance: how often each cluster is started anew.
     #[arg(long, default_value_t = 3)]
     pub(crate) rounds: usize,
-    /// Only these groups; operate has keys and loop.
+    /// Only these groups; operate has keys, size and loop.
     #[arg(long, value_delimiter = ',')]
     pub(crate) groups: Vec<String>,
     /// Divide every total by this number.
@@ -150,6 +153,15 @@ pub(crate) struct CompareOptions {
     /// operate: bytes of a value.
     #[arg(long, default_value_t = 256)]
     pub(crate) val_size: usize,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PublishOptions {
+    #[command(flatten)]
+    pub(crate) compare: CompareOptions,
+    /// The tree whose pages are changed.
+    #[arg(long, default_value = env!("CARGO_MANIFEST_DIR"))]
+    pub(crate) root: PathBuf,
 }
 
 fn is(word: &'static str) -> impl TypedValueParser<Value = bool> {
