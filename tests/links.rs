@@ -11,16 +11,20 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The Markdown files below `dir`, without build output and hidden directories.
 fn pages(dir: &Path) -> Vec<PathBuf> {
+    files(dir, ".md")
+}
+
+/// The files below `dir` whose names end so, without build output and hidden directories.
+fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
         let name = path.file_name().expect("a name").to_string_lossy();
-        if name.ends_with(".md") {
+        if name.ends_with(end) {
             found.push(path);
         } else if path.is_dir() && name != "target" && !name.starts_with('.') {
-            found.extend(pages(&path));
+            found.extend(files(&path, end));
         }
     }
     found
@@ -63,6 +67,30 @@ fn relative_links_and_their_anchors_exist() {
         let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         links.filter(|link| !link.contains("://") && !resolves(page, link)).collect()
     });
+}
+
+#[test]
+fn the_manual_lists_every_page() {
+    let (docs, summary) = (root().join("docs"), root().join("docs/SUMMARY.md"));
+    let listed = prose(&summary);
+    for page in pages(&docs).iter().filter(|page| **page != summary) {
+        let name = page.strip_prefix(&docs).expect("it was found there").display();
+        assert!(listed.contains(&format!("]({name})")), "add {name} to docs/SUMMARY.md");
+    }
+}
+
+/// Errors, findings and alerts send operators to pages.
+#[test]
+fn pages_that_the_programs_name_exist() {
+    let sources = [files(&root().join("src"), ".rs"), files(&root().join("packaging"), ".yaml")];
+    for source in sources.concat() {
+        let text = fs::read_to_string(&source).expect("a text");
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/.-_".contains(c));
+        let words = words.map(|word| word.trim_end_matches('.'));
+        for page in words.filter(|word| word.starts_with("docs/") && word.ends_with(".md")) {
+            assert!(root().join(page).exists(), "{}: {page} does not exist", source.display());
+        }
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@
 //! | `DETCD_JARS`, `DETCD_NODE_MODULES` | directories with the libraries of `java/` and `node/` |
 //! | `DETCD_PROMETHEUS` | Prometheus, with `promtool` beside it |
 //! | `DETCD_OLD` | a build of the last release |
+//! | `DETCD_CHROMIUM` | Chromium, for the pictures of the manual |
 //! | `DETCD_PROGRAM` | a server in the place of this build: an optimised one, or etcd |
 //! | `DETCD_SEED`, `DETCD_REQUESTS` | the random requests |
 //! | `DETCD_VERBOSE=true` | print each fuzzed request, and the outputs of clients |
@@ -31,6 +32,7 @@ mod migration;
 mod monitoring;
 mod pages;
 mod partitions;
+mod pictures;
 mod raw;
 mod script;
 mod settings;
@@ -68,6 +70,8 @@ fn main() -> ExitCode {
         trial("http2::node", http2::node),
         trial("migration::both_ways", || runtime().block_on(migration::run())),
         trial("monitoring", || monitoring::run(&settings::tool("DETCD_PROMETHEUS")?)),
+        trial("pictures::real", pictures::real),
+        trial("pictures::simulated", pictures::simulated),
         trial("upgrade::rolling", || upgrade::run(&settings::tool("DETCD_OLD")?)),
     ];
     trials.extend(cases::FILES.map(|file| trial(&format!("cases::{file}"), || cases::check(file))));

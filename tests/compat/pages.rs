@@ -9,8 +9,18 @@ use process::scratch_dir;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-pub(crate) const PAGES: [&str; 7] =
-    ["first-cluster", "secure", "backups", "members", "upgrades", "diagnose", "migration"];
+pub(crate) const PAGES: [&str; 10] = [
+    "first-cluster",
+    "secure",
+    "outages",
+    "backups",
+    "members",
+    "upgrades",
+    "diagnose",
+    "migration",
+    "monitoring",
+    "patroni",
+];
 /// This line is printed between the outputs of two blocks.
 const MARK: &str = "=== next block ===";
 const PAGE_SECONDS_MAX: &str = "120";

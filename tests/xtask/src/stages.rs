@@ -88,6 +88,11 @@ pub(crate) const NIGHTLY: &[Stage] = &[
         sh.set_var("DETCD_PROMETHEUS", tools::debian(sh, "prometheus", "prometheus")?);
         compat(sh, "monitoring")
     }),
+    stage("manual", 10, crate::manual::run),
+    stage("pictures", 45, |sh| {
+        sh.set_var("DETCD_CHROMIUM", tools::chromium());
+        compat(sh, "pictures::")
+    }),
     stage("every-setting", 20, |sh| {
         require(cmd!(sh, "unshare --user --map-root-user --net ip link set lo up"));
         against_etcd(sh, "every_setting")

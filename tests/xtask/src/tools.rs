@@ -109,6 +109,13 @@ pub(crate) fn cargo_install(sh: &Shell, tool: &str) {
     }
 }
 
+/// The installed Chromium. It needs too many libraries to be unpacked here.
+pub(crate) fn chromium() -> PathBuf {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let found = env::split_paths(&path).map(|dir| dir.join("chromium")).find(|file| file.exists());
+    found.unwrap_or_else(|| skip("chromium is not installed"))
+}
+
 /// The binary of cargo-deny. Conda-forge has it built, which saves minutes.
 pub(crate) fn cargo_deny(sh: &Shell) -> PathBuf {
     let dir = work("conda");

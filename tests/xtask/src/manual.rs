@@ -1,0 +1,120 @@
+//! Builds the manual with mdBook, and checks every link of the result.
+//!
+//! The pages stay where readers of the repository look for them, and link to each other by their
+//! paths there. So those in `docs/SUMMARY.md` are copied into a tree of the same shape.
+
+use crate::Result;
+use crate::tools::{self, work};
+use std::path::{Component, Path, PathBuf};
+use xshell::{Shell, cmd};
+
+const SUMMARY: &str = "docs/SUMMARY.md";
+const OUTPUT: &str = "target/manual";
+/// Linked files that are copied beside the pages. Links to others, such as code, become text.
+const COPIED: [&str; 6] = ["png", "svg", "yaml", "json", "service", "timer"];
+
+pub(crate) fn run(sh: &Shell) -> Result {
+    tools::conda(sh, "mdbook", "mdbook");
+    let (book, output) = (work("book"), sh.current_dir().join(OUTPUT));
+    let mut pages = Vec::new();
+    let summary = with_links(&sh.read_file(SUMMARY)?, |link| {
+        pages.push(resolve(Path::new(SUMMARY), link));
+        pages.last().map(|page| page.display().to_string())
+    });
+    sh.write_file(book.join("src/SUMMARY.md"), summary)?;
+    sh.copy_file("docs/book.toml", &book)?;
+    sh.copy_file("docs/book.css", &book)?;
+    let mut files = Vec::new();
+    for page in &pages {
+        let text = with_links(&sh.read_file(page)?, |link| {
+            let target = resolve(page, link);
+            let is_copied = COPIED.iter().any(|end| target.extension() == Some(end.as_ref()));
+            let is_kept = link.contains("://") || is_copied || pages.contains(&target);
+            files.extend((is_copied && !link.contains("://")).then_some(target));
+            is_kept.then(|| link.to_string())
+        });
+        sh.write_file(book.join("src").join(page), text)?;
+    }
+    for file in files {
+        sh.write_file(book.join("src").join(&file), sh.read_binary_file(&file)?)?;
+    }
+    cmd!(sh, "mdbook build {book} --dest-dir {output}").run()?;
+    let mut count = 0;
+    for page in pages.iter().map(|page| page.with_extension("html")).chain(["index.html".into()]) {
+        count += check_links(sh, &output, &page)?;
+    }
+    println!("{} pages with {count} links: {OUTPUT}/index.html", pages.len());
+    Ok(())
+}
+
+/// Gives each link of a page a new target. With `None`, only its text stays.
+fn with_links(page: &str, mut change: impl FnMut(&str) -> Option<String>) -> String {
+    let mut parts = page.split("](");
+    let mut text = parts.next().unwrap_or_default().to_string();
+    for part in parts {
+        let is_code = text.matches("```").count() % 2 == 1;
+        match (part.split_once(')'), text.rfind('[')) {
+            (Some((link, rest)), Some(start)) if !is_code => match change(link) {
+                Some(link) => text += &format!("]({link}){rest}"),
+                None => text = format!("{}{}{rest}", &text[..start], &text[start + 1..]),
+            },
+            _ => text += &format!("]({part}"),
+        }
+    }
+    text
+}
+
+/// The file that a link of a page names, from the same root as the page.
+fn resolve(page: &Path, link: &str) -> PathBuf {
+    let file = link.split('#').next().unwrap_or_default();
+    let mut path = page.to_path_buf();
+    if !file.is_empty() {
+        path.pop();
+    }
+    for part in Path::new(file).components() {
+        match part {
+            Component::ParentDir if path.pop() => {}
+            Component::CurDir => {}
+            part => path.push(part),
+        }
+    }
+    path
+}
+
+/// Fails unless each file and anchor that a page of the book names exists. Returns their number.
+fn check_links(sh: &Shell, book: &Path, page: &Path) -> Result<usize> {
+    let html = sh.read_file(book.join(page))?;
+    let text = html.split("<main>").nth(1).and_then(|rest| rest.split("</main>").next());
+    let text = text.ok_or(format!("{} has no text", page.display()))?;
+    let links = [" href=\"", " src=\""].into_iter().flat_map(|name| text.split(name).skip(1));
+    let links = links.filter_map(|rest| rest.split('"').next());
+    let links: Vec<&str> = links.filter(|link| !link.contains("://")).collect();
+    for link in &links {
+        let target = book.join(resolve(page, link));
+        let exists = match link.split_once('#') {
+            Some((_, id)) => sh.read_file(&target)?.contains(&format!(" id=\"{id}\"")),
+            None => target.is_file(),
+        };
+        if !exists {
+            return Err(format!("{}: {link} does not exist", page.display()).into());
+        }
+    }
+    Ok(links.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_are_changed_or_become_text() {
+        let page = Path::new("docs/runbooks/a.md");
+        let change = |link: &str| {
+            Some(resolve(page, link).display().to_string()).filter(|path| path.ends_with(".md"))
+        };
+        assert_eq!(
+            with_links("[a](#b), [c](../d.md#e), [f](../../g.rs).\n```\n[h](i)\n```", change),
+            "[a](docs/runbooks/a.md), [c](docs/d.md), f.\n```\n[h](i)\n```"
+        );
+    }
+}
