@@ -119,7 +119,7 @@ groups:
           runbook: docs/runbooks/no-leader.md
       - alert: detcdMemberNotServing
         expr: |
-          detcd_member_state{job=~".*(etcd|detcd).*",state=~"starting|joining|verifying|catching-up"} == 1
+          detcd_member_state{job=~".*(etcd|detcd).*",state=~"starting|joining|recovering|verifying|catching-up"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

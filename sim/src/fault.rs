@@ -243,11 +243,17 @@ pub(crate) enum Fault {
         slack_bytes: u64,
         for_ms: u64,
     },
-    /// A bit of the log flips while the target is down. The target may refuse to start from then
-    /// on.
+    /// A bit of the log flips while the target is down.
     BitRot {
         target: Target,
         down_ms: u64,
+    },
+    /// A segment of the log or a vote file gets a flipped bit, a bad sector or a block of zeros, or
+    /// is cut or deleted. Without `down_ms` the target keeps running.
+    LogDamage {
+        target: Target,
+        #[serde(default)]
+        down_ms: Option<u64>,
     },
 
     /// A write to the log or to a checkpoint of the target went to the wrong place: its data is at
@@ -419,6 +425,7 @@ impl Fault {
             Fault::LostSync { .. } => "lost-sync",
             Fault::NoSpace { .. } => "no-space",
             Fault::BitRot { .. } => "bit-rot",
+            Fault::LogDamage { .. } => "log-damage",
             Fault::MisdirectedWrite { .. } => "misdirected-write",
             Fault::Corrupt { .. } => "corrupt",
             Fault::DataFileRot { .. } => "data-file-rot",

@@ -104,7 +104,8 @@ const ADDED_MEMBERS_MAX: usize = 4;
 
 const CORRUPTION: [Class; 1] = [Class { name: "corrupt", draw: corrupt, per_ten_seconds: 1 }];
 
-const ROT: [Class; 8] = [
+const ROT: [Class; 9] = [
+    Class { name: "log-damage", draw: log_damage, per_ten_seconds: 3 },
     Class { name: "bit-rot", draw: bit_rot, per_ten_seconds: 1 },
     Class { name: "data-file-rot", draw: data_file_rot, per_ten_seconds: 2 },
     Class { name: "value-rot", draw: value_rot, per_ten_seconds: 2 },
@@ -116,7 +117,7 @@ const ROT: [Class; 8] = [
 ];
 
 /// The classes that a cluster of one member does not get.
-const NEED_SEVERAL_MEMBERS: [&str; 20] = [
+const NEED_SEVERAL_MEMBERS: [&str; 21] = [
     "isolate",
     "stale-leader",
     "lag",
@@ -128,6 +129,7 @@ const NEED_SEVERAL_MEMBERS: [&str; 20] = [
     "crash-after-truncation",
     "cut-links",
     "transfer-leader",
+    "log-damage",
     "bit-rot",
     "data-file-rot",
     "value-rot",
@@ -229,6 +231,7 @@ fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
     let mut s = SimRng::new(frame.seed, &format!("nemesis/{label}"));
     let on = match class.name {
         "bit-rot" | "data-file-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
+        "log-damage" => 300,
         "checkpoint-rot" | "released-rot" | "misdirected-write" | "corrupt" => 150,
         "freeze" | "rollback" => 150,
         "log-outage" | "accept-error" | "address-passes" | "wrong-token" => 150,
@@ -481,6 +484,11 @@ fn no_space(s: &mut SimRng, frame: &Frame) -> Fault {
 
 fn bit_rot(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::BitRot { target: of_the_minority(s, frame), down_ms: span(s, frame) }
+}
+
+fn log_damage(s: &mut SimRng, frame: &Frame) -> Fault {
+    let down_ms = s.chance(750).then(|| span(s, frame));
+    Fault::LogDamage { target: of_the_minority(s, frame), down_ms }
 }
 
 fn data_file_rot(s: &mut SimRng, frame: &Frame) -> Fault {

@@ -220,6 +220,7 @@ fn corrupts_minority_only(plan: &Plan) -> bool {
     let members = plan.options.members;
     let corrupt = |action: &Action| {
         let (Fault::BitRot { target: Target::Member(member), .. }
+        | Fault::LogDamage { target: Target::Member(member), .. }
         | Fault::DataFileRot { target: Target::Member(member) }
         | Fault::ValueRot { target: Target::Member(member), .. }
         | Fault::InstallRot { target: Target::Member(member), .. }

@@ -19,6 +19,7 @@ mod grpc;
 mod input;
 mod kill;
 mod leases;
+mod log_damage;
 mod log_outputs;
 mod log_texts;
 mod membership;

@@ -36,14 +36,14 @@ pub(crate) async fn wait_state(url: &str, wanted: &str) {
     }
 }
 
-async fn three(flags: &[&str]) -> (Cluster, Vec<String>) {
+pub(crate) async fn three(flags: &[&str]) -> (Cluster, Vec<String>) {
     let cluster = Cluster::start(&binary(), 3, flags).expect("three members start");
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], LIMIT).await, "a fresh cluster takes writes");
     (cluster, urls)
 }
 
-async fn keys(url: &str, prefix: &str) -> BTreeSet<String> {
+pub(crate) async fn keys(url: &str, prefix: &str) -> BTreeSet<String> {
     let request = pb::RangeRequest { range_end: "\x7f".into(), ..get_request(prefix, false) };
     let kvs = bounded(kv(url).range(request)).await.expect("a read").kvs;
     let keys = kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
@@ -224,7 +224,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn a_member_from_an_older_copy_halts_and_no_write_is_lost() {
+async fn a_member_from_an_older_copy_recovers_and_no_write_is_lost() {
     // The leader must outlast the restart of its only follower, on a busy machine too.
     let (mut cluster, urls) = three(&["--election-timeout=4000"]).await;
     let first = leader(&urls, LIMIT).await.expect("a leader");
@@ -243,23 +243,18 @@ async fn a_member_from_an_older_copy_halts_and_no_write_is_lost() {
     cluster.wipe(rolled_back).expect("it is ours");
     std::fs::rename(old, dir).expect("it is ours");
 
+    cluster.spawn(rolled_back).expect("it starts");
+    wait_state(&urls[rolled_back], "recovering").await;
+    assert!(cluster.log(rolled_back).expect("its log").contains("has lost log entries"));
+    put(&urls[first], "alone", "value").await.expect_err("it counts for no quorum");
+
     // The second start has no leader that could prove the loss.
-    for has_leader in [true, false] {
-        cluster.spawn(rolled_back).expect("it starts");
-        let status = cluster.wait_exit(rolled_back, LIMIT).expect("it is ours");
-        let log = cluster.log(rolled_back).expect("its log");
-        assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
-        assert!(log.contains("has lost log entries") && log.contains("member remove"), "{log}");
-        assert!(!log.contains("ready to serve"), "{log}");
-        if has_leader {
-            let log = cluster.log(first).expect("its log");
-            assert!(log.contains("has lost log entries"), "{log}");
-            cluster.kill(first).expect("the leader dies");
-            cluster.spawn(behind).expect("the third member starts");
-        }
-    }
+    [first, rolled_back].into_iter().for_each(|member| cluster.kill(member).expect("it dies"));
+    [rolled_back, behind].into_iter().for_each(|member| cluster.spawn(member).expect("it starts"));
+    wait_state(&urls[rolled_back], "recovering").await;
     wait_state(&urls[behind], "catching-up").await;
     cluster.spawn(first).expect("the old leader starts");
     cluster.wait_ready(behind, LIMIT).expect("two are a quorum");
     assert_eq!(keys(&urls[behind], "key/").await.len(), 20);
+    wait_state(&urls[rolled_back], "serving").await;
 }

@@ -21,6 +21,7 @@ mod cases;
 mod clients;
 mod deployments;
 mod differential;
+mod disk_faults;
 mod every_setting;
 mod formats;
 mod fuzzed;
@@ -58,6 +59,7 @@ fn main() -> ExitCode {
         trial("clients::python", clients::python),
         trial("differential::requests", || runtime().block_on(differential::run())),
         trial("differential::users", || runtime().block_on(differential::users())),
+        trial("disk_faults", disk_faults::run),
         trial("every_setting", every_setting::run),
         trial("formats", formats::run),
         trial("fuzzed::errors", fuzzed::errors),

@@ -3,6 +3,7 @@
 
 mod checkpoint;
 mod real;
+mod salvage;
 mod wal;
 
 use detcd_env::Disk;

@@ -586,6 +586,11 @@ fn a_later_format_is_refused_by_name() {
     let path: &Path = &wal_dir().join(&name);
     let file = disk.open(path).expect("it is there");
     file.write_at(8, &9u32.to_le_bytes()).expect("the disk is healthy");
+    let damage = block_on(recovers_to(&disk, &model)).map(drop).expect_err("a bad checksum");
+    assert!(damage.is_damage(), "{damage}");
+    let mut header = [0; 508];
+    file.read_at(0, &mut header).expect("the disk is healthy");
+    file.write_at(508, &crc32c::crc32c(&header).to_le_bytes()).expect("the disk is healthy");
     let opened = block_on(recovers_to(&disk, &model)).map(drop);
     let error = opened.expect_err("version 9 is not ours").to_string();
     assert!(error.contains("version 9") && error.contains(&name), "{error}");

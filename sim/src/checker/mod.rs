@@ -92,7 +92,7 @@ pub(crate) enum Guarantee {
     /// An alarm is raised only because of a fault or a setting that explains it.
     NoNeedlessAlarm,
     /// A member whose disk has gone back to an earlier copy takes no part any more.
-    LostLogHalts,
+    LostLogRecovers,
     /// A daemon exits with 0 after a signal, and in time. After a failure it exits with 1 and a
     /// reason.
     OrderlyExit,

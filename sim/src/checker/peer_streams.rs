@@ -23,6 +23,10 @@ pub(crate) enum LeaderMessage {
     Offer {
         index: u64,
     },
+    /// It has forgotten the acknowledgements of a member with a loss, and appended this entry.
+    Forgets {
+        index: u64,
+    },
 }
 
 /// The progress of one stream in its newest term.
@@ -74,6 +78,9 @@ impl PeerStream {
             }
             // Appends may continue after the offered state, whatever became of the offer.
             LeaderMessage::Offer { index } => self.sent = self.sent.max(Some(index)),
+            LeaderMessage::Forgets { index } => {
+                (self.heartbeat_commit, self.sent) = (0, self.sent.max(Some(index)))
+            }
         }
         Ok(())
     }

@@ -1,8 +1,10 @@
 //! The guarantees of Raft, each checked under its name from outside the core.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use detcd_raft::{Entry, EntryKind, Index, Message, NodeId, Payload, RaftCore, RoleKind, Term};
+use detcd_raft::{
+    Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RaftCore, RoleKind, Term,
+};
 
 use crate::raft_fuzz::disk::Image;
 
@@ -32,6 +34,8 @@ pub(crate) struct Checker {
     /// Votes that left a member, by term.
     votes: BTreeMap<(Term, NodeId), NodeId>,
     seen: BTreeMap<NodeId, Seen>,
+    /// The members that have lost their vote at some time.
+    forgetful: BTreeSet<NodeId>,
 }
 
 /// The initial members start with a snapshot here.
@@ -56,8 +60,14 @@ impl Checker {
     pub(crate) fn started(&mut self, core: &RaftCore) -> Result<(), String> {
         let id = core.id();
         let hard = core.hard_state();
+        // A member that has recovered records the leader as its vote, whichever it had given.
+        if core.loss() == Loss::Unknown {
+            self.forgetful.insert(id);
+        }
         for ((term, voter), candidate) in self.votes.range((hard.term, id)..) {
-            if *voter == id && (*term > hard.term || hard.vote != *candidate) {
+            let is_kept =
+                hard.vote == *candidate || (self.forgetful.contains(&id) && hard.vote != 0);
+            if *voter == id && core.loss() != Loss::Unknown && (*term > hard.term || !is_kept) {
                 return Err(format!(
                     "MonotonicVote: {id} voted for {candidate} in {term}, came back with {hard:?}"
                 ));
@@ -217,7 +227,7 @@ impl Checker {
             }
             self.committed.push((entry.clone(), core.term()));
             let voters = &core.conf_state().voters;
-            let held = voters.iter().filter(|voter| image(**voter).holds(index, entry.term));
+            let held = voters.iter().filter(|voter| image(**voter).has_held(index, entry.term));
             if core.is_leader() && held.clone().count() * 2 <= voters.len() {
                 return Err(format!(
                     "CommittedIsDurable: {id} commits {index}, on disk only at {:?} of {voters:?}",

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use detcd_raft::{ConfState, Entry, HardState, Index, Message, Recovered, Term, Write};
+use detcd_raft::{ConfState, Entry, HardState, Index, Loss, Message, Recovered, Term, Write};
 
 use crate::random::SimRng;
 
@@ -22,6 +22,9 @@ pub(crate) struct Image {
     pub(crate) base_term: Term,
     pub(crate) entries: Vec<Entry>,
     pub(crate) manifest: Manifest,
+    pub(crate) loss: Loss,
+    /// The entries that it had before a loss; with term 0 if a manifest covered them.
+    pub(crate) lost: Vec<(Index, Term)>,
 }
 
 impl Image {
@@ -53,6 +56,12 @@ impl Image {
         index <= self.manifest.index || self.term(index) == Some(term)
     }
 
+    /// Like `holds`, now or before a loss. An acknowledgement may arrive after the loss.
+    pub(crate) fn has_held(&self, index: Index, term: Term) -> bool {
+        let holds = self.loss != Loss::Unknown && self.holds(index, term);
+        holds || self.lost.contains(&(index, term)) || self.lost.contains(&(index, 0))
+    }
+
     /// The data that a member finds at its start. If the log does not match the manifest, the core
     /// decides what to keep, and needs the manifest's own position for that.
     pub(crate) fn recover(&self) -> Recovered {
@@ -62,6 +71,7 @@ impl Image {
             if agrees { (self.base, self.base_term) } else { (index, term) };
         Recovered {
             hard_state: self.hard,
+            loss: self.loss,
             conf_state: conf.clone(),
             snapshot_index,
             snapshot_term,
@@ -149,6 +159,7 @@ impl Disk {
         }
         if hard_first || (entries_first && parts > 0) {
             image.hard = hard;
+            image.loss = write.loss.unwrap_or(image.loss);
         }
     }
 

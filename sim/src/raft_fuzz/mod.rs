@@ -10,6 +10,7 @@ mod checker;
 mod disk;
 mod fault_profile;
 mod leader_exit;
+mod losses;
 mod member;
 mod network;
 mod random_step;
@@ -20,11 +21,12 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use detcd_raft::{ConfState, Config, Index, Message, NodeId, Payload, RaftCore};
+use detcd_raft::{ConfState, Config, Index, Loss, Message, NodeId, Payload, RaftCore, Violation};
 
 use crate::raft_fuzz::checker::{BOOTSTRAP_INDEX, Checker};
 use crate::raft_fuzz::disk::Manifest;
 use crate::raft_fuzz::fault_profile::FaultProfile;
+use crate::raft_fuzz::losses::Losses;
 use crate::raft_fuzz::member::{Member, PendingInstall};
 use crate::raft_fuzz::network::Network;
 use crate::raft_fuzz::scenarios::Scenarios;
@@ -51,6 +53,8 @@ pub struct Stats {
     pub(crate) scenarios: u64,
     /// Groups at rest whose leader's process ended.
     pub(crate) gone_leaders: u64,
+    /// Disks that lost entries, or went back to a copy.
+    pub(crate) losses: u64,
     pub(crate) heal_ticks: u64,
 }
 
@@ -71,6 +75,7 @@ struct Group {
     rng: SimRng,
     profile: FaultProfile,
     scenarios: Scenarios,
+    losses: Losses,
     /// The random generator for the last part of a history.
     exit_rng: SimRng,
     network: Network,
@@ -101,8 +106,11 @@ impl Group {
         let founders: Vec<NodeId> = (1..=profile.founders).collect();
         let conf =
             ConfState { voters: founders.iter().copied().collect(), learners: Default::default() };
+        let loss_rng = SimRng::from_state(label_hash(seed, "losses") ^ SALT);
+        let losses = Losses::draw(loss_rng, profile.founders);
         let mut group = Group {
             rng,
+            losses,
             profile,
             scenarios,
             exit_rng: SimRng::from_state(label_hash(seed, "gone leader") ^ SALT),
@@ -153,9 +161,13 @@ impl Group {
         for _ in 0..steps * self.profile.length {
             self.stats.steps += 1;
             self.random_step()?;
-            self.step_scenarios()?;
+            // The scenarios count on every voter.
+            if self.losses.are_on() { self.step_losses()? } else { self.step_scenarios()? }
         }
-        self.heal()?;
+        match self.heal() {
+            Err(error) if error.starts_with("Liveness") && self.may_be_beyond_repair() => {}
+            healed => healed?,
+        }
         Ok(self.stats)
     }
 
@@ -200,7 +212,10 @@ impl Group {
         let (Some(leads), Some(follows)) = (core(&leader), core(&successor)) else { return Ok(()) };
         // Inputs that are gathered before a `Ready` may be newer than the message. And in a later
         // term the successor may have lost entries that it had.
-        if self.profile.gather_per_mille > 0 || leads.term() != follows.term() {
+        if self.losses.are_on()
+            || self.profile.gather_per_mille > 0
+            || leads.term() != follows.term()
+        {
             return Ok(());
         }
         let last = leads.last_index();
@@ -252,7 +267,9 @@ impl Group {
         self.check(id)?;
         while self.core(id).is_some_and(|core| core.has_ready()) {
             let ready = self.core(id).expect("looked at above").ready();
-            if let Some(violation) = ready.violations.first() {
+            if let Some(violation) = ready.violations.first()
+                && !(*violation == Violation::MajorityDamaged && self.may_be_beyond_repair())
+            {
                 return Err(format!("NoFalseProof: {id} reports {violation:?}"));
             }
             for message in ready.messages {
@@ -367,7 +384,8 @@ impl Group {
     /// The members that come back after the faults: all, or a majority of the voters.
     fn survivors(&mut self) -> Vec<NodeId> {
         let mut ids: Vec<NodeId> = self.members.keys().copied().collect();
-        if self.profile.loses_a_minority && !self.profile.conf_changes {
+        // A member with a loss needs all other voters.
+        if self.profile.loses_a_minority && !self.profile.conf_changes && !self.losses.are_on() {
             let minority = (ids.len() - 1) / 2;
             for _ in 0..minority {
                 let lost = ids.remove(self.rng.index(ids.len()));
@@ -423,7 +441,8 @@ impl Group {
             let last = self.core(leader).expect("a leader runs").last_index();
             let everywhere = conf.voters.iter().chain(&conf.learners).all(|id| {
                 let member = &self.members[id];
-                !ids.contains(id) || (member.machine.index == last && member.core.is_some())
+                let is_whole = member.core.as_ref().is_some_and(|core| core.loss() == Loss::None);
+                !ids.contains(id) || (member.machine.index == last && is_whole)
             });
             let in_log = (1..=last).any(|index| {
                 self.checker.committed_at(index).is_some_and(|entry| entry.data == marker)

@@ -212,6 +212,7 @@ impl super::Stats {
         self.reads_refused += other.reads_refused;
         self.scenarios += other.scenarios;
         self.gone_leaders += other.gone_leaders;
+        self.losses += other.losses;
         self.heal_ticks += other.heal_ticks;
     }
 
@@ -229,6 +230,7 @@ impl super::Stats {
             self.reads_refused,
             self.scenarios,
             self.gone_leaders,
+            self.losses,
         ]
         .iter()
         .all(|count| *count > 0)

@@ -38,7 +38,9 @@ use watch_goal::WatchGoal;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MemberView {
     pub(crate) up: bool,
-    /// It has left for good: it refused to start with a corrupt log, or it was removed.
+    /// By its last report, it has a loss to recover from.
+    pub(crate) is_recovering: bool,
+    /// It has left for good: it was lost with its disk, or removed.
     pub(crate) out: bool,
     pub(crate) leads: bool,
     pub(crate) term: u64,

@@ -184,19 +184,6 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
         }
         let event_log = cluster.event_log();
         event_log.line(format_args!("m{member} has stopped: {}", stop.reason));
-        // Only a corrupt log excuses this: a member with corrupt checkpoints gets its state from
-        // another member.
-        if stop.at_start && cluster.is_log_corrupt(member) && !cluster.is_excused(&stop) {
-            event_log.reach("refused to start");
-            event_log.lock().members[member].out = true;
-            cluster.hold_down(member, false);
-            continue;
-        }
-        if rollback::has_halted(&cluster, &stop) {
-            event_log.lock().members[member].out = true;
-            cluster.hold_down(member, false);
-            continue;
-        }
         if membership::is_gone(&cluster, &stop) {
             event_log.reach("removed member stopped");
             event_log.lock().members[member].out = true;

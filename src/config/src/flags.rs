@@ -100,7 +100,7 @@ pub const FLAGS: &[Flag] = &[
         "scrub-bytes-per-second",
         Uint,
         "1048576",
-        "How fast checkpoints are read to find corruption; 0 turns this off (detcd only).",
+        "How fast the scrub reads checkpoints and the log; 0 turns this off (detcd only).",
     ),
     ignored("max-snapshots", Uint, "5"),
     later("max-wals", Uint, "5"),

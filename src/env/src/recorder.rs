@@ -59,9 +59,16 @@ pub enum Event {
         revision: i64,
         state_hash: u64,
         is_lost: bool,
+        /// Its disk has lost a part of the log, or the vote.
+        is_recovering: bool,
     },
     /// The role, the term or the known leader has changed; `leader` is 0 if there is none.
     RoleChanged { role: RoleName, term: u64, leader: u64 },
+    /// The log was damaged, and has been replaced by what was intact.
+    LogRepaired,
+    /// This member has begun or ceased to recover from a loss on its disk. If `counts`, it counts
+    /// for quorums meanwhile, and votes by the entries that it had.
+    Recovering { is_over: bool, counts: bool },
     /// A new HardState is durable.
     HardState { term: u64, vote: u64, commit: u64 },
     /// Entries up to `last_index` are durable.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::message::{Index, NodeId, Payload, Term};
+use crate::message::{Index, Loss, NodeId, Payload, Term};
 use crate::quorum::{Tally, tally};
 use crate::state::{Role, State};
 
@@ -11,6 +11,9 @@ impl State {
     /// Campaigns, if this member may. A transfer skips the pre-vote.
     pub(super) fn campaign(&mut self, transfer: bool) {
         if matches!(self.role, Role::Leader(_)) || !self.is_promotable() || self.halted {
+            return;
+        }
+        if self.loss != Loss::None {
             return;
         }
         // Committed but not applied here: this member would count a quorum of the past.
@@ -133,7 +136,7 @@ impl State {
         (last_index, last_term): (Index, Term),
     ) {
         let free = term > self.term || self.could_vote_for(from);
-        let granted = free && self.log.is_up_to_date(last_index, last_term);
+        let granted = free && self.is_up_to_date(last_index, last_term);
         // A refusal carries this member's own term, so that a candidate with an older term adopts
         // it instead of asking forever.
         let response_term = if granted { term } else { self.term };
@@ -153,7 +156,7 @@ impl State {
     pub(super) fn handle_vote(&mut self, from: NodeId, (last_index, last_term): (Index, Term)) {
         // A learner responds too: it may have been promoted without knowing yet. The candidate
         // counts only whom it knows as a voter.
-        let up_to_date = self.log.is_up_to_date(last_index, last_term);
+        let up_to_date = self.is_up_to_date(last_index, last_term);
         if up_to_date && self.could_vote_for(from) {
             self.vote = from;
             self.election_elapsed = 0;

@@ -12,37 +12,39 @@
 
 use crate::message::{ConfChange, ConfState};
 
-/// The configuration after `change`. A change that makes no sense changes nothing, alike on every
-/// replica.
-pub(crate) fn changed(conf: &ConfState, change: &ConfChange) -> ConfState {
-    let mut conf = conf.clone();
-    match *change {
-        ConfChange::AddVoter(node) => {
-            if node != 0 {
-                conf.learners.remove(&node);
-                conf.voters.insert(node);
+impl ConfState {
+    /// The configuration after `change`. A change that makes no sense changes nothing, alike on
+    /// every replica.
+    pub fn changed(&self, change: &ConfChange) -> ConfState {
+        let mut conf = self.clone();
+        match *change {
+            ConfChange::AddVoter(node) => {
+                if node != 0 {
+                    conf.learners.remove(&node);
+                    conf.voters.insert(node);
+                }
+            }
+            ConfChange::AddLearner(node) => {
+                if node != 0 && !conf.voters.contains(&node) {
+                    conf.learners.insert(node);
+                }
+            }
+            ConfChange::Promote(node) => {
+                if conf.learners.remove(&node) {
+                    conf.voters.insert(node);
+                }
+            }
+            ConfChange::Remove(node) => {
+                let last_voter = conf.voters.len() == 1 && conf.voters.contains(&node);
+                if !last_voter {
+                    conf.voters.remove(&node);
+                    conf.learners.remove(&node);
+                }
             }
         }
-        ConfChange::AddLearner(node) => {
-            if node != 0 && !conf.voters.contains(&node) {
-                conf.learners.insert(node);
-            }
-        }
-        ConfChange::Promote(node) => {
-            if conf.learners.remove(&node) {
-                conf.voters.insert(node);
-            }
-        }
-        ConfChange::Remove(node) => {
-            let last_voter = conf.voters.len() == 1 && conf.voters.contains(&node);
-            if !last_voter {
-                conf.voters.remove(&node);
-                conf.learners.remove(&node);
-            }
-        }
+        assert!(conf.voters.is_disjoint(&conf.learners), "both voter and learner: {conf:?}");
+        conf
     }
-    assert!(conf.voters.is_disjoint(&conf.learners), "both voter and learner: {conf:?}");
-    conf
 }
 
 #[cfg(test)]
@@ -68,7 +70,7 @@ mod tests {
         ) {
             let mut conf = ConfState { voters: [1].into(), learners: [].into() };
             for change in changes {
-                let next = changed(&conf, &change);
+                let next = conf.changed(&change);
                 let union = conf.voters.union(&next.voters).count();
                 prop_assert!(majority(conf.voters.len()) + majority(next.voters.len()) > union);
                 prop_assert!(!next.voters.is_empty());

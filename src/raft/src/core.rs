@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::confchange::changed;
 use crate::message::{
-    ConfChange, ConfState, Entry, HardState, Index, Message, NodeId, Payload, Term,
+    ConfChange, ConfState, Entry, HardState, Index, Loss, Message, NodeId, Payload, Term,
 };
 use crate::progress::ProgressView;
 use crate::ready::{Ready, RoleKind, Write};
@@ -104,7 +103,7 @@ impl RaftCore {
     /// Changes the configuration, and returns the new one. The driver calls this while it applies a
     /// ConfChange entry that it found valid, before it calls `applied` with the entry's index.
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> ConfState {
-        self.state.conf = changed(&self.state.conf, change);
+        self.state.conf = self.state.conf.changed(change);
         self.state.conf_commit = self.state.log.commit();
         self.state.conf_changed();
         self.state.conf.clone()
@@ -197,12 +196,14 @@ impl RaftCore {
             state.durable_vote = (term, vote);
         }
         state.own_vote_persisted();
+        state.finish_recovery();
         state.advance_commit();
     }
 
     /// The state machine has applied everything up to `index`.
     pub fn applied(&mut self, index: Index) {
         self.state.log.applied_to(index);
+        self.state.finish_recovery();
     }
 
     /// A connection to `peer` broke, or messages to it were dropped.
@@ -282,7 +283,8 @@ impl RaftCore {
         state.installing = false;
         state.conf = conf_state;
         state.conf_changed();
-        state.announce_installed();
+        state.announce_committed();
+        state.finish_recovery();
     }
 
     /// This member's id.
@@ -313,6 +315,11 @@ impl RaftCore {
     /// Term, vote and commit index; they may not be durable yet.
     pub fn hard_state(&self) -> HardState {
         self.state.hard_state()
+    }
+
+    /// What this member has lost, and not made up for yet.
+    pub fn loss(&self) -> Loss {
+        self.state.loss
     }
 
     /// The configuration as of the last applied change.
@@ -395,12 +402,13 @@ impl RaftCore {
 }
 
 impl State {
-    /// Whether a term, a vote or a new configuration must become durable. A member that restarts
-    /// without knowing that the new configuration is committed would ask the members of the old one
-    /// for votes, and they may be gone.
+    /// Whether a term, a vote, a loss or a new configuration must become durable. A member that
+    /// restarts without knowing that the new configuration is committed would ask the members of
+    /// the old one for votes, and they may be gone.
     fn hard_state_due(&self) -> bool {
         (self.term, self.vote) != (self.written.term, self.written.vote)
             || self.written.commit < self.conf_commit
+            || self.loss != self.written_loss
     }
 
     /// Builds the next write. It contains the commit index, but a new commit index alone causes a
@@ -431,7 +439,9 @@ impl State {
             self.votes_in_flight.push_back((seq, hard.term, hard.vote));
         }
         let messages = std::mem::take(&mut self.outbox_after_write);
-        Some(Write { seq, restart, hard_state, entries, messages })
+        let loss = (self.loss != self.written_loss).then_some(self.loss);
+        self.written_loss = self.loss;
+        Some(Write { seq, restart, hard_state, loss, entries, messages })
     }
 }
 
@@ -469,7 +479,7 @@ mod tests {
     }
 
     fn any_payload() -> impl Strategy<Value = Payload> {
-        (0..14, small(), small(), small(), any::<bool>(), any_entries()).prop_map(
+        (0..17, small(), small(), small(), any::<bool>(), any_entries()).prop_map(
             |(kind, a, b, c, flag, entries)| match kind {
                 0 => Payload::PreVote { last_index: a, last_term: b },
                 1 => Payload::PreVoteResponse { granted: flag },
@@ -488,6 +498,15 @@ mod tests {
                 10 => Payload::Committed { index: a, term: b },
                 11 => Payload::TimeoutNow,
                 12 => Payload::Snapshot { index: a, term: b, conf_state: ConfState::default() },
+                13 => Payload::Recover { nonce: a, loss: Loss::Entries { term: b, index: c } },
+                14 => Payload::RecoveringAppendResponse { index: a, reject: None },
+                15 => Payload::RecoverResponse {
+                    nonce: a,
+                    index: b,
+                    loss: Loss::None,
+                    last: (c, b),
+                    voters: [1, 2, 3].into(),
+                },
                 _ => Payload::ReadIndexResponse { ctx: a, index: b },
             },
         )

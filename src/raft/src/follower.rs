@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::log::Appended;
-use crate::message::{Entry, Index, NodeId, Payload, RejectHint, Term};
+use crate::message::{Entry, Index, Loss, NodeId, Payload, RejectHint, Term};
 use crate::ready::{ReadState, SnapshotOffer};
 use crate::state::{ForwardedRead, Role, State};
 use crate::violation::Violation;
@@ -64,15 +64,13 @@ impl State {
                 let held = self.log.last_index();
                 assert!(last <= held, "acknowledging {last} with a log that ends at {held}");
                 self.log.commit_to(commit.min(last));
-                let response = Payload::AppendResponse { index: last, reject: None };
-                self.send_after_write(from, response);
+                self.respond_to_append(from, last, None);
             }
             Appended::Rejected => {
                 let (index, term) = self.log.last_not_above(prev_index, prev_term);
                 assert!(index <= prev_index, "hint {index} after the rejected {prev_index}");
                 let hint = RejectHint { index, term: term.unwrap_or(0) };
-                let response = Payload::AppendResponse { index: prev_index, reject: Some(hint) };
-                self.send(from, response);
+                self.respond_to_append(from, prev_index, Some(hint));
             }
             Appended::Broken => self.diverged(from),
         }
@@ -99,17 +97,16 @@ impl State {
         // What this member has acknowledged in a term stays in its log for that term. An earlier
         // copy of the log is shorter, or ends with entries that were replaced since. A leader of
         // version 0.2 sends only `commit`.
-        let (acknowledged, last_index) = (matched.max(commit), self.log.last_index());
+        let acknowledged = matched.max(commit);
         let is_replaced = term != 0 && self.log.term(matched).is_some_and(|own| own != term);
-        if acknowledged > last_index || is_replaced {
-            return self.violated(Violation::LostEntries {
-                leader: from,
-                acknowledged,
-                last_index,
-            });
+        if acknowledged > self.log.last_index() || is_replaced {
+            self.loss_proved(from, acknowledged, term);
+        } else if self.loss == Loss::None || term != 0 {
+            self.log.commit_to(commit);
         }
-        self.log.commit_to(commit);
-        self.send(from, Payload::HeartbeatResponse { read_seq });
+        if self.loss != Loss::Unknown {
+            self.send(from, Payload::HeartbeatResponse { read_seq });
+        }
     }
 
     pub(super) fn handle_snapshot(&mut self, from: NodeId, index: Index, term: Term) {
@@ -123,8 +120,7 @@ impl State {
             // The log already has this entry. A snapshot is committed, so the matching entry is
             // too.
             self.log.commit_to(index);
-            let response = Payload::AppendResponse { index: self.log.commit(), reject: None };
-            self.send_after_write(from, response);
+            self.announce_committed();
         } else {
             self.snapshot_offer = Some(SnapshotOffer { from, index, term });
         }
@@ -139,12 +135,11 @@ impl State {
         }
     }
 
-    /// Tells the leader how far this member's log reaches, after its state was replaced.
-    pub(super) fn announce_installed(&mut self) {
+    /// Tells the leader that this member's log reaches at least its commit index.
+    pub(super) fn announce_committed(&mut self) {
         let leader = self.leader();
         if leader != 0 && leader != self.id() {
-            let response = Payload::AppendResponse { index: self.log.commit(), reject: None };
-            self.send_after_write(leader, response);
+            self.respond_to_append(leader, self.log.commit(), None);
         }
     }
 
@@ -217,14 +212,16 @@ impl State {
                 self.read_states.push(ReadState { ctx: read.ctx, index: None });
             }
         }
+        self.tick_recovery();
         self.election_elapsed += 1;
         if self.election_elapsed == self.pre_vote_timeout() && self.leader() != 0 {
             // The last heartbeat may have reached only some members. With turns as long as the
             // interval of heartbeats, two of them would then campaign at the same moment.
             self.miss_leader(self.config.heartbeat_ticks * 3 / 2);
         }
-        // A single voter need not wait for an election timeout.
-        if self.election_elapsed >= self.election_timeout || self.is_alone() {
+        // A single voter need not wait for an election timeout, but for the sync of its vote.
+        let is_idle_alone = self.is_alone() && matches!(self.role, Role::Follower { .. });
+        if self.election_elapsed >= self.election_timeout || is_idle_alone {
             self.reset_election_timer();
             self.campaign(false);
             // A learner or a new member may not campaign. It still has to forget a leader that is

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use goldenscript::Context;
 
 use crate::message::{
-    ConfChange, ConfState, Entry, EntryKind, HardState, Index, Message, NodeId, Payload, Term,
+    ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Message, NodeId, Payload, Term,
 };
 use crate::ready::Write;
 use crate::{Config, RaftCore, Recovered};
@@ -31,6 +31,9 @@ enum Command {
     },
     /// Sets the durable term and log of a node that is down: one term for each entry.
     Log(NodeId, #[arg(key = "term")] Term, Vec<Term>),
+    /// Cuts the log of a node that is down after this index. It remembers its last entry, unless
+    /// `unknown`: then it loses its vote too.
+    Lose(NodeId, Index, #[arg(key = "unknown", optional)] bool),
     /// Prints one line for each node.
     State,
     /// The oldest write of a node becomes durable, and its messages leave.
@@ -99,6 +102,11 @@ fn message_text(message: &Message) -> String {
         }
         Payload::Heartbeat { commit, read_seq, matched: _ } => {
             format!("Heartbeat {{ commit: {commit}, read_seq: {read_seq} }}")
+        }
+        // A nonce is random.
+        Payload::Recover { loss, .. } => format!("Recover from loss {loss:?}"),
+        Payload::RecoverResponse { index, loss, .. } => {
+            format!("RecoverResponse target {index} loss {loss:?}")
         }
         other => format!("{other:?}"),
     };
@@ -177,6 +185,9 @@ impl Group {
                 if let Some(HardState { term, vote, commit }) = write.hard_state {
                     write!(text, " term {term} vote {vote} commit {commit}").unwrap();
                 }
+                if let Some(loss) = write.loss {
+                    write!(text, " loss {loss:?}").unwrap();
+                }
                 if !write.entries.is_empty() {
                     write!(text, " {}", entries_text(&write.entries)).unwrap();
                 }
@@ -225,6 +236,7 @@ impl Group {
             (durable.snapshot_index, durable.snapshot_term) = (index, term);
         }
         durable.hard_state = write.hard_state.unwrap_or(durable.hard_state);
+        durable.loss = write.loss.unwrap_or(durable.loss);
         if let Some(first) = write.entries.first() {
             durable.entries.retain(|entry| entry.index < first.index);
         }
@@ -278,6 +290,16 @@ impl Group {
             data: Bytes::from(format!("t{term}")),
         });
         node.durable.entries = entries.collect();
+    }
+
+    fn lose(&mut self, id: NodeId, after: Index, unknown: bool) {
+        let durable = &mut self.node(id).durable;
+        let Entry { term, index, .. } = *durable.entries.last().expect("an entry to lose");
+        durable.entries.retain(|entry| entry.index <= after);
+        durable.loss = if unknown { Loss::Unknown } else { Loss::Entries { term, index } };
+        if unknown {
+            durable.hard_state = HardState::default();
+        }
     }
 
     fn state(&mut self) {
@@ -337,6 +359,7 @@ impl goldenscript::Runner for Group {
                 self.form(voters, learners, joiners);
             }
             Command::Log(id, term, ref terms) => self.set_log(id, term, terms),
+            Command::Lose(id, after, unknown) => self.lose(id, after, unknown),
             Command::State => self.state(),
             Command::Sync(id) => {
                 if !self.sync(id) {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::log::Log;
 use crate::message::{
-    ConfState, Entry, EntryKind, Index, Message, NodeId, Payload, RejectHint, Term,
+    ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RejectHint, Term,
 };
 use crate::progress::{Progress, ProgressState};
 use crate::quorum::{agreed, majority};
@@ -137,7 +137,7 @@ impl State {
         let Leader { progress, scratch, .. } = &mut **leader;
         scratch.clear();
         scratch.extend(conf.voters.iter().map(|voter| match progress.get(voter) {
-            Some(progress) => progress.matched,
+            Some(progress) => progress.counted,
             None if *voter == id => log.persisted(),
             None => 0,
         }));
@@ -159,10 +159,12 @@ impl State {
         from: NodeId,
         index: Index,
         reject: Option<RejectHint>,
+        is_recovering: bool,
     ) {
         let State { role: Role::Leader(leader), log, ticks, .. } = self else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
         progress.recent_active = true;
+        progress.is_recovering = is_recovering;
         progress.heard_at = Some(*ticks);
         leader.dirty = true;
         if let Some(hint) = reject {
@@ -175,7 +177,11 @@ impl State {
             // A leader has all committed entries (Leader Completeness, paper section 5.4).
             return self.violated(Violation::FollowerAhead { follower: from, index });
         }
-        let advanced = progress.accepted(index);
+        progress.accepted(index);
+        let advanced = index > progress.counted && !is_recovering;
+        if advanced {
+            progress.counted = index;
+        }
         match progress.state {
             ProgressState::Probe { .. } if index == progress.matched => progress.become_replicate(),
             // The log reaches the follower again, because of the snapshot or otherwise.
@@ -200,12 +206,40 @@ impl State {
         let State { role: Role::Leader(leader), log, ticks, .. } = self else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
         progress.acked_heartbeat(log.last_index());
+        progress.is_recovering = false;
         progress.heard_at = Some(*ticks);
         leader.dirty = true;
         if read_seq > progress.read_seq && read_seq <= leader.reads.seq() {
             progress.read_seq = read_seq;
             self.confirm_reads();
         }
+    }
+
+    /// A follower has lost entries. For each of its attempts to recover, the leader forgets its
+    /// acknowledgements and appends an empty entry. Returns the index of that entry.
+    pub(super) fn follower_recovers(
+        &mut self,
+        from: NodeId,
+        nonce: u64,
+        loss: Loss,
+    ) -> Option<Index> {
+        let State { role: Role::Leader(leader), log, config, ticks, .. } = self else {
+            return None;
+        };
+        let (progress, last) = (leader.progress.get_mut(&from)?, log.last_index());
+        let known = progress.recovery.filter(|(known, _)| *known == nonce).map(|(_, index)| index);
+        if known.is_none() {
+            *progress = fresh_progress(last + 1, config);
+            progress.recovery = Some((nonce, last + 1));
+        }
+        // Such a follower sends this in place of responses to heartbeats.
+        progress.acked_heartbeat(last);
+        (progress.is_recovering, progress.heard_at) = (loss == Loss::Unknown, Some(*ticks));
+        leader.dirty = true;
+        if known.is_none() {
+            self.push_own(EntryKind::Normal, Bytes::new());
+        }
+        Some(known.unwrap_or(last + 1))
     }
 
     /// Queues a read of this member or of a follower.
@@ -304,7 +338,8 @@ impl State {
         let id = self.id();
         let State { role: Role::Leader(leader), conf, .. } = self else { return false };
         let heard = |voter: &&NodeId| {
-            **voter == id || leader.progress.get(voter).is_some_and(|p| p.recent_active)
+            let counts = |progress: &Progress| progress.recent_active && !progress.is_recovering;
+            **voter == id || leader.progress.get(voter).is_some_and(counts)
         };
         let active = conf.voters.iter().filter(heard).count();
         for progress in leader.progress.values_mut() {
@@ -397,7 +432,7 @@ impl State {
     /// Tells the target to campaign, once the target has the whole log on disk.
     fn finish_transfer(&mut self, peer: NodeId) {
         let State { role: Role::Leader(leader), log, .. } = self else { return };
-        let matched = leader.progress.get(&peer).map_or(0, |progress| progress.matched);
+        let matched = leader.progress.get(&peer).map_or(0, |progress| progress.counted);
         if leader.transfer_to == peer && matched == log.last_index() {
             self.send(peer, Payload::TimeoutNow);
         }
@@ -414,7 +449,7 @@ impl State {
         };
         let voters = leader.progress.iter().filter(|(peer, _)| self.conf.voters.contains(peer));
         voters
-            .filter(|(peer, _)| !leader.asked.contains(peer))
+            .filter(|(peer, progress)| !leader.asked.contains(peer) && !progress.is_recovering)
             .filter(|(_, progress)| !is_silent(progress, self.config.election_ticks))
             .max_by_key(|(_, progress)| {
                 let responses = !is_silent(progress, 2 * self.config.heartbeat_ticks);

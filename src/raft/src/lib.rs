@@ -21,6 +21,7 @@ mod progress;
 mod quorum;
 mod read_index;
 mod ready;
+mod recovery;
 mod state;
 mod step;
 mod violation;
@@ -31,7 +32,7 @@ mod golden;
 pub use self::core::RaftCore;
 pub use leader::{ProposeRefused, TransferRefused};
 pub use message::{
-    ConfChange, ConfState, Entry, EntryKind, HardState, Index, Message, NodeId, Payload,
+    ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Message, NodeId, Payload,
     RejectHint, Term,
 };
 pub use progress::{ProgressState, ProgressView};

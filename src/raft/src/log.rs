@@ -206,12 +206,6 @@ impl Log {
         (found, self.term(found))
     }
 
-    /// Whether a candidate's log is at least as new as this one: by the last term, then by
-    /// length (paper, section 5.4.1).
-    pub(crate) fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
-        (last_term, last_index) >= (self.last_term(), self.last_index())
-    }
-
     /// Whether a log with an entry of `term` at `index` differs from what is committed here. Terms
     /// never fall, so a compacted entry had at most the term of the compaction point.
     pub(crate) fn contradicts(&self, index: Index, term: Term) -> bool {

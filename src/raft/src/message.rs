@@ -62,6 +62,26 @@ pub struct HardState {
     pub commit: Index,
 }
 
+/// What the disk of a member has lost, and the member has not made up for yet. It must be durable
+/// like the vote. A greater value is a worse loss.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Loss {
+    /// Nothing is known to be lost.
+    #[default]
+    None,
+    /// Entries are lost, but term, vote and the position of the last entry are certain. The member
+    /// does not campaign, and votes as if it still had that entry.
+    Entries {
+        /// The term of the last entry before the loss.
+        term: Term,
+        /// Its index.
+        index: Index,
+    },
+    /// The end of the log or the vote is lost, so the member does not know what it has promised. It
+    /// does not campaign or vote, and counts for no quorum.
+    Unknown,
+}
+
 /// The members of the group.
 ///
 /// Invariant: no member is both a voter and a learner.
@@ -146,6 +166,20 @@ pub enum Payload {
     /// `index` is the last entry that matches the leader's log and is durable at the sender. With
     /// `reject`, it is the `prev_index` that did not match.
     AppendResponse { index: Index, reject: Option<RejectHint> },
+    /// `AppendResponse` from a member with `Loss::Unknown`. It counts for no quorum.
+    RecoveringAppendResponse { index: Index, reject: Option<RejectHint> },
+    /// The sender has this loss. It asks the voters for their terms, and the leader to forget its
+    /// acknowledgements. `nonce` is new for each attempt.
+    Recover { nonce: u64, loss: Loss },
+    /// `index` is an entry that the sender has appended for this `nonce` as the leader, or 0. The
+    /// other fields describe the sender, and so say whom it would vote for.
+    RecoverResponse {
+        nonce: u64,
+        index: Index,
+        loss: Loss,
+        last: (Index, Term),
+        voters: BTreeSet<NodeId>,
+    },
     /// `commit` never exceeds what the receiver has acknowledged. `read_seq` is the leader's newest
     /// ReadIndex round. `matched` is the last entry that the receiver has acknowledged, with its
     /// term; the term is 0 if the leader has compacted that entry.

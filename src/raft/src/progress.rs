@@ -59,11 +59,17 @@ impl Inflights {
 /// Invariants:
 /// - `matched < next`;
 /// - everything up to `matched` is durable at the follower and equal to the leader's log, and
-///   `matched` never falls during a term;
+///   `matched` falls during a term only if the follower reports a loss;
 /// - appends in flight are counted only in `Replicate`.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     pub(crate) matched: Index,
+    /// The part of `matched` that counts for a quorum.
+    pub(crate) counted: Index,
+    /// By its last message, the follower has `Loss::Unknown`.
+    pub(crate) is_recovering: bool,
+    /// The nonce of the follower's last `Recover`, and the entry that was appended for it.
+    pub(crate) recovery: Option<(u64, Index)>,
     pub(crate) next: Index,
     pub(crate) state: ProgressState,
     /// The leader has heard from it since the last check of the quorum.
@@ -86,6 +92,9 @@ impl Progress {
     pub(crate) fn new(next: Index, messages_max: usize, bytes_max: usize) -> Progress {
         Progress {
             matched: 0,
+            counted: 0,
+            is_recovering: false,
+            recovery: None,
             next,
             state: ProgressState::Probe { sent: false },
             recent_active: false,
@@ -170,15 +179,11 @@ impl Progress {
         }
     }
 
-    /// The follower has everything up to `index`. Returns whether the leader did not know that yet.
-    pub(crate) fn accepted(&mut self, index: Index) -> bool {
+    /// The follower has everything up to `index`.
+    pub(crate) fn accepted(&mut self, index: Index) {
         self.inflights.free_to(index);
-        if index <= self.matched {
-            return false;
-        }
-        self.matched = index;
+        self.matched = self.matched.max(index);
         self.next = self.next.max(index + 1);
-        true
     }
 
     /// The follower refused an append that followed `rejected`; the logs may agree at `hint`.
@@ -212,7 +217,7 @@ impl Progress {
                 *sent = false;
                 self.send_empty = true;
             }
-            ProgressState::Replicate => self.send_empty = self.matched < last_index,
+            ProgressState::Replicate => self.send_empty = self.counted < last_index,
             ProgressState::Snapshot { .. } => {}
         }
     }
@@ -237,6 +242,8 @@ pub struct ProgressView {
     pub state: ProgressState,
     /// It was heard from since the last check of the quorum.
     pub recent_active: bool,
+    /// It has `Loss::Unknown`, and so counts for no quorum.
+    pub is_recovering: bool,
     /// It does not vote.
     pub is_learner: bool,
     /// Appends that are not acknowledged yet.
@@ -252,6 +259,7 @@ impl Progress {
             next: self.next,
             state: self.state,
             recent_active: self.recent_active,
+            is_recovering: self.is_recovering,
             is_learner,
             inflight_messages: self.inflights.messages.len(),
             inflight_bytes: self.inflights.bytes,

@@ -1,6 +1,6 @@
 //! `Ready`: what the driver must do for the core, and in which order.
 
-use crate::message::{Entry, HardState, Index, Message, NodeId, Term};
+use crate::message::{Entry, HardState, Index, Loss, Message, NodeId, Term};
 use crate::violation::Violation;
 
 /// The role of a member, without the role's data.
@@ -68,6 +68,8 @@ pub struct Write {
     pub restart: Option<(Index, Term)>,
     /// Set if it has changed.
     pub hard_state: Option<HardState>,
+    /// Set if it has changed. It must not become durable before `hard_state`.
+    pub loss: Option<Loss>,
     /// Contiguous. The first index may be at or below the last one written: then these entries
     /// replace everything from that index on.
     pub entries: Vec<Entry>,
@@ -78,7 +80,10 @@ pub struct Write {
 impl Write {
     /// Whether there is anything to sync.
     pub fn is_empty(&self) -> bool {
-        self.restart.is_none() && self.hard_state.is_none() && self.entries.is_empty()
+        self.restart.is_none()
+            && self.hard_state.is_none()
+            && self.loss.is_none()
+            && self.entries.is_empty()
     }
 }
 
@@ -93,7 +98,7 @@ impl Write {
 /// 2. `write` goes to stable storage. Writes are made in the order of `seq`; several may be joined
 ///    into one sync. Within one write, `restart` comes first, then `hard_state` and `entries`. A
 ///    crash may leave any prefix of a write; no part of it counts until all of it is durable. A
-///    write without these three parts needs no sync, but it still takes its turn.
+///    write without any part needs no sync, but it still takes its turn.
 /// 3. `write.messages` leave only after that write and all before it are durable. They are requests
 ///    for votes, granted votes and acknowledged appends. If the process crashes first, they never
 ///    leave.

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::log::Log;
-use crate::message::{ConfState, Entry, HardState, Index, Message, NodeId, Payload, Term};
+use crate::message::{ConfState, Entry, HardState, Index, Loss, Message, NodeId, Payload, Term};
 use crate::progress::Progress;
 use crate::read_index::ReadQueue;
 use crate::ready::{ReadState, RoleKind, SnapshotOffer, SoftState};
+use crate::recovery::Recovery;
 use crate::violation::Violation;
 
 /// The settings of one member. Ticks are the driver's unit of time.
@@ -53,6 +54,8 @@ pub struct Config {
 pub struct Recovered {
     /// The last one that was written.
     pub hard_state: HardState,
+    /// The last one that was written, or a worse one that the driver has found and made durable.
+    pub loss: Loss,
     /// The configuration as of `applied`.
     pub conf_state: ConfState,
     /// The log begins after this index; 0 for a complete log.
@@ -74,7 +77,7 @@ impl SplitMix {
         SplitMix(seed)
     }
 
-    fn next(&mut self) -> u64 {
+    pub(super) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -153,7 +156,7 @@ pub(super) struct State {
     pub(super) ticks: u64,
     pub(super) election_elapsed: u32,
     pub(super) election_timeout: u32,
-    rng: SplitMix,
+    pub(super) rng: SplitMix,
     /// Messages that may leave at once.
     pub(super) outbox: Vec<Message>,
     /// Messages that leave once everything decided so far is durable.
@@ -167,6 +170,11 @@ pub(super) struct State {
     pub(super) violations: Vec<Violation>,
     /// This member has proof that its log can't be trusted, and takes no part any more.
     pub(super) halted: bool,
+    pub(super) loss: Loss,
+    /// The last loss that a write carried.
+    pub(super) written_loss: Loss,
+    /// Meaningless without a loss.
+    pub(super) recovery: Recovery,
     /// The last pre-vote request that this member ignored because it still heard from its leader:
     /// the candidate, the candidate's term, and its last index and term.
     pub(super) passed_over: Option<(NodeId, Term, (Index, Term))>,
@@ -221,6 +229,9 @@ impl State {
             disk_stalled: false,
             violations: Vec::new(),
             halted: false,
+            loss: Loss::None,
+            written_loss: recovered.loss,
+            recovery: Recovery::default(),
             passed_over: None,
             conf_commit: 0,
             written: hard,
@@ -230,6 +241,10 @@ impl State {
             soft_state_reported: SoftState { leader: 0, role: RoleKind::Follower, term: hard.term },
         };
         state.shorten_first_wait();
+        if recovered.loss != Loss::None {
+            state.begin_recovery(recovered.loss);
+            state.finish_recovery();
+        }
         state
     }
 
@@ -279,9 +294,9 @@ impl State {
         self.conf.voters.contains(&self.id())
     }
 
-    /// Whether this member is the only voter.
+    /// Whether this member is the only voter. After a loss, it may have forgotten the others.
     pub(super) fn is_alone(&self) -> bool {
-        self.conf.voters.iter().eq([&self.id()])
+        self.conf.voters.iter().eq([&self.id()]) && self.loss == Loss::None
     }
 
     /// How long a follower waits for its leader until it asks the others whether they miss it too.
@@ -364,5 +379,7 @@ fn is_promise(payload: &Payload) -> bool {
         Payload::Vote { .. }
             | Payload::VoteResponse { granted: true }
             | Payload::AppendResponse { reject: None, .. }
+            | Payload::RecoveringAppendResponse { reject: None, .. }
+            | Payload::Recover { .. }
     )
 }

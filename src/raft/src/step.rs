@@ -3,6 +3,7 @@
 
 use crate::leader::ProposeRefused;
 use crate::message::{ConfChange, Message, Payload, RejectHint};
+use crate::recovery::Voter;
 use crate::state::{Role, State};
 use crate::violation::Violation;
 
@@ -25,7 +26,8 @@ pub(super) fn is_sane(message: &Message) -> bool {
                         rising && entry.index == expected
                     })
             }
-            Payload::AppendResponse { index, reject } => {
+            Payload::AppendResponse { index, reject }
+            | Payload::RecoveringAppendResponse { index, reject } => {
                 *index <= NUMBER_MAX && reject.is_none_or(|hint| hint.index <= NUMBER_MAX)
             }
             Payload::Snapshot { index, term: snapshot_term, .. } => {
@@ -43,6 +45,8 @@ pub(super) fn is_sane(message: &Message) -> bool {
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
+            | Payload::Recover { .. }
+            | Payload::RecoverResponse { .. }
             | Payload::TransferLeader { .. }
             | Payload::TimeoutNow => true,
         }
@@ -62,6 +66,8 @@ pub(super) fn request_of(message: Message) -> Step {
         | Payload::ReadIndexResponse { .. }
         | Payload::Committed { .. }
         | Payload::Halted { .. }
+        | Payload::Recover { .. }
+        | Payload::RecoverResponse { .. }
         | Payload::TransferLeader { .. } => Step::Request(message),
         Payload::PreVote { .. }
         | Payload::PreVoteResponse { .. }
@@ -69,6 +75,7 @@ pub(super) fn request_of(message: Message) -> Step {
         | Payload::VoteResponse { .. }
         | Payload::Append { .. }
         | Payload::AppendResponse { .. }
+        | Payload::RecoveringAppendResponse { .. }
         | Payload::Heartbeat { .. }
         | Payload::HeartbeatResponse { .. }
         | Payload::TimeoutNow
@@ -118,6 +125,13 @@ impl State {
             Payload::Halted { last_index } => {
                 self.violated(Violation::FollowerHalted { follower: from, last_index });
             }
+            Payload::Recover { nonce, loss } => self.handle_recover(from, nonce, loss),
+            Payload::RecoverResponse { nonce, index, loss, last, voters } => {
+                // This member's configuration may be as old as the rest of its disk.
+                let voter =
+                    (voters == self.conf.voters).then_some(Voter { loss, last: (last.1, last.0) });
+                self.handle_recover_response((from, term), nonce, index, voter);
+            }
             Payload::TransferLeader { target } if leads => {
                 // The leader refuses a target that doesn't vote. The sender expects no response.
                 self.transfer_here(target).ok();
@@ -152,7 +166,10 @@ impl State {
                 self.handle_append(from, (prev_index, prev_term), commit, entries);
             }
             Payload::AppendResponse { index, reject } => {
-                self.handle_append_response(from, index, reject);
+                self.handle_append_response(from, index, reject, false);
+            }
+            Payload::RecoveringAppendResponse { index, reject } => {
+                self.handle_append_response(from, index, reject, true);
             }
             Payload::Heartbeat { commit, read_seq, matched } => {
                 self.handle_heartbeat(from, commit, read_seq, matched);
@@ -168,6 +185,8 @@ impl State {
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
+            | Payload::Recover { .. }
+            | Payload::RecoverResponse { .. }
             | Payload::TransferLeader { .. } => {}
         }
     }
@@ -199,6 +218,7 @@ impl State {
             Payload::PreVoteResponse { granted: false }
             | Payload::VoteResponse { .. }
             | Payload::AppendResponse { .. }
+            | Payload::RecoveringAppendResponse { .. }
             | Payload::HeartbeatResponse { .. }
             | Payload::TimeoutNow
             | Payload::Propose { .. }
@@ -207,6 +227,8 @@ impl State {
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
+            | Payload::Recover { .. }
+            | Payload::RecoverResponse { .. }
             | Payload::TransferLeader { .. } => {
                 self.become_follower(message.term, 0);
                 true
@@ -222,8 +244,7 @@ impl State {
             Payload::Append { .. } | Payload::Heartbeat { .. } | Payload::Snapshot { .. } => {
                 // The response only has to carry the term; a rejection of index 0 changes no
                 // progress.
-                let reject = Some(RejectHint { index: 0, term: 0 });
-                self.send(message.from, Payload::AppendResponse { index: 0, reject });
+                self.respond_to_append(message.from, 0, Some(RejectHint { index: 0, term: 0 }));
             }
             Payload::PreVote { .. } => {
                 self.send(message.from, Payload::PreVoteResponse { granted: false });
@@ -234,6 +255,7 @@ impl State {
             Payload::PreVoteResponse { .. }
             | Payload::VoteResponse { .. }
             | Payload::AppendResponse { .. }
+            | Payload::RecoveringAppendResponse { .. }
             | Payload::HeartbeatResponse { .. }
             | Payload::TimeoutNow
             | Payload::Propose { .. }
@@ -242,6 +264,8 @@ impl State {
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
+            | Payload::Recover { .. }
+            | Payload::RecoverResponse { .. }
             | Payload::TransferLeader { .. } => {}
         }
     }

@@ -11,7 +11,7 @@ use crate::message::{Index, NodeId, Term};
 #[allow(missing_docs)] // Each variant explains its fields.
 pub enum Violation {
     /// This member has acknowledged the entries up to `acknowledged` to `leader`, and its log no
-    /// longer has them. It may have lost a vote too.
+    /// longer has them. It may have lost a vote too, so it has `Loss::Unknown` from now on.
     LostEntries { leader: NodeId, acknowledged: Index, last_index: Index },
     /// The entries that this member has committed, up to `commit`, are not those of the member
     /// `other`. So the cluster has two histories.
@@ -19,7 +19,10 @@ pub enum Violation {
     /// This member's log says that it is the only voter, and `leader` leads the same cluster. Only
     /// this member could have let another one vote, so it has lost the entries that did.
     UnknownLeader { leader: NodeId },
-    /// `follower` has found one of the above, and takes no part any more.
+    /// So many voters have a `Loss` that none can be elected. Only an operator can decide what to
+    /// give up.
+    MajorityDamaged,
+    /// `follower` has halted, and takes no part any more.
     FollowerHalted { follower: NodeId, last_index: Index },
     /// `follower` has committed entries up to `index`, and the log of this leader ends before.
     FollowerAhead { follower: NodeId, index: Index },
@@ -34,10 +37,10 @@ impl Violation {
     /// the member from starting again, because a later leader can't repeat the proof.
     pub fn halts(self) -> bool {
         match self {
+            Violation::Diverged { .. } | Violation::UnknownLeader { .. } => true,
             Violation::LostEntries { .. }
-            | Violation::Diverged { .. }
-            | Violation::UnknownLeader { .. } => true,
-            Violation::FollowerHalted { .. }
+            | Violation::MajorityDamaged
+            | Violation::FollowerHalted { .. }
             | Violation::FollowerAhead { .. }
             | Violation::TwoLeaders { .. }
             | Violation::Malformed { .. } => false,

@@ -12,11 +12,12 @@
 //! | `node/raft_node` | owns the Raft core; its inbox is the complete input of consensus |
 //! | `node/log_writer` | owns the write-ahead log; makes one batch at a time durable |
 //! | `node/log_remover` | deletes segments of the log that checkpoints have replaced |
+//! | `node/log_scrub` | reads the log again and again to find damage |
 //! | `node/applier` | applies committed entries, notifies watchers, responds to callers |
 //! | `node/compactor` | removes compacted records from memory |
 //! | `node/ticker` | turns the clock into ticks for the core |
 //! | `node/leave` | only in a removed member: stops it when the others no longer need its vote |
-//! | `node/violations` | only in a member whose log can't be trusted: stops it for good |
+//! | `node/violations` | only in a member whose log can't be trusted: stops it |
 //! | `transport/streams` | one for each other member: keeps a stream to it open |
 //! | `transport/prober` | measures round trips, and asks the others for their versions |
 //! | `service/lease` | renews leases in batches, on the leader or through it |

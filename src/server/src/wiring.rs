@@ -25,6 +25,7 @@ use crate::metrics::Metrics;
 use crate::node::applier::Applier;
 use crate::node::compactor::Compactor;
 use crate::node::leave::Leave;
+use crate::node::log_scrub::LogScrubber;
 use crate::node::log_writer::LogWriter;
 use crate::node::raft_node::{Node, NodeHandles, Outputs, election_ticks};
 use crate::node::ticker::{TICKS_PER_HEARTBEAT, Ticker};
@@ -105,7 +106,8 @@ struct Handles {
 pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Running {
     let settings = Arc::new(config.settings(&recovery));
     let findings = first_state(&recovery, &config, &*env.recorder);
-    let Recovery { data_dir, wal, state, core, files, next, remotes, .. } = recovery;
+    let Recovery { data_dir, wal, votes: (votes, vote), state, core, files, next, remotes, .. } =
+        recovery;
     let (inbox, events) = mpsc::channel(INBOX_EVENTS.get());
     let writer = Writer::new(state, env.clock.clone(), settings.clone());
     let disk = (&data_dir, config.space(&env, &data_dir, &wal), files);
@@ -131,12 +133,15 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         lifecycle; file, logged);
     let leave = wire!(Leave from handles: clock, settings, state, lifecycle, peers);
     let violations = Arc::new(violations);
+    let log_scrubber = wire!(LogScrubber from handles: clock, disk, recorder, metrics, status,
+        checkpoints, inbox; log: log.downgrade());
     let outputs = Outputs { peers: peers.clone(), log, apply, offers, violations, leave };
     let node = wire!(NodeHandles from handles: clock, recorder, settings, metrics, rng, state,
         deadlines, status, lifecycle, pending, checkpoints);
     let node = Node::new(core, node, outputs, config.membership);
-    let log_writer = wire!(LogWriter from handles: clock, recorder, settings, metrics, lifecycle,
-        inbox, space, peers; wal, jobs, put_off: Default::default());
+    let log_writer = wire!(LogWriter from handles: clock, disk, recorder, settings, metrics,
+        lifecycle, inbox, space, peers; wal, votes, vote, jobs, put_off: Default::default(),
+        damaged_dirs: vec![data_dir.wal_dir(), data_dir.checkpoint_dir()]);
     let applier = wire!(Applier from handles: clock, recorder, settings, metrics, state, status,
         lifecycle, quarantine, inbox, pending, space, authenticator, watchers, removal, checkpoints,
         files; writer);
@@ -146,6 +151,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         tokio::spawn(log_writer.run()),
         tokio::spawn(applier.run(apply_jobs)),
         tokio::spawn(compactor.run()),
+        tokio::spawn(log_scrubber.run()),
         tokio::spawn(checkpoint_dir::run(checkpointer, offered, rebuild_requests)),
     ];
     if config.auto_promote {

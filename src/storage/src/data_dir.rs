@@ -3,6 +3,9 @@
 use crate::directory;
 use crate::error::{StorageError, is_full};
 use crate::reserve::{self, Reserve};
+use crate::salvage::Salvage;
+use crate::segment;
+use crate::vote::VoteFiles;
 use crate::wal::Wal;
 use crate::wal_location::{self, WalDir};
 use detcd_env::Disk;
@@ -19,6 +22,7 @@ const MEMBER: &str = "member";
 /// <root>/lock                    held by the process that uses the directory
 /// <root>/member/wal/             segments of the log, unless the log has another directory
 /// <root>/member/wal.location     the name of that directory
+/// <root>/member/vote.0, vote.1   term and vote; they are beside the log if it is elsewhere
 /// <root>/member/runs/            data files and manifests
 /// <root>/member/halted           why the member may not start, if its log can't be trusted
 /// <root>/flight/                 files of the flight recorder; nothing here depends on them
@@ -89,6 +93,30 @@ impl DataDir {
             }
             None => Ok(false),
         }
+    }
+
+    /// Like `is_initialised`, with what the vote files know: the log must not have lost its last
+    /// segment, and one of them must verify unless there are none.
+    pub fn check_log(&self, votes: &VoteFiles) -> Result<bool, StorageError> {
+        let dir = self.wal_dir();
+        let Some(vote) = votes.get() else {
+            let gone = Salvage::has_damaged(&*self.disk, &dir).then(|| {
+                StorageError::missing(
+                    &self.beside_wal(),
+                    "the vote files of a damaged log are gone",
+                )
+            });
+            return votes.corruption().or(gone).map_or_else(|| self.is_initialised(), Err);
+        };
+        let names = segment::names(&*self.disk, &dir)?;
+        let is_foreign = || {
+            segment::owners(&*self.disk, &dir, &names)
+                .map(|owners| owners.iter().any(|owner| *owner != vote.metadata))
+        };
+        if names.last().is_some_and(|name| name.sequence >= vote.end.0) || is_foreign()? {
+            return Ok(true);
+        }
+        Err(StorageError::missing(&dir, format!("segment {:x} of the log is gone", vote.end.0)))
     }
 
     /// The disk that it is on.

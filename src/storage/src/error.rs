@@ -76,6 +76,17 @@ impl StorageError {
         }
     }
 
+    /// Whether durable data is corrupt or missing.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, StorageError::Corrupt { .. } | StorageError::Missing { .. })
+    }
+
+    /// What has happened, without the advice for lost data.
+    pub fn summary(&self) -> String {
+        let text = self.to_string();
+        text.strip_suffix(REPLACE).map_or(&*text, |text| text.trim_end_matches("; ")).to_string()
+    }
+
     /// Whether nothing was changed, so that the same call may succeed later.
     pub fn may_pass(&self) -> bool {
         matches!(

@@ -232,7 +232,7 @@ pub(crate) struct Corruption {
 }
 
 /// The sequence number and the checksum chain that the next batch must have.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Expected {
     pub(crate) sequence: u64,
     pub(crate) chain: u32,
@@ -380,15 +380,24 @@ pub(crate) fn later_batch(
     from: usize,
     sequence: u64,
 ) -> Option<usize> {
+    let next = |from| next_batch(segment, position, from);
+    let mut batches = std::iter::successors(next(from), |(at, _)| next(at + 8));
+    batches.find(|(_, claimed)| claimed.sequence > sequence).map(|(at, _)| at)
+}
+
+/// The first header of a batch that verifies at or after `from`, and what it says it continues.
+pub(crate) fn next_batch(
+    segment: &[u8],
+    position: BatchPosition,
+    from: usize,
+) -> Option<(usize, Expected)> {
     let mut at = from.next_multiple_of(8);
     while at + BATCH_HEADER_BYTES <= segment.len() {
-        if u32_at(segment, at) == BATCH_MAGIC {
-            let position = BatchPosition { offset: at as u64, ..position };
-            if read_header(&segment[at..], position)
-                .is_some_and(|header| header.sequence > sequence)
-            {
-                return Some(at);
-            }
+        if u32_at(segment, at) == BATCH_MAGIC
+            && let Some(header) =
+                read_header(&segment[at..], BatchPosition { offset: at as u64, ..position })
+        {
+            return Some((at, Expected { sequence: header.sequence, chain: header.chain_before }));
         }
         at += 8;
     }

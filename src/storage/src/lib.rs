@@ -1,6 +1,7 @@
 //! The files that survive a crash, on a [`detcd_env::Disk`]. [`DataDir`] knows where they are.
 //!
 //! - [`Wal`], the write-ahead log, makes each batch of Raft entries durable with one sync.
+//! - [`VoteFiles`] keep term and vote outside of it, and [`Salvage`] replaces it if it is damaged.
 //! - A [`data_file`] is an immutable file of [`record`]s in the order of their revisions.
 //! - A [`manifest`] names the data files, and holds the rest of the state, for one log index.
 //!   Together they are a [`checkpoint`].
@@ -27,9 +28,12 @@ mod replay;
 mod reserve;
 mod restore;
 mod restored_id;
+mod salvage;
+mod scan;
 mod segment;
 mod varint;
 mod verify;
+mod vote;
 mod wal;
 pub mod wal_location;
 mod walk;
@@ -45,8 +49,10 @@ pub use restore::{
     BackupFile, BackupStatus, FIRST_TERM, RestoreOptions, RestoredMember, initial_cluster, restore,
     restore_as, to_stored,
 };
-pub use segment::{SegmentHeader, SegmentName, WalMetadata};
+pub use salvage::Salvage;
+pub use segment::{Extent, SegmentHeader, SegmentName, WalMetadata};
 pub use varint::Reader;
 pub use verify::{FileReport, verify};
+pub use vote::{Vote, VoteFiles};
 pub use wal::{Detached, FIRST_SEGMENT_BYTES, Wal, WalBatch, WalOptions, WalState};
 pub use walk::{End, Step, walk};

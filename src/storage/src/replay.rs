@@ -3,7 +3,7 @@
 
 use crate::error::{StorageError, is_full};
 use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
-use crate::segment::{self, HEADER_BYTES, Segment, SegmentName, TEMPORARY, WalMetadata};
+use crate::segment::{self, Extent, HEADER_BYTES, Segment, SegmentName, TEMPORARY, WalMetadata};
 use detcd_env::{Disk, File};
 use detcd_raft::{Entry, HardState};
 use std::collections::VecDeque;
@@ -27,6 +27,8 @@ pub(crate) struct Tail {
 pub struct Replayed {
     /// Oldest first, with their lengths in bytes.
     pub segments: VecDeque<(SegmentName, u64)>,
+    /// What each of them holds.
+    pub(crate) extents: VecDeque<Extent>,
     /// Useless files: unfinished segments, and released ones that came back after a power cut.
     pub(crate) leftovers: Vec<PathBuf>,
     /// The member that it belongs to.
@@ -138,6 +140,7 @@ struct Reader {
     base: Base,
     expected: Expected,
     repaired: Option<String>,
+    extents: VecDeque<Extent>,
 }
 
 impl Reader {
@@ -155,6 +158,7 @@ impl Reader {
             base: Base { index, term: (index == 0).then_some(0) },
             expected: Expected { sequence: header.batch, chain: header.chain },
             repaired: None,
+            extents: VecDeque::new(),
         }
     }
 
@@ -198,7 +202,13 @@ impl Reader {
                 }
                 // In an earlier segment, this is checked with the next one: its header names its
                 // first batch.
-                Found::Nothing if !is_last => return Ok(None),
+                Found::Nothing if !is_last => {
+                    self.extents.push_back(Extent::of(
+                        &segment.path,
+                        &segment.bytes[..position.offset as usize],
+                    ));
+                    return Ok(None);
+                }
                 Found::Corruption(corruption) if !is_last => {
                     let what = format!("{}, and a later segment exists", corruption.what);
                     return Err(StorageError::corrupt(
@@ -224,11 +234,19 @@ impl Reader {
         corruption: Option<Corruption>,
     ) -> Result<Tail, StorageError> {
         let (offset, sequence) = (position.offset, self.expected.sequence);
-        let torn = classify_end(&segment, position, sequence, corruption)?;
+        if segment.header.has_batch && offset == HEADER_BYTES {
+            return Err(StorageError::corrupt(
+                &segment.path,
+                offset,
+                "its first batch does not verify",
+            ));
+        }
+        let torn = classify_end(&segment.path, &segment.bytes, position, sequence, corruption)?;
         self.repaired = torn.map(|why| {
             let path = segment.path.display();
             format!("{path}: cut the torn last batch {sequence} at byte {offset} ({why})")
         });
+        self.extents.push_back(Extent::of(&segment.path, &segment.bytes[..offset as usize]));
         Ok(Tail {
             path: segment.path,
             file: segment.file,
@@ -321,6 +339,7 @@ impl Reader {
         }
         Ok(Replayed {
             segments,
+            extents: self.extents,
             leftovers,
             metadata: self.metadata,
             hard_state: self.hard_state,
@@ -337,7 +356,8 @@ impl Reader {
 /// Checks the end of the log, where no further batch verifies. Returns None for a clean end, and
 /// the reason for a torn one. Fails if the data is corrupted and only looks like an end.
 pub(super) fn classify_end(
-    segment: &Segment,
+    path: &Path,
+    bytes: &[u8],
     position: BatchPosition,
     sequence: u64,
     corruption: Option<Corruption>,
@@ -347,15 +367,15 @@ pub(super) fn classify_end(
         && !corruption.can_be_torn
     {
         let what = format!("{}, and no sector is missing as after a power cut", corruption.what);
-        return Err(StorageError::corrupt(&segment.path, corruption.offset as u64, what));
+        return Err(StorageError::corrupt(path, corruption.offset as u64, what));
     }
-    let rest = segment.bytes.get(offset..).unwrap_or(&[]);
+    let rest = bytes.get(offset..).unwrap_or(&[]);
     if frame::is_zero(rest) {
         return Ok(None);
     }
-    if let Some(later) = frame::later_batch(&segment.bytes, position, offset, sequence) {
+    if let Some(later) = frame::later_batch(bytes, position, offset, sequence) {
         let what = format!("a batch that was synced later stands at byte {later}");
-        return Err(StorageError::corrupt(&segment.path, position.offset, what));
+        return Err(StorageError::corrupt(path, position.offset, what));
     }
     Ok(Some(corruption.map_or("its header is missing", |corruption| corruption.what)))
 }

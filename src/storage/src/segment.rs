@@ -19,6 +19,8 @@ pub(crate) const VERSION: u32 = 1;
 pub(crate) const HEADER_BYTES: u64 = 512;
 /// Bytes per read.
 const READ_BYTES: Threshold = Threshold::new("segment/read-bytes", 256 << 10, 512);
+/// The smallest part of a file that a file system reports as unreadable.
+const BLOCK_BYTES: usize = 4096;
 const CRC_AT: usize = HEADER_BYTES as usize - 4;
 /// The suffix of a file that is not complete yet.
 pub(crate) const TEMPORARY: &str = ".tmp";
@@ -70,10 +72,12 @@ pub struct SegmentHeader {
     pub batch: u64,
     /// The checksum chain at the end of the segment before.
     pub chain: u32,
+    /// The first batch was durable before the segment got its name, so it can't be torn.
+    pub has_batch: bool,
 }
 
 impl SegmentHeader {
-    fn encode(&self) -> [u8; HEADER_BYTES as usize] {
+    pub(crate) fn encode(&self) -> [u8; HEADER_BYTES as usize] {
         let mut bytes = [0; HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
@@ -91,13 +95,14 @@ impl SegmentHeader {
         for (slot, number) in bytes[16..80].as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
             *slot = number.to_le_bytes();
         }
+        bytes[80] = self.has_batch.into();
         let crc = crc32c::crc32c(&bytes[..CRC_AT]);
         bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 
     /// Reads the header at the start of `bytes`, which came from `path`.
-    fn decode(bytes: &[u8], path: &Path) -> Result<SegmentHeader, StorageError> {
+    pub(crate) fn decode(bytes: &[u8], path: &Path) -> Result<SegmentHeader, StorageError> {
         let Some(bytes) = bytes.first_chunk::<{ HEADER_BYTES as usize }>() else {
             return Err(StorageError::corrupt(path, 0, "the file is shorter than its header"));
         };
@@ -108,13 +113,13 @@ impl SegmentHeader {
             return Err(StorageError::corrupt(path, 0, "it does not begin with the magic"));
         }
         let found = u32_at(8);
-        // The version is checked before the checksum, because a later version may keep its checksum
-        // elsewhere. A corrupted version number is refused in either case.
-        if found > VERSION {
+        // Every version keeps its checksum here, so a corrupt version is not taken for a later one.
+        let is_intact = crc32c::crc32c(&bytes[..CRC_AT]) == u32_at(CRC_AT);
+        if found > VERSION && is_intact {
             let path = path.to_path_buf();
             return Err(StorageError::Newer { path, found, supported: VERSION });
         }
-        if found != VERSION || crc32c::crc32c(&bytes[..CRC_AT]) != u32_at(CRC_AT) {
+        if found != VERSION || !is_intact {
             return Err(StorageError::corrupt(
                 path,
                 0,
@@ -132,6 +137,7 @@ impl SegmentHeader {
             hard_state: HardState { term, vote, commit },
             batch,
             chain: u32_at(12),
+            has_batch: bytes[80] != 0,
         })
     }
 }
@@ -201,7 +207,7 @@ pub(crate) fn read(
     name: SegmentName,
 ) -> Result<Segment, StorageError> {
     let path = dir.join(name.file_name());
-    let file = disk.open(&path).map_err(|source| StorageError::io(&path, "reading", source))?;
+    let file = disk.open(&path).map_err(|source| StorageError::reading(&path, 0, source))?;
     verified(path, file, name)
 }
 
@@ -213,7 +219,7 @@ pub(crate) fn look_at(
 ) -> Result<Segment, StorageError> {
     let path = dir.join(name.file_name());
     let file =
-        disk.open_to_read(&path).map_err(|source| StorageError::io(&path, "reading", source))?;
+        disk.open_to_read(&path).map_err(|source| StorageError::reading(&path, 0, source))?;
     verified(path, file, name)
 }
 
@@ -222,7 +228,7 @@ fn verified(
     file: Arc<dyn File>,
     name: SegmentName,
 ) -> Result<Segment, StorageError> {
-    let failed = |source| StorageError::io(&path, "reading", source);
+    let failed = |source| StorageError::reading(&path, 0, source);
     let length = usize::try_from(file.len().map_err(failed)?).expect("a segment fits memory");
     let bytes = read_sparsely(&*file, length).map_err(failed)?;
     let header = SegmentHeader::decode(&bytes, &path)?;
@@ -231,6 +237,74 @@ fn verified(
         return Err(StorageError::corrupt(&path, 0, what));
     }
     Ok(Segment { path, file, header, bytes })
+}
+
+/// The segments in `dir`, oldest first.
+pub(crate) fn names(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, StorageError> {
+    let files = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
+    Ok(files.iter().filter_map(|name| SegmentName::parse(name)).collect())
+}
+
+/// The members that the intact headers of these segments name.
+pub(crate) fn owners(
+    disk: &dyn Disk,
+    dir: &Path,
+    names: &[SegmentName],
+) -> Result<Vec<WalMetadata>, StorageError> {
+    let mut owners = Vec::new();
+    for path in names.iter().map(|name| dir.join(name.file_name())) {
+        let mut bytes = [0; HEADER_BYTES as usize];
+        let read = disk.open_to_read(&path).and_then(|file| file.read_at(0, &mut bytes));
+        let read = read.map_err(|error| StorageError::reading(&path, 0, error));
+        match read.and_then(|()| SegmentHeader::decode(&bytes, &path)) {
+            Ok(header) => owners.push(header.metadata),
+            Err(error) if error.is_damage() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(owners)
+}
+
+/// The bytes of a segment that may be damaged. Blocks that can't be read are filled with ones,
+/// because zeros would look like a torn write.
+pub(crate) fn read_damaged(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, StorageError> {
+    let damage = |error| {
+        Some(StorageError::reading(path, 0, error)).filter(|it| !it.is_damage()).map_or(Ok(()), Err)
+    };
+    let (length, file) = match disk.open_to_read(path).and_then(|file| Ok((file.len()?, file))) {
+        Ok(opened) => opened,
+        Err(error) => return damage(error).map(|()| Vec::new()),
+    };
+    let mut bytes = vec![0; usize::try_from(length).expect("a segment fits memory")];
+    for (block, offset) in bytes.chunks_mut(BLOCK_BYTES).zip((0..).step_by(BLOCK_BYTES)) {
+        if let Err(error) = file.read_at(offset, block) {
+            damage(error)?;
+            block.fill(u8::MAX);
+        }
+    }
+    Ok(bytes)
+}
+
+/// The durable beginning of a segment. It never changes, so a scrub can read it at any time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Extent {
+    /// The segment.
+    pub path: PathBuf,
+    /// The end of its last batch.
+    pub bytes: u64,
+    /// The CRC32C of all bytes up to there.
+    pub crc: u32,
+}
+
+impl Extent {
+    pub(crate) fn of(path: &Path, bytes: &[u8]) -> Extent {
+        Extent { path: path.to_path_buf(), bytes: bytes.len() as u64, crc: crc32c::crc32c(bytes) }
+    }
+
+    pub(crate) fn extend(&mut self, bytes: &[u8]) {
+        self.bytes += bytes.len() as u64;
+        self.crc = crc32c::crc32c_append(self.crc, bytes);
+    }
 }
 
 /// Reads a file whose end is mostly zeros, reserved for later batches. Memory allocated as zeros

@@ -14,7 +14,7 @@ use crate::directory;
 use crate::error::{StorageError, is_full};
 use crate::frame::{self, BatchPosition, BatchWriter, Expected};
 use crate::replay::{self, Base, Replayed};
-use crate::segment::{self, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
+use crate::segment::{self, Extent, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
 use bytes::BytesMut;
 use detcd_env::Threshold;
 use detcd_env::{Disk, File};
@@ -188,6 +188,8 @@ pub struct Wal {
     metadata: WalMetadata,
     /// All segments, oldest first, with their lengths; the last one is `file`.
     segments: VecDeque<(SegmentName, u64)>,
+    /// What each of them holds.
+    extents: VecDeque<Extent>,
     path: PathBuf,
     file: Arc<dyn File>,
     /// The offset of the next batch.
@@ -232,33 +234,55 @@ impl Wal {
             return Err(StorageError::AlreadyInitialised { path: dir.to_path_buf() });
         }
         directory::make_durable(&*disk, dir).await?;
-        let header = SegmentHeader {
-            name: SegmentName { sequence: 0, first_index: FIRST_INDEX },
-            metadata,
-            hard_state: HardState::default(),
-            batch: 0,
-            chain: 0,
-        };
+        let name = SegmentName { sequence: 0, first_index: FIRST_INDEX };
+        Wal::begin(disk, dir, (metadata, name), options, batches).await
+    }
+
+    /// Creates a log in place of the one whose last segment is `newest`. `batch` must restart the
+    /// log. A sequence number is left out, so the old segments count as released from then on.
+    pub(crate) async fn create_after(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        (metadata, newest): (WalMetadata, u64),
+        options: WalOptions,
+        batch: WalBatch,
+    ) -> Result<Wal, StorageError> {
+        let (index, _) = batch.restart.expect("a new log says what it follows");
+        let name = SegmentName { sequence: newest + 2, first_index: index + 1 };
+        Wal::begin(disk, dir, (metadata, name), options, &[batch]).await
+    }
+
+    async fn begin(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        (metadata, name): (WalMetadata, SegmentName),
+        options: WalOptions,
+        batches: &[WalBatch],
+    ) -> Result<Wal, StorageError> {
+        let content = Content::of(batches, name.first_index - 1, HardState::default());
+        let (hard_state, has_batch) = (HardState::default(), content.size > 0);
+        let header = SegmentHeader { name, metadata, hard_state, batch: 0, chain: 0, has_batch };
         let position = BatchPosition {
             cluster_id: metadata.cluster_id,
             member_id: metadata.member_id,
-            segment: 0,
+            segment: name.sequence,
             offset: HEADER_BYTES,
         };
         let mut buffer = BytesMut::new();
-        let content = Content::of(batches, FIRST_INDEX - 1, HardState::default());
         let chain =
             content.encode(batches, &mut buffer, position, Expected { sequence: 0, chain: 0 });
         let used = HEADER_BYTES + buffer.len() as u64;
         let length = options.next_bytes(0).max(used);
         let (path, file) = segment::create(&*disk, dir, &header, &buffer, length).await?;
-        buffer.clear();
+        let mut extent = Extent::of(&path, &header.encode());
+        extent.extend(&buffer);
         Ok(Wal {
             disk,
             dir: dir.to_path_buf(),
             options,
             metadata,
             segments: VecDeque::from([(header.name, length)]),
+            extents: VecDeque::from([extent]),
             path,
             file,
             offset: used,
@@ -266,7 +290,7 @@ impl Wal {
             chain,
             hard_state: content.hard_state,
             last_index: content.last_index,
-            buffer,
+            buffer: BytesMut::new(),
             written: 0,
             in_doubt: false,
             unfinished: None,
@@ -329,6 +353,7 @@ impl Wal {
             options,
             metadata,
             segments,
+            extents: replayed.extents,
             path: tail.path,
             file: tail.file,
             offset: tail.offset,
@@ -375,6 +400,40 @@ impl Wal {
         self.append(&[WalBatch { restart, hard_state, entries: Vec::new() }]).await
     }
 
+    /// Replaces all segments by a new one with `entries`, which follow the checkpoint at `base`
+    /// (index, term). Returns the old segments. This repairs any damage that they have.
+    ///
+    /// # Errors
+    /// Like `append`.
+    pub async fn rewrite(
+        &mut self,
+        base: (u64, u64),
+        entries: Vec<Entry>,
+    ) -> Result<Detached, StorageError> {
+        if self.in_doubt {
+            return Err(StorageError::Poisoned { path: self.path.clone() });
+        }
+        let hard_state =
+            Some(HardState { commit: self.hard_state.commit.max(base.0), ..self.hard_state });
+        let batch = WalBatch { restart: Some(base), hard_state, entries };
+        let (disk, dir, old) = (self.disk.clone(), self.dir.clone(), (self.metadata, self.end().0));
+        self.in_doubt = true;
+        let made = Wal::create_after(disk.clone(), &dir, old, self.options, batch).await;
+        self.in_doubt = made.as_ref().is_err_and(|error| !error.may_pass());
+        let old = std::mem::replace(self, Wal { written: self.written, ..made? });
+        Ok(Detached { disk, dir, segments: old.extents.into_iter().map(|it| it.path).collect() })
+    }
+
+    /// What the segments hold, oldest first.
+    pub fn extents(&self) -> Vec<Extent> {
+        self.extents.iter().cloned().collect()
+    }
+
+    /// Where the durable log ends: the sequence number of the segment in use, and the offset in it.
+    pub fn end(&self) -> (u64, u64) {
+        (self.position().segment, self.offset)
+    }
+
     /// Removes the segments that have no entries above `up_to`, except the one in use. Returns how
     /// many were removed.
     ///
@@ -393,6 +452,7 @@ impl Wal {
         {
             segments.push(self.dir.join(oldest.file_name()));
             self.segments.pop_front();
+            self.extents.pop_front();
         }
         Detached { disk: self.disk.clone(), dir: self.dir.clone(), segments }
     }
@@ -464,6 +524,7 @@ impl Wal {
             hard_state: self.hard_state,
             batch: self.batch,
             chain: self.chain,
+            has_batch: false,
         };
         let length = self.next_segment_bytes().max(HEADER_BYTES + size);
         self.in_doubt = true;
@@ -471,6 +532,7 @@ impl Wal {
         self.in_doubt = made.as_ref().is_err_and(|error| !error.may_pass());
         (self.path, self.file) = made?;
         self.segments.push_back((header.name, length));
+        self.extents.push_back(Extent::of(&self.path, &header.encode()));
         self.offset = HEADER_BYTES;
         Ok(())
     }
@@ -482,11 +544,12 @@ impl Wal {
         assert!(offset >= HEADER_BYTES, "a batch at byte {offset} overwrites the header");
         assert!(offset + size <= length, "{size} bytes at {offset} in a segment of {length}");
         let data = self.buffer.split().freeze();
+
         self.in_doubt = true;
         if self.unfinished.take().is_some_and(|batch| batch != (size, chain)) {
             return Err(StorageError::Poisoned { path: self.path.clone() });
         }
-        match self.file.write_and_sync(self.offset, data).await {
+        match self.file.write_and_sync(self.offset, data.clone()).await {
             Ok(()) => self.in_doubt = false,
             // A file system that copies on write needs space even within a preallocated file. The
             // next attempt writes every byte again, so its sync does not depend on this one.
@@ -502,6 +565,7 @@ impl Wal {
         if size > KEPT_BUFFER_BYTES.get() as u64 {
             self.buffer = BytesMut::new();
         }
+        self.extents.back_mut().expect("a log has at least one segment").extend(&data);
         self.offset += size;
         self.written += size;
         self.batch += 1;

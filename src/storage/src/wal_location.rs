@@ -71,7 +71,8 @@ pub(crate) async fn locate(
     }
     let lock_path = dir.join(LOCK_NAME);
     let failed = |error| StorageError::io(&lock_path, "locking", error);
-    if recorded.as_deref() == Some(&dir) && !disk.exists(&lock_path).map_err(failed)? {
+    let is_mounted = disk.exists(&lock_path).map_err(failed)? || Wal::exists(disk, &dir)?;
+    if recorded.as_deref() == Some(&dir) && !is_mounted {
         return Err(StorageError::WalGone { path: dir });
     }
     directory::make_durable(disk, &dir).await?;

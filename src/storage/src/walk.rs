@@ -61,7 +61,13 @@ pub fn walk(
             ControlFlow::Break(()) => return Ok(None),
         };
         if position + 1 == names.len() {
-            let torn = classify_end(&segment, here.position, here.expected.sequence, corruption)?;
+            let torn = classify_end(
+                &segment.path,
+                &segment.bytes,
+                here.position,
+                here.expected.sequence,
+                corruption,
+            )?;
             let path = segment.path.clone();
             return Ok(Some(End { path, offset: here.position.offset, torn }));
         }

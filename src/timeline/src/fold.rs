@@ -253,8 +253,7 @@ impl Fold<'_> {
 
     /// Handles an event that a member reported about itself.
     fn reported(&mut self, at: Micros, member: usize, event: &Event) {
-        let slow = micros(self.record.slow_sync);
-        let lane = &mut self.lanes[member];
+        let (slow, lane) = (micros(self.record.slow_sync), &mut self.lanes[member]);
         let mark = match event {
             Event::Recovered { term, last_index, commit, applied, .. } => {
                 (lane.commit, lane.applied) = (*commit, *applied);
@@ -300,6 +299,8 @@ impl Fold<'_> {
             | Event::AutoCompaction { .. }
             | Event::Integrity { .. }
             | Event::FellBack
+            | Event::LogRepaired
+            | Event::Recovering { .. }
             | Event::Corrupt { .. }
             | Event::ScrubFound
             | Event::ValuesRepaired { .. }
@@ -356,6 +357,13 @@ impl Fold<'_> {
             Event::DiskFull { full } => Some((Kind::Disk, full_words(*full))),
             Event::FellBack => Some((Kind::Disk, "starts from an older checkpoint".to_string())),
             Event::Corrupt { file } => Some((Kind::Disk, format!("data file {file:x} is corrupt"))),
+            Event::LogRepaired => Some((Kind::Disk, "replaces its damaged log".to_string())),
+            Event::Recovering { is_over: false, .. } => {
+                Some((Kind::Disk, "has lost a part of its log".to_string()))
+            }
+            Event::Recovering { is_over: true, .. } => {
+                Some((Kind::Disk, "has recovered its log".to_string()))
+            }
             Event::ScrubFound => Some((Kind::Disk, "the scrub finds corruption".to_string())),
             Event::ValuesRepaired { values, .. } => {
                 Some((Kind::Disk, format!("{values} values come from others")))

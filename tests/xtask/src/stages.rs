@@ -133,6 +133,7 @@ pub(crate) const NIGHTLY: &[Stage] = &[
         cmd!(sh, "cargo sim histories --seeds 200 --mode lite {dir}").run()?;
         Ok(cmd!(sh, "{checker} {dir}").run()?)
     }),
+    stage("disk-faults", 40, |sh| compat(sh, "disk_faults")),
     stage("partitions", 25, partitions),
     stage("package", 30, package::run),
     stage("release", 45, published::run),

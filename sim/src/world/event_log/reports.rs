@@ -194,6 +194,8 @@ impl SharedEventLog {
             | Event::Transfer(_)
             | Event::Installed { .. } => self.data_files_changed(member, event),
             Event::FellBack
+            | Event::LogRepaired
+            | Event::Recovering { .. }
             | Event::Corrupt { .. }
             | Event::ScrubFound
             | Event::ValuesRepaired { .. }
@@ -253,7 +255,7 @@ impl SharedEventLog {
         let Event::Recovered { term, vote, last_index, commit, applied, .. } = *event else {
             unreachable!("{event:?} is no recovery")
         };
-        let Event::Recovered { revision, state_hash, is_lost, .. } = *event else {
+        let Event::Recovered { revision, state_hash, is_lost, is_recovering, .. } = *event else {
             unreachable!("it was matched above")
         };
         self.line(format_args!(
@@ -271,7 +273,10 @@ impl SharedEventLog {
             let mut event_log = self.lock();
             let view = &mut event_log.members[member];
             (view.persisted, view.applied) = (last_index, applied);
-            view.checkpoint = (applied, revision);
+            (view.checkpoint, view.is_recovering) = ((applied, revision), is_recovering);
+        }
+        if is_recovering {
+            self.fact(member, Fact::Damaged);
         }
         self.fact(member, Fact::Recovered { term, vote, last_index, commit });
         if is_lost {
@@ -439,8 +444,15 @@ impl SharedEventLog {
     /// Handles the events about corrupt checkpoints.
     fn corruption(&self, member: usize, event: &Event) {
         self.line(format_args!("m{member} {event:?}"));
+        if let Event::Recovering { is_over, .. } = event {
+            self.lock().members[member].is_recovering = !is_over;
+        }
         self.reach(match event {
             Event::FellBack => "fell back",
+            Event::LogRepaired => "log replaced",
+            Event::Recovering { is_over: false, counts: true } => "hole in the log",
+            Event::Recovering { is_over: false, counts: false } => "end of the log or vote lost",
+            Event::Recovering { is_over: true, .. } => "recovered from a loss",
             Event::Corrupt { .. } => "data file corrupt",
             Event::ScrubFound => "scrub found corruption",
             Event::ValuesRepaired { .. } => "value repaired",

@@ -1,14 +1,11 @@
 //! Corrupts files on a member's disk: flips bits, and moves writes to the wrong place.
-//!
-//! A log is corrupt only where a later record follows, which proves that the corruption is not a
-//! torn end. A member that loses the end of its log without a trace has forgotten what it promised,
-//! and no majority protocol survives that by itself.
 
 use crate::checker::raft::Fact;
 use crate::directories::{DATA_DIR, wal_dir};
 use crate::disk::SimDisk;
 use crate::random::SimRng;
 use crate::timer;
+use crate::world::faults::log_damage::{self, Written};
 use crate::world::harness::cluster::Cluster;
 use detcd_env::{Disk, SECTOR_BYTES};
 use detcd_state::mvcc::Location;
@@ -18,9 +15,6 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The last batch may be this long. Corruption of it can't be told from a torn write, so the end of
-/// a log is spared.
-const TAIL_BYTES: u64 = 24 << 10;
 /// The highest number of sectors in a misdirected write.
 const SECTORS_MAX: u64 = 8;
 /// The time between two checks for released segments. It is less than the time between two writes.
@@ -39,28 +33,9 @@ struct Region {
     len: u64,
 }
 
-/// The segments of the log that can be corrupted.
-fn segments(image: &SimDisk) -> Vec<Region> {
-    let dir = wal_dir(image);
-    let names = image.list(&dir).unwrap_or_default();
-    let paths: Vec<PathBuf> =
-        names.iter().filter(|n| n.ends_with(".wal")).map(|n| dir.join(n)).collect();
-    let mut places = Vec::new();
-    for (i, path) in paths.iter().enumerate() {
-        let Some(bytes) = image.durable_bytes(path) else { continue };
-        let used = bytes.iter().rposition(|b| *b != 0).map_or(0, |at| at as u64 + 1);
-        let last = i + 1 == paths.len();
-        let limit = if last { used.saturating_sub(TAIL_BYTES) } else { used };
-        // The last two segments are treated together, because the end of the log may be in the one
-        // before the last.
-        let before_last = i + 2 == paths.len();
-        let limit = if before_last { limit.saturating_sub(TAIL_BYTES) } else { limit };
-        if limit > 0 {
-            let len = bytes.len() as u64;
-            places.push(Region { path: path.clone(), limit, unused: used, len });
-        }
-    }
-    places
+fn segments(disk: &SimDisk) -> Vec<Region> {
+    let region = |Written { path, used, len }| Region { path, limit: used, unused: used, len };
+    log_damage::segments(disk).into_iter().map(region).collect()
 }
 
 fn checkpoint_dir() -> PathBuf {
@@ -75,23 +50,6 @@ fn of_checkpoints(disk: &SimDisk, kind: &str) -> Vec<PathBuf> {
 }
 
 impl Cluster {
-    /// Flips a bit in the log of a member that is down. Returns the place, or nothing if the log is
-    /// too short.
-    pub(crate) fn rot(&self, member: usize, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
-        let disk = self.disk(member);
-        let places = segments(&disk.durable_image());
-        if places.is_empty() {
-            return None;
-        }
-        let Region { path, limit, .. } = rng.pick(&places).clone();
-        let offset = rng.below(limit);
-        if !disk.rot(&path, offset, rng.below(8) as u8) {
-            return None;
-        }
-        self.state(member).log_corrupt = true;
-        Some((path, offset))
-    }
-
     /// Flips a bit in every hint file of a member. None of its data is lost by that.
     pub(crate) fn rot_hint_files(&self, member: usize, rng: &mut SimRng) {
         let (disk, dir) = (self.disk(member), checkpoint_dir().join("outlines"));
@@ -307,7 +265,7 @@ impl Cluster {
         state.log_corrupt || state.checkpoints_corrupt
     }
 
-    /// Whether its log was corrupted. Then nobody can know what the member has promised.
+    /// Whether its log was corrupted. Then it may need all other voters to recover.
     pub(crate) fn is_log_corrupt(&self, member: usize) -> bool {
         self.state(member).log_corrupt
     }

@@ -58,7 +58,8 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
         Fault::MisdirectedWrite { target, down_ms } => {
             let member = cluster.resolve(*target);
             cluster.hold_down(member, true);
-            let moved = cluster.misdirect(member, &mut rot_rng(cluster, action));
+            let mut rng = rot_rng(cluster, action);
+            let moved = cluster.unless_silent(member, || cluster.misdirect(member, &mut rng));
             if let Some(((from, source), (to, target))) = moved {
                 let (from, to) = (from.display(), to.display());
                 let text = format_args!("m{member}: {source} of {from} is at {target} of {to}");
@@ -72,12 +73,34 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
             let member = cluster.resolve(*target);
             cluster.hold_down(member, true);
             let mut rng = rot_rng(cluster, action);
-            rots(cluster, member, cluster.rot(member, &mut rng));
+            rots(cluster, member, cluster.unless_silent(member, || cluster.rot(member, &mut rng)));
             cluster.rot_hint_files(member, &mut rng);
             tokio::time::sleep(ms(*down_ms)).await;
             cluster.release(member);
         }
+        Fault::LogDamage { target, down_ms } => {
+            damage_log(cluster, action, cluster.resolve(*target), *down_ms).await;
+        }
         other => unreachable!("{other:?} corrupts no file"),
+    }
+}
+
+async fn damage_log(cluster: &Cluster, action: &Action, member: usize, down_ms: Option<u64>) {
+    let mut rng = rot_rng(cluster, action);
+    let mut damage = || cluster.damage_log(member, down_ms.is_some(), &mut rng);
+    let done = match down_ms {
+        Some(_) => {
+            cluster.hold_down(member, true);
+            cluster.unless_silent(member, damage)
+        }
+        None => damage(),
+    };
+    if let Some(how) = done {
+        cluster.event_log().line(format_args!("m{member} has {how}"));
+    }
+    if let Some(down_ms) = down_ms {
+        tokio::time::sleep(ms(down_ms)).await;
+        cluster.release(member);
     }
 }
 

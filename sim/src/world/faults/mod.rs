@@ -7,5 +7,6 @@ pub(crate) mod daemon;
 pub(crate) mod disaster;
 pub(crate) mod disk_corruption;
 pub(crate) mod freeze;
+pub(crate) mod log_damage;
 pub(crate) mod partial_restore;
 pub(crate) mod tasks;

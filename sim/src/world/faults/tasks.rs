@@ -50,6 +50,7 @@ pub(crate) async fn execute(cluster: Cluster, number: usize, action: Action) {
         | Fault::CrashAfterTruncation { .. }
         | Fault::CrashNextLeader { .. } => process(&cluster, &action.fault).await,
         Fault::BitRot { .. }
+        | Fault::LogDamage { .. }
         | Fault::CheckpointRot { .. }
         | Fault::ReleasedRot { .. }
         | Fault::MisdirectedWrite { .. }

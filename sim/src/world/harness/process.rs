@@ -64,7 +64,6 @@ pub(crate) struct SlotState {
     pub(super) keeps_cache: bool,
     /// An earlier copy of its disk, and whether the disk has gone back to it.
     pub(crate) copy: Option<SimDisk>,
-    pub(crate) is_rolled_back: bool,
     pub(crate) worker: Worker,
     /// Its next process runs the older build.
     pub(crate) is_old: bool,

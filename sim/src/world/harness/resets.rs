@@ -105,6 +105,9 @@ impl ResettablePeer {
                 LeaderMessage::Heartbeat { commit: beat.commit, read_seq: beat.read_seq }
             }
             Some(Payload::Snapshot(offer)) => LeaderMessage::Offer { index: offer.index },
+            Some(Payload::RecoverResponse(it)) if it.index > 0 => {
+                LeaderMessage::Forgets { index: it.index }
+            }
             Some(_) | None => return,
         };
         let now = self.event_log.now();

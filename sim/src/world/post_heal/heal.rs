@@ -197,14 +197,11 @@ fn begin(cluster: &Cluster) -> Healing {
 /// destroyed.
 fn choose_core(cluster: &Cluster) -> Vec<usize> {
     let event_log = cluster.event_log().lock();
-    // A member with a corrupt log may still refuse to start. Nothing is demanded of it until it has
-    // come up.
-    let can_start = |m: &usize| {
-        let member = &event_log.members[*m];
-        let comes_back = cluster.disk(*m).has_crashed();
-        !member.out && (!cluster.is_log_corrupt(*m) || (member.persisted > 0 && !comes_back))
-    };
     let voters = event_log.voters();
+    // A member with a damaged log may need all other voters to recover.
+    let are_all_there = voters.iter().all(|m| !event_log.members[*m].out);
+    let can_start =
+        |m: &usize| !event_log.members[*m].out && (are_all_there || !cluster.is_log_corrupt(*m));
     let quorum = voters.len() / 2 + 1;
     let alive: Vec<usize> = voters.into_iter().filter(can_start).collect();
     drop(event_log);

@@ -1,35 +1,34 @@
-//! The disk of a follower goes back to an earlier copy, after it has acknowledged writes as part of
-//! a bare quorum. It must halt for good. Otherwise it elects a member that lacks those writes, once
-//! the leader is down.
+//! The disk of a follower goes back to an earlier copy, or the end of its log turns to zeros, after
+//! it has acknowledged writes as part of a bare quorum. It must count for no quorum until it has
+//! recovered. Otherwise it elects a member that lacks those writes, once the leader is down.
 //!
 //! This happens in the healed cluster, because the leader must live to reach the follower. No Raft
 //! survives more.
 
 use crate::checker::raft::Fact;
 use crate::checker::{Guarantee, Violation};
+use crate::disk::SimDisk;
 use crate::history::Outcome;
 use crate::model::{Put, Range, Request, Span};
 use crate::options::Mode;
+use crate::random::SimRng;
 use crate::world::actors::client::Caller;
-use crate::world::harness::cluster::{Cluster, Stop};
+use crate::world::faults::log_damage::segments;
+use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::ROLLBACK_NODE;
 use crate::world::harness::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
+use detcd_env::SECTOR_BYTES;
 use std::time::Duration;
 
 const KEY: &str = "rolled-back";
 const WRITES: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Whether a member has stopped, or refused to start, because its disk went back.
-pub(crate) fn has_halted(cluster: &Cluster, stop: &Stop) -> bool {
-    cluster.state(stop.member).is_rolled_back && stop.reason.contains("has lost log entries")
-}
-
 /// Carries out the rollback of the plan, if all members are up and intact. Returns whether it did.
 pub(crate) async fn check(cluster: &Cluster) -> bool {
     let (plan, event_log) = (cluster.plan(), cluster.event_log());
     let all: Vec<usize> = (0..plan.options.members).collect();
-    let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite) && all.len() > 1;
+    let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite) && all.len() > 2;
     let is_simple = plan.workload.has_model() && plan.options.quotas.is_empty();
     let is_sound = !plan.changes_members() && !plan.corrupts() && !event_log.is_broken();
     let has_copy = |member: &usize| cluster.state(*member).copy.is_some();
@@ -44,11 +43,11 @@ pub(crate) async fn check(cluster: &Cluster) -> bool {
     let (Some(leader), Some(follower)) = (leader, follower) else { return false };
     let mut down = all;
     down.retain(|member| ![leader, follower].contains(member));
-    down.truncate(plan.options.members / 2);
+    down.truncate((plan.options.members - 1) / 2);
     let task = play(cluster.clone(), leader, follower, down);
     let played = cluster.client_node(ROLLBACK_NODE).spawn(task).await;
     if let Err(text) = played.expect("the operator does not panic") {
-        event_log.violated(Violation::new(Guarantee::LostLogHalts, Some(event_log.now()), text));
+        event_log.violated(Violation::new(Guarantee::LostLogRecovers, Some(event_log.now()), text));
     }
     true
 }
@@ -72,34 +71,56 @@ async fn play(
         }
     }
     let Some(copy) = cluster.state(follower).copy.take() else { return Ok(()) };
-    cluster.hold_down(follower, false);
-    event_log.line(format_args!("the disk of m{follower} goes back to its copy"));
-    event_log.fact(follower, Fact::Damaged);
-    cluster.disk(follower).go_back_to(&copy);
-    cluster.state(follower).is_rolled_back = true;
-    cluster.release(follower);
-    let is_out = || event_log.lock().members[follower].out;
-    wait_until(&cluster, event_log.now() + limit(options), POLL_INTERVAL, is_out).await;
+    lose_entries(&cluster, follower, &copy);
+    let is_recovering = || event_log.lock().members[follower].is_recovering;
+    wait_until(&cluster, event_log.now() + limit(options), POLL_INTERVAL, is_recovering).await;
     // A leader without a quorum steps down. The next one knows nothing of the follower's progress.
     let was_reached = event_log.lock().members[follower].heard.0 == term;
-    if !is_out() && !was_reached {
-        return Ok(());
+    if !is_recovering() {
+        return match was_reached {
+            true => Err(format!("m{follower} takes part with a log that has lost entries")),
+            false => Ok(()),
+        };
+    }
+    let put = Request::Put(Put::of(KEY, format!("{KEY}-alone")));
+    if matches!(caller.ask(leader, put).await, Outcome::Done(_)) {
+        return Err(format!("m{follower} counts for a quorum before it has recovered"));
     }
     cluster.hold_down(leader, false);
-    if std::mem::take(&mut event_log.lock().members[follower].out) {
-        cluster.release(follower);
-    }
-    down.iter().for_each(|member| cluster.release(*member));
+    cluster.hold_down(follower, true);
+    down.iter().chain([&follower]).for_each(|member| cluster.release(*member));
     tokio::time::sleep(Duration::from_millis(5 * options.election_ms)).await;
+    if !is_recovering() {
+        return Err(format!("m{follower} has recovered without a response of m{leader}"));
+    }
     cluster.release(leader);
-    let mut rest: Vec<usize> = (0..options.members).collect();
-    rest.retain(|member| *member != follower);
-    wait_for_leader(&cluster, &rest).await;
+    wait_for_leader(&cluster, &(0..options.members).collect::<Vec<_>>()).await;
+    let until = event_log.now() + 2 * limit(options);
+    if wait_until(&cluster, until, POLL_INTERVAL, || !is_recovering()).await.is_none() {
+        return Err(format!("m{follower} does not recover, though all members are up"));
+    }
     // The checker of linearizability checks what is read.
     caller.ask(down[0], Request::Range(Range::of(Span::one(KEY)))).await;
-    if !is_out() {
-        return Err(format!("m{follower} takes part with a disk that went back to a copy"));
-    }
-    event_log.reach("halted after a rollback");
+    event_log.reach("recovered after a rollback");
     Ok(())
+}
+
+/// Restarts the follower without the last entries that it has acknowledged.
+fn lose_entries(cluster: &Cluster, follower: usize, copy: &SimDisk) {
+    let (event_log, disk) = (cluster.event_log(), cluster.disk(follower));
+    cluster.hold_down(follower, false);
+    event_log.fact(follower, Fact::Damaged);
+    let last = segments(disk).pop().filter(|last| last.used > 2 * SECTOR_BYTES);
+    match last.filter(|_| SimRng::new(cluster.plan().seed, "rollback").chance(300)) {
+        Some(last) => {
+            event_log.line(format_args!("the end of the log of m{follower} turns to zeros"));
+            disk.zero(&last.path, SECTOR_BYTES, last.len);
+        }
+        None => {
+            event_log.line(format_args!("the disk of m{follower} goes back to its copy"));
+            disk.go_back_to(copy);
+        }
+    }
+    cluster.state(follower).log_corrupt = true;
+    cluster.release(follower);
 }

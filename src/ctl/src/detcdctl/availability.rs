@@ -136,6 +136,11 @@ fn state(one: &Seen, report: &mut Report) {
             "It needs a majority of the members, so start those that are down. Keep its data \
              directory, which may hold the only copy.",
         ),
+        "recovering" => (
+            Warning,
+            CORRUPTION,
+            "It repairs itself, but needs all other voters. Start those that are down.",
+        ),
         "joining" | "catching-up" => (Warning, STATES, "It needs a leader, and some time."),
         "starting" => (Warning, STATES, "Wait for it. The time grows with the number of keys."),
         _ => (Warning, STATES, "Its log says why."),

@@ -13,6 +13,7 @@ mod check;
 mod command_line;
 #[path = "../local_hint.rs"]
 mod local_hint;
+mod salvage;
 mod shown;
 mod timeline;
 mod wal_dump;
@@ -60,6 +61,7 @@ enum Command {
         #[arg(long)]
         data_dir: PathBuf,
     },
+    Salvage(salvage::Salvage),
     Check(check::Check),
     Timeline(timeline::Timeline),
     /// The log of a member.
@@ -95,6 +97,7 @@ async fn run() -> Result<(), String> {
         Command::Hashkv(args) => backups::print_hash(&args, format)?,
         Command::Defrag(args) => backups::defrag(&args)?,
         Command::Verify { data_dir } => verify_member(&data_dir).await?,
+        Command::Salvage(args) => salvage::salvage(&args).await?,
         Command::Check(args) => check::check(&args)?,
         Command::Timeline(args) => timeline::tell(&args)?,
         Command::Wal(wal_dump::Wal::Dump(args)) => wal_dump::dump(&args, format)?,

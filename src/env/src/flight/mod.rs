@@ -344,7 +344,7 @@ fn to_line(event: &Event) -> Option<What> {
         | Event::HardState { .. }
         | Event::Rewritten { .. }
         | Event::Transfer(_)
-        | Event::FellBack
+        | Event::FellBack | Event::LogRepaired | Event::Recovering { .. }
         | Event::ScrubFound
         | Event::ValuesRepaired { .. }
         // Only the resulting alarm of the cluster is recorded.

@@ -48,6 +48,8 @@ pub(crate) enum Event {
         index: Index,
         releasable: Index,
     },
+    /// The log on the disk is damaged, and must be written again from memory.
+    RewriteLog,
     /// Stop applying entries, because another member's state will replace this one's. The response
     /// is the least index that the other state must include. A leader refuses with `None` and
     /// continues. `Install` or `AbortInstall` follows.

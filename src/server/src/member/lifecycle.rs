@@ -63,6 +63,7 @@ impl Lifecycle {
             MemberState::Stopping | MemberState::Stopped | MemberState::Removed => Error::Stopped,
             MemberState::Starting
             | MemberState::Joining
+            | MemberState::Recovering
             | MemberState::Verifying
             | MemberState::CatchingUp
             | MemberState::Serving

@@ -11,6 +11,7 @@ use detcd_env::recorder::Integrity;
 pub enum MemberState {
     Starting,
     Joining,
+    Recovering,
     Verifying,
     CatchingUp,
     Serving,
@@ -48,9 +49,10 @@ pub(crate) struct Rules {
 }
 
 impl MemberState {
-    pub const ALL: [MemberState; 9] = [
+    pub const ALL: [MemberState; 10] = [
         MemberState::Starting,
         MemberState::Joining,
+        MemberState::Recovering,
         MemberState::Verifying,
         MemberState::CatchingUp,
         MemberState::Serving,
@@ -66,6 +68,7 @@ impl MemberState {
         let (name, calls, raises_alarms, is_live) = match self {
             MemberState::Starting => ("starting", Delayed, false, true),
             MemberState::Joining => ("joining", Delayed, false, true),
+            MemberState::Recovering => ("recovering", Delayed, false, true),
             MemberState::Verifying => ("verifying", Delayed, true, true),
             MemberState::CatchingUp => ("catching-up", Delayed, false, true),
             MemberState::Serving => ("serving", Served, true, true),
@@ -77,6 +80,7 @@ impl MemberState {
         let reason = match self {
             MemberState::Starting => "loads its data",
             MemberState::Joining => "waits for the data of the cluster that it joins",
+            MemberState::Recovering => "has lost a part of its log, and waits for the others",
             MemberState::Verifying => "waits for the others to compare its data",
             MemberState::CatchingUp => "waits to catch up with a leader",
             MemberState::Serving => "serves clients",
@@ -113,6 +117,8 @@ pub enum Change {
     Joined,
     /// It has applied everything that a leader had committed a moment ago.
     CaughtUp,
+    /// It has begun or ceased to recover from a loss on its disk.
+    Recovering(bool),
     /// Its data was compared with that of the others, replaced, or found corrupt.
     Data(Integrity),
     Removed,
@@ -127,6 +133,7 @@ pub enum Change {
 pub struct Findings {
     has_joined: bool,
     is_caught_up: bool,
+    is_recovering: bool,
     data: Integrity,
     /// `Removed`, `Stopping` or `Stopped`. A member never serves again after these.
     end: Option<MemberState>,
@@ -135,12 +142,13 @@ pub struct Findings {
 impl Findings {
     /// A member that has just loaded its data.
     pub fn new(has_joined: bool, data: Integrity) -> Findings {
-        Findings { has_joined, is_caught_up: false, data, end: None }
+        Findings { has_joined, is_caught_up: false, is_recovering: false, data, end: None }
     }
 
     pub fn state(&self) -> MemberState {
         self.end.unwrap_or(match self.data {
             Integrity::Quarantined => MemberState::Quarantined,
+            _ if self.is_recovering => MemberState::Recovering,
             _ if !self.has_joined => MemberState::Joining,
             Integrity::Unverified => MemberState::Verifying,
             Integrity::Trusted if self.is_caught_up => MemberState::Serving,
@@ -162,6 +170,7 @@ impl Findings {
         match change {
             Change::Joined => self.has_joined = true,
             Change::CaughtUp => self.is_caught_up = true,
+            Change::Recovering(is) => self.is_recovering = is,
             Change::Data(data) => self.data = data,
             Change::Removed => self.end = self.end.or(Some(MemberState::Removed)),
             // A member that does not serve has no calls to finish, and must not begin any.
@@ -223,7 +232,14 @@ mod tests {
             let row = format!(
                 "| `{name}` | {reason} | {} | {} | {} | {} | {} |",
                 format!("{calls:?}").to_lowercase(),
-                word(!matches!(state, MemberState::Starting | MemberState::Stopped), "yes", "no"),
+                match state {
+                    MemberState::Recovering => "limited",
+                    _ => word(
+                        !matches!(state, MemberState::Starting | MemberState::Stopped),
+                        "yes",
+                        "no"
+                    ),
+                },
                 word(raises_alarms, "yes", "no"),
                 word(is_live, "200", "503"),
                 word(calls == Calls::Served, "checked", "503"),

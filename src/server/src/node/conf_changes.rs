@@ -70,8 +70,11 @@ fn propose(
     known.ok_or(Error::NotLeader)?.authorizer(who).check(&Needs::Admin)?;
     let progress = core.progress();
     let health = |id| Health {
-        connected: peers.connected_for(id),
-        matched: progress.get(&id).map(|progress| progress.matched),
+        // A member that counts for no quorum is as good as down.
+        connected: peers
+            .connected_for(id)
+            .filter(|_| progress.get(&id).is_none_or(|it| !it.is_recovering)),
+        matched: progress.get(&id).map(|it| if it.is_recovering { 0 } else { it.matched }),
     };
     let me = (core.id(), core.last_index());
     let Some(core_change) = request::core_change(change) else {

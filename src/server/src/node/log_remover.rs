@@ -2,24 +2,30 @@
 //! milliseconds, and no write should wait for that.
 
 use crate::member::{Lifecycle, StopReason};
-use detcd_storage::Detached;
+use detcd_env::Disk;
+use detcd_storage::{Detached, Salvage, StorageError};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+type Removal = BoxFuture<'static, Result<(), StorageError>>;
+
 /// The task that deletes segments. It ends when this is dropped, so that it never deletes files of
 /// a member that has restarted in the same directory.
 pub(crate) struct LogRemover {
-    queue: mpsc::UnboundedSender<Detached>,
+    queue: mpsc::UnboundedSender<Removal>,
     task: JoinHandle<()>,
 }
 
 impl LogRemover {
     pub(crate) fn start(lifecycle: Arc<Lifecycle>) -> LogRemover {
-        let (queue, mut detached) = mpsc::unbounded_channel::<Detached>();
+        let (queue, mut removals) = mpsc::unbounded_channel::<Removal>();
         let task = tokio::spawn(async move {
-            while let Some(segments) = detached.recv().await {
-                if let Err(error) = segments.remove().await {
+            while let Some(removal) = removals.recv().await {
+                if let Err(error) = removal.await {
                     lifecycle.stop(StopReason::Disk(error.to_string()));
                     return;
                 }
@@ -31,7 +37,18 @@ impl LogRemover {
     /// Queues segments to be deleted.
     pub(crate) fn remove(&self, segments: Detached) {
         // If the task has failed, the server is stopping.
-        let _stopping = self.queue.send(segments);
+        let _stopping = self.queue.send(async { segments.remove().await.map(drop) }.boxed());
+    }
+
+    /// Queues the files that a start has set aside in `dirs` to be deleted.
+    pub(crate) fn remove_damaged(&self, disk: Arc<dyn Disk>, dirs: Vec<PathBuf>) {
+        let removal = async move {
+            if let Err(error) = Salvage::remove_damaged(&*disk, &dirs).await {
+                tracing::warn!(%error, "cannot remove damaged files; the next start tries again");
+            }
+            Ok(())
+        };
+        let _stopping = self.queue.send(removal.boxed());
     }
 }
 

@@ -10,12 +10,14 @@ use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, recorder};
-use detcd_raft::{HardState, Index, Write};
-use detcd_storage::{StorageError, Wal, WalBatch};
+use detcd_env::{Clock, Disk, recorder};
+use detcd_raft::{Entry, HardState, Index, Loss, Term, Write};
+use detcd_storage::{Extent, StorageError, Vote, VoteFiles, Wal, WalBatch};
+use futures::future::join;
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// The most writes in one fsync, so that a long stall is not followed by one giant write.
 const BATCH_WRITES_MAX: Threshold = Threshold::new("log-writer/batch-writes-max", 1024, 2);
@@ -27,16 +29,31 @@ pub(crate) enum LogJob {
     Release {
         up_to: Index,
     },
+    /// This member has become the only voter, or ceases to be it with the next write.
+    Alone(bool),
+    /// Check the vote files, and say what the segments must hold.
+    Scrub(oneshot::Sender<Vec<Extent>>),
+    /// Replace a damaged log by `entries`, which follow the checkpoint at `base`.
+    Rewrite {
+        base: (Index, Term),
+        entries: Vec<Entry>,
+    },
 }
 
 /// The task that owns the log.
 pub(crate) struct LogWriter {
     pub(crate) wal: Wal,
+    pub(crate) votes: VoteFiles,
+    /// What the vote files must hold after the next write.
+    pub(crate) vote: Vote,
+    /// The directories in which a start may have set damaged files aside.
+    pub(crate) damaged_dirs: Vec<PathBuf>,
     pub(crate) jobs: mpsc::UnboundedReceiver<LogJob>,
     /// Jobs that arrived while the log waited for space, in order. They come before those in
     /// `jobs`.
     pub(crate) put_off: VecDeque<LogJob>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk: Arc<dyn Disk>,
     pub(crate) recorder: Arc<dyn Recorder>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) metrics: Arc<Metrics>,
@@ -50,6 +67,7 @@ impl LogWriter {
     /// Runs until the consensus task has ended or the disk has failed.
     pub(crate) async fn run(mut self) {
         let remover = LogRemover::start(self.lifecycle.clone());
+        let mut has_damaged_files = true;
         while let Some(job) = self.next().await {
             let done = match job {
                 LogJob::Release { up_to } => {
@@ -57,13 +75,42 @@ impl LogWriter {
                     Ok(())
                 }
                 LogJob::Write(first) => self.write_batch(first).await,
+                LogJob::Alone(is_alone) => {
+                    self.vote.is_alone = is_alone;
+                    Ok(())
+                }
+                LogJob::Scrub(reply) => self.scrub(reply).await,
+                LogJob::Rewrite { base, entries } => match self.wal.rewrite(base, entries).await {
+                    Ok(damaged) => {
+                        remover.remove(damaged);
+                        tracing::info!("the damaged log was replaced");
+                        self.recorder.record(&recorder::Event::LogRepaired);
+                        Ok(())
+                    }
+                    // The next scrub finds the damage again.
+                    Err(error) => passing(Err(error)).map(drop),
+                },
             };
+            if self.vote.loss == Loss::None && std::mem::take(&mut has_damaged_files) {
+                remover.remove_damaged(self.disk.clone(), self.damaged_dirs.clone());
+            }
             if let Err(error) = done {
                 // A failed fsync is never repeated: the page cache may already have dropped the
                 // data.
                 return self.lifecycle.stop(StopReason::Disk(error.to_string()));
             }
         }
+    }
+
+    async fn scrub(&mut self, reply: oneshot::Sender<Vec<Extent>>) -> Result<(), StorageError> {
+        // If the scrub has ended, the server is stopping.
+        let _stopping = reply.send(self.wal.extents());
+        if let Some(damage) = self.votes.verify().await {
+            tracing::error!("{}; it is written again", damage.summary());
+            self.metrics.scrub_damage_total.inc();
+        }
+        // After a temporary failure, the next write tries again.
+        passing(self.votes.store(self.vote).await).map(drop)
     }
 
     async fn next(&mut self) -> Option<LogJob> {
@@ -100,6 +147,10 @@ impl LogWriter {
         let mut records = Vec::with_capacity(batch.len());
         for write in &mut batch {
             after.append(&mut write.messages);
+            if let Some(state) = write.hard_state {
+                (self.vote.term, self.vote.vote) = (state.term, state.vote);
+            }
+            self.vote.loss = write.loss.unwrap_or(self.vote.loss);
             records.push(WalBatch {
                 restart: write.restart,
                 hard_state: write.hard_state,
@@ -127,10 +178,22 @@ impl LogWriter {
 
     /// Makes the records durable. While the disk is full or too many files are open, it waits.
     async fn append(&mut self, records: &[WalBatch]) -> Result<(), StorageError> {
-        while let Some(obstacle) = passing(self.wal.append(records).await)? {
-            self.wait_for_space(obstacle).await?;
+        let mut records = records;
+        loop {
+            // At the same time, so that a vote takes no longer than one sync.
+            let (logged, stored) =
+                join(self.wal.append(records), self.votes.store(self.vote)).await;
+            let (logged, stored) = (passing(logged)?, passing(stored)?);
+            if logged.is_none() {
+                records = &[];
+            }
+            let (segment, _) = std::mem::replace(&mut self.vote.end, self.wal.end());
+            match logged.or(stored) {
+                Some(obstacle) => self.wait_for_space(obstacle).await?,
+                None if segment == self.vote.end.0 => return Ok(()),
+                None => {}
+            }
         }
-        Ok(())
     }
 
     /// Waits until another attempt makes sense after `obstacle`. Until then this member

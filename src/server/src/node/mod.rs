@@ -8,6 +8,7 @@ pub(crate) mod compactor;
 pub(crate) mod conf_changes;
 pub(crate) mod leave;
 pub(crate) mod log_remover;
+pub(crate) mod log_scrub;
 pub(crate) mod log_writer;
 mod member_log;
 pub(crate) mod raft_node;

@@ -21,10 +21,10 @@ use crate::transport::transfers::{ReviewInput, TIMEOUT_ELECTIONS};
 use bytes::Bytes;
 use detcd_env::Threshold;
 use detcd_env::recorder::{Recorder, RoleName, Transfer};
-use detcd_env::{Clock, Mono, recorder};
+use detcd_env::{Clock, Mono, RateLimiter, recorder};
 use detcd_proto::{Error, Result, raftpb};
 use detcd_raft::{
-    Index, Message, NodeId, Payload, ProposeRefused, RaftCore, ReadState, Ready, RoleKind,
+    Index, Loss, Message, NodeId, Payload, ProposeRefused, RaftCore, ReadState, Ready, RoleKind,
     SnapshotOffer, SoftState, Term,
 };
 use detcd_state::apply::{operations, request};
@@ -104,6 +104,12 @@ pub(crate) struct Node {
     yielded_for: u64,
     /// This member was removed from the cluster, and is leaving.
     is_leaving: bool,
+    /// The loss that the other tasks know of.
+    loss: Loss,
+    /// Whether this member is the only voter, as the log writer was told.
+    is_alone: Option<bool>,
+    /// Limits the lines about members that recover.
+    recovering: RateLimiter,
 }
 
 impl Node {
@@ -131,6 +137,9 @@ impl Node {
             needed: Index::MAX,
             yielded_for: 0,
             is_leaving: false,
+            loss: Loss::None,
+            is_alone: None,
+            recovering: RateLimiter::default(),
         }
     }
 
@@ -190,6 +199,7 @@ impl Node {
                 self.checkpoint = (index, releasable);
                 self.release_log();
             }
+            Event::RewriteLog => self.rewrite_log(),
             Event::PrepareInstall { index, reply } => {
                 let _gone = reply.send(self.core.prepare_install(index));
                 self.hold_while_lost();
@@ -221,6 +231,15 @@ impl Node {
             && !self.handles.state.read().members.is_removed(message.from)
         {
             self.core.report_unknown_leader(message.from);
+        }
+        if matches!(message.payload, Payload::Recover { loss: Loss::Unknown, .. })
+            && self.recovering.allows(self.handles.clock.now()).is_some()
+        {
+            tracing::warn!(
+                member = self.handles.state.named(message.from),
+                "a member has lost the end of its log, and counts for no quorum until all other \
+                 voters and a leader are there (docs/runbooks/corruption.md)"
+            );
         }
         if matches!(message.payload, Payload::Propose { .. }) {
             self.forwarded.push(message);
@@ -373,6 +392,38 @@ impl Node {
         self.needed = needed;
     }
 
+    /// Has the entries after the newest checkpoint written into a new log.
+    fn rewrite_log(&mut self) {
+        // The new log must contain nothing that a later write carries.
+        self.hand_out();
+        let base = self.handles.checkpoints.newest().max(self.core.first_index() - 1);
+        let term = self.core.term_at(base).expect("a checkpoint has only applied entries");
+        let entries = self.core.entries(base + 1, self.core.last_index());
+        let _failed = self.outputs.log.send(LogJob::Rewrite { base: (base, term), entries });
+    }
+
+    /// Tells the other tasks and the operator when this member begins or ceases to recover.
+    fn note_loss(&mut self) {
+        let loss = self.core.loss();
+        if std::mem::replace(&mut self.loss, loss) == loss {
+            return;
+        }
+        match loss {
+            Loss::None => tracing::info!("this member has recovered what its disk had lost"),
+            Loss::Entries { index, .. } => tracing::warn!(
+                index,
+                "this member does not campaign until a leader has sent it the lost entries"
+            ),
+            Loss::Unknown => tracing::warn!(
+                "this member counts for no quorum until all other voters have responded, and a \
+                 leader has sent it the lost entries"
+            ),
+        }
+        let (is_over, counts) = (loss == Loss::None, loss != Loss::Unknown);
+        self.handles.recorder.record(&recorder::Event::Recovering { is_over, counts });
+        self.handles.lifecycle.change_state(Change::Recovering(!is_over));
+    }
+
     /// Releases the log that was kept for members which have received it by now, or were given up.
     fn review_checkpoint_transfers(&mut self, now: Mono) {
         let transfers = &self.outputs.peers.transfers;
@@ -512,6 +563,7 @@ impl Node {
 
     /// Passes on everything that the core wants done.
     fn hand_out(&mut self) {
+        self.note_loss();
         while self.core.has_ready() {
             let ready = self.core.ready();
             self.hand_out_one(ready);
@@ -534,6 +586,10 @@ impl Node {
         ready.violations.into_iter().for_each(|found| self.outputs.violations.report(found));
         self.send(ready.messages);
         if let Some(write) = ready.write {
+            let is_alone = self.core.is_only_voter();
+            if self.is_alone.replace(is_alone) != Some(is_alone) {
+                let _failed = self.outputs.log.send(LogJob::Alone(is_alone));
+            }
             self.writing.push_back((write.seq, self.handles.clock.now()));
             // The log writer ends only when the disk has failed, and then the server stops.
             let _failed = self.outputs.log.send(LogJob::Write(write));

@@ -25,19 +25,20 @@ pub(crate) struct Violations {
 impl Violations {
     pub(crate) fn report(self: &Arc<Self>, violation: Violation) {
         self.metrics.raft_violations_total.inc();
-        if violation.halts() {
+        if violation.halts() || violation == Violation::MajorityDamaged {
             let text = self.explain(violation);
             tracing::error!("{text}");
             self.lifecycle.change_state(Change::Stopped);
-            tokio::spawn(self.clone().halt(text));
+            tokio::spawn(self.clone().stop(text, violation.halts()));
         } else if self.logged.allows(self.clock.now()).is_some() {
             tracing::error!("{}", self.explain(violation));
         }
     }
 
-    /// Keeps the member from starting again, and stops it once the leader has had time to hear why.
-    async fn halt(self: Arc<Self>, text: String) {
-        if let Err(error) = self.file.write(&*self.disk, &text).await {
+    /// Stops the member once the others have had time to hear why. If it `halts`, it can't start
+    /// again.
+    async fn stop(self: Arc<Self>, text: String, halts: bool) {
+        if halts && let Err(error) = self.file.write(&*self.disk, &text).await {
             let path = self.file.path().display().to_string();
             tracing::error!(%error, "cannot write {path}: do not start this member again");
         }
@@ -51,11 +52,15 @@ impl Violations {
             Violation::LostEntries { leader, acknowledged, last_index } => format!(
                 "this member has lost log entries: it acknowledged entry {acknowledged} to the \
                  leader {}, and no longer has it (its log ends at {last_index}). Its data \
-                 directory is an older copy, such as a snapshot of a virtual machine. With its \
-                 vote the cluster could lose acknowledged writes, so it takes no part any more. \
-                 {}",
+                 directory is an older copy, or the end of its log is gone. It may have lost a \
+                 vote too, so it recovers before it takes part again ({RUNBOOK})",
                 self.state.named(leader),
-                self.replace()
+            ),
+            Violation::MajorityDamaged => format!(
+                "so many members have lost a part of their logs that none can be elected without \
+                 the risk of losing acknowledged writes. Restore a backup, or compare what \
+                 `detcdutl salvage` says on each member, and start the best one with \
+                 --force-new-cluster ({RUNBOOK})"
             ),
             Violation::Diverged { other, commit } => format!(
                 "the cluster has two histories: the entries that this member has committed, up to \
@@ -73,9 +78,8 @@ impl Violations {
                 self.replace()
             ),
             Violation::FollowerHalted { follower, last_index } => format!(
-                "member {} has lost log entries that it had acknowledged, or has another history \
-                 (its log ends at {last_index}), and stops. Its own log says what to do \
-                 ({RUNBOOK})",
+                "member {} has another history (its log ends at {last_index}), and stops. Its own \
+                 log says what to do ({RUNBOOK})",
                 self.state.named(follower)
             ),
             Violation::FollowerAhead { follower, index } => format!(

@@ -16,10 +16,6 @@ use detcd_state::membership::{Members, cluster_id};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{Base, DataDir, StorageError, Wal, WalMetadata, WalOptions, WalState};
 
-/// File ids that are skipped if no manifest says which were used. Other members may still hold data
-/// files of this member that it no longer has.
-pub(crate) const FILE_IDS_SKIPPED: u64 = 1 << 16;
-
 /// The result of opening a member without a usable checkpoint.
 pub(crate) struct LostState {
     /// An empty state, which only waits to be replaced.

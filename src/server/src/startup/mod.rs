@@ -3,6 +3,7 @@
 
 pub(crate) mod adopt;
 pub(crate) mod auto_join;
+mod damaged_log;
 pub(crate) mod first_state;
 pub(crate) mod identity;
 pub(crate) mod import_advice;

@@ -1,11 +1,11 @@
 //! Recovers a server from its data directory: loads the newest checkpoint and the log after it.
 
-use super::identity;
 use super::join::{check_bootstrap, initial_member_id, join, removed};
 use super::lost_state::{self, LostState};
 use super::neighbors::{check_forced, check_restored};
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
+use super::{damaged_log, identity};
 use crate::data_files::hint_file::HintFiles;
 use crate::data_files::restore::restore;
 use crate::data_files::table::DataFileTable;
@@ -14,7 +14,7 @@ use detcd_env::recorder::Recorder;
 use detcd_env::{Env, recorder};
 use detcd_proto::raftpb;
 use detcd_proto::raftpb::ConfChangeKind;
-use detcd_raft::{Entry, EntryKind, HardState, Recovered};
+use detcd_raft::{Entry, EntryKind, HardState, Loss, Recovered};
 use detcd_state::alarm::Alarms;
 use detcd_state::apply::{Position, StateMachine, recorded_hash, request};
 use detcd_state::lease::Lessor;
@@ -23,17 +23,23 @@ use detcd_state::mvcc::{Restored, Store};
 use detcd_storage::checkpoint::{Checkpoint, NextNumbers, next_numbers};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{
-    DataDir, FIRST_TERM, StorageError, Wal, WalBatch, WalMetadata, WalOptions, WalState,
-    checkpoint, manifest,
+    DataDir, FIRST_TERM, StorageError, Vote, VoteFiles, Wal, WalBatch, WalMetadata, WalOptions,
+    WalState, checkpoint, manifest,
 };
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+/// Each start skips a random number of data file ids below this. If no manifest says which were
+/// used, it skips this many more.
+const FILE_IDS_SKIPPED: u64 = 1 << 16;
+
 /// Everything that a server needs to start.
 pub(crate) struct Recovery {
     pub(crate) data_dir: DataDir,
     pub(crate) wal: Wal,
+    /// The files, and what the next write stores in them.
+    pub(crate) votes: (VoteFiles, Vote),
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     pub(crate) state: StateMachine,
@@ -63,6 +69,7 @@ impl Recovery {
             revision: state.store.revision(),
             state_hash: state.state_hash(),
             is_lost: state.is_lost(),
+            is_recovering: core.loss != Loss::None,
         });
     }
 }
@@ -72,31 +79,17 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let (disk, wal_dir) = (env.disk.clone(), config.wal_dir.as_deref());
     let data_dir = DataDir::open_with_wal(disk, &config.data_dir, wal_dir).await?;
     check_halted(&data_dir, config).await?;
-    let wal_dir = data_dir.wal_dir();
-    let options = config.wal_options();
-    let mut remotes = Vec::new();
-    if !data_dir.is_initialised()? {
-        remotes = create_log(config, env, &wal_dir).await?;
-    }
-    let found = match newest_state(&data_dir, options, config, env).await {
-        // A member can be forced into a new cluster only with its own state.
-        Err(StartError::Storage(corruption @ StorageError::Corrupt { .. }))
-            if !config.force_new_cluster =>
-        {
-            Found::without_state(
-                lost_state::open(&data_dir, options, config, env, corruption).await?,
-            )
-        }
-        found => found?,
-    };
+    let mut votes = VoteFiles::open(env.disk.clone(), &data_dir.beside_wal()).await?;
+    let (found, remotes) = open_or_repair(&data_dir, &mut votes, config, env).await?;
     let Found { manifest, files, state, mut wal, mut log } = found;
     let WalMetadata { cluster_id, member_id } = log.metadata;
     identity::check(config, member_id, &state.members)?;
     let mut next =
         next_numbers(&*env.disk, &data_dir.checkpoint_dir(), member_id, manifest.as_ref())?;
-    if state.is_lost() {
-        next.file += lost_state::FILE_IDS_SKIPPED;
-    }
+    // This may be an older copy of the directory, so other members may hold data files of this one
+    // with the next ids.
+    next.file +=
+        env.seed % FILE_IDS_SKIPPED + if manifest.is_none() { FILE_IDS_SKIPPED } else { 0 };
     // A removed member may still start, because others may need its vote (see `leave`).
     if state.members.is_removed(member_id) && config.force_new_cluster {
         return Err(removed(member_id));
@@ -104,6 +97,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let is_corrupt = state.is_lost() || is_corrupt(&state, manifest.as_ref(), &data_dir)?;
     check_neighbors(config, env, manifest.as_ref(), &state, &log).await?;
     let applied = state.applied();
+    let mut vote = damaged_log::reconcile(&mut votes, (&mut wal, &mut log)).await?;
     if config.force_new_cluster {
         let batch = go_on_alone(&state, &log, member_id);
         let removed = batch.entries.len();
@@ -111,10 +105,14 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         wal.append(std::slice::from_ref(&batch)).await?;
         log.hard_state = batch.hard_state.unwrap_or(log.hard_state);
         log.entries.extend(batch.entries);
+        // The operator has declared this log to be the truth.
+        (vote.loss, vote.is_alone) = (Loss::None, true);
+        votes.store(vote).await?;
         forget_halt(&data_dir).await?;
     }
     let core = Recovered {
         hard_state: log.hard_state,
+        loss: vote.loss,
         conf_state: manifest.map(|manifest| manifest.conf_state).unwrap_or_default(),
         snapshot_index: applied.index,
         snapshot_term: applied.term,
@@ -124,6 +122,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     Ok(Recovery {
         data_dir,
         wal,
+        votes: (votes, vote),
         cluster_id,
         member_id,
         state,
@@ -133,6 +132,49 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         next,
         remotes,
     })
+}
+
+/// Creates the log if this is the first start, and repairs it if it is damaged. Returns the members
+/// of the cluster too, if this one joins it.
+async fn open_or_repair(
+    data_dir: &DataDir,
+    votes: &mut VoteFiles,
+    config: &ServerConfig,
+    env: &Env,
+) -> Result<(Found, Vec<raftpb::Member>), StartError> {
+    let opened = async {
+        let remotes = match data_dir.check_log(votes)? {
+            true => Vec::new(),
+            false => create_log(config, env, &data_dir.wal_dir()).await?,
+        };
+        let found = open(data_dir, config, env).await?;
+        votes.check_end(&found.wal)?;
+        Ok((found, remotes))
+    };
+    match opened.await {
+        Err(StartError::Storage(damage)) if damage.is_damage() => {
+            damaged_log::repair(data_dir, votes, config, damage).await?;
+            env.recorder.record(&recorder::Event::LogRepaired);
+            Ok((open(data_dir, config, env).await?, Vec::new()))
+        }
+        opened => opened,
+    }
+}
+
+/// Opens the newest state and the log after it, or the log alone if no checkpoint is intact.
+async fn open(data_dir: &DataDir, config: &ServerConfig, env: &Env) -> Result<Found, StartError> {
+    let options = config.wal_options();
+    match newest_state(data_dir, options, config, env).await {
+        // A member can be forced into a new cluster only with its own state.
+        Err(StartError::Storage(corruption @ StorageError::Corrupt { .. }))
+            if !config.force_new_cluster =>
+        {
+            lost_state::open(data_dir, options, config, env, corruption)
+                .await
+                .map(Found::without_state)
+        }
+        found => found,
+    }
 }
 
 /// Creates the log at the first start. Returns the members of the cluster, if this one joins it.

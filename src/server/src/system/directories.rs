@@ -4,7 +4,7 @@
 //! second, in which a checkpoint may still damage a directory that was put in the place of its own.
 
 use crate::handle::Handle;
-use crate::member::StopReason;
+use crate::member::{Event, StopReason};
 use crate::startup::server_config::ServerConfig;
 use detcd_env::{Disk, HeldDirectory, RealDisk};
 use detcd_storage::{DataDir, Wal};
@@ -65,13 +65,13 @@ impl Directories {
         let mut was_lost = false;
         loop {
             handle.clock.sleep(INTERVAL).await;
-            match self.lost().await {
+            match self.lost(&handle).await {
                 // One listing may miss a segment that replaces all others meanwhile.
                 Some(dir) if was_lost => {
                     return handle.lifecycle.stop(StopReason::Disk(format!(
                         "{} was removed, emptied or replaced while this member ran, so its writes \
-                         are no longer durable. Put the directory back, or remove the member and \
-                         add it again. Stop a member before you restore its directory",
+                         are no longer durable. Put the directory back, or restart the member to \
+                         recover from the others. Stop a member before you restore its directory",
                         dir.display()
                     )));
                 }
@@ -81,11 +81,20 @@ impl Directories {
     }
 
     /// A directory that is certainly lost. Other errors, such as too many open files, may pass.
-    async fn lost(&self) -> Option<&Path> {
+    async fn lost(&self, handle: &Handle) -> Option<&Path> {
         if self.checkpoints.is_gone().await {
             return Some(self.checkpoints.path());
         }
-        let is_empty = || matches!(Wal::exists(&*self.disk, self.wal.path()), Ok(false));
-        (self.wal.is_gone().await || is_empty()).then_some(self.wal.path())
+        if self.wal.is_gone().await {
+            return Some(self.wal.path());
+        }
+        if !matches!(Wal::exists(&*self.disk, self.wal.path()), Ok(false)) {
+            return None;
+        }
+        // Other members have the writes until the log is written again.
+        let has_others = handle.state.read().members.voters().len() > 1;
+        let is_repaired =
+            has_others && handle.internals.inbox.send(Event::RewriteLog).await.is_ok();
+        (!is_repaired).then_some(self.wal.path())
     }
 }

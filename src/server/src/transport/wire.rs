@@ -2,7 +2,7 @@
 
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::raft_message::Payload as Wire;
-use detcd_raft::{ConfState, Entry, EntryKind, Message, NodeId, Payload, RejectHint};
+use detcd_raft::{ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RejectHint};
 use detcd_state::apply::request;
 
 /// The approximate size of a message on the wire.
@@ -38,12 +38,21 @@ fn encode_payload(payload: Payload) -> Wire {
             let entries = entries.into_iter().map(encode_entry).collect();
             Wire::Append(pb::Append { prev_index, prev_term, commit, entries })
         }
-        Payload::AppendResponse { index, reject } => Wire::AppendResponse(pb::AppendResponse {
-            index,
-            rejected: reject.is_some(),
-            hint_index: reject.map_or(0, |hint| hint.index),
-            hint_term: reject.map_or(0, |hint| hint.term),
-        }),
+        Payload::AppendResponse { index, reject } => {
+            Wire::AppendResponse(encode_response(index, reject))
+        }
+        Payload::RecoveringAppendResponse { index, reject } => {
+            Wire::RecoveringAppendResponse(encode_response(index, reject))
+        }
+        Payload::Recover { nonce, loss } => {
+            Wire::Recover(pb::Recover { nonce, loss: encode_loss(loss) })
+        }
+        Payload::RecoverResponse { nonce, index, loss, last: (last_index, last_term), voters } => {
+            let (loss, voters) = (encode_loss(loss), voters.into_iter().collect());
+            let response =
+                pb::RecoverResponse { nonce, index, loss, last_index, last_term, voters };
+            Wire::RecoverResponse(response)
+        }
         Payload::Heartbeat { commit, read_seq, matched: (matched_index, matched_term) } => {
             Wire::Heartbeat(pb::Heartbeat { commit, read_seq, matched_index, matched_term })
         }
@@ -91,9 +100,15 @@ fn decode_payload(payload: Wire) -> Option<Payload> {
             commit: p.commit,
             entries: p.entries.into_iter().map(decode_entry).collect::<Option<_>>()?,
         },
-        Wire::AppendResponse(p) => {
-            let hint = RejectHint { index: p.hint_index, term: p.hint_term };
-            Payload::AppendResponse { index: p.index, reject: p.rejected.then_some(hint) }
+        Wire::AppendResponse(p) => Payload::AppendResponse { index: p.index, reject: hint(p) },
+        Wire::RecoveringAppendResponse(p) => {
+            Payload::RecoveringAppendResponse { index: p.index, reject: hint(p) }
+        }
+        Wire::Recover(p) => Payload::Recover { nonce: p.nonce, loss: decode_loss(p.loss) },
+        Wire::RecoverResponse(p) => {
+            let (last, voters) = ((p.last_index, p.last_term), p.voters.into_iter().collect());
+            let (nonce, index, loss) = (p.nonce, p.index, decode_loss(p.loss));
+            Payload::RecoverResponse { nonce, index, loss, last, voters }
         }
         Wire::Heartbeat(p) => {
             let matched = (p.matched_index, p.matched_term);
@@ -122,6 +137,34 @@ fn decode_payload(payload: Wire) -> Option<Payload> {
             Payload::Snapshot { index: p.index, term: p.term, conf_state }
         }
     })
+}
+
+fn encode_response(index: Index, reject: Option<RejectHint>) -> pb::AppendResponse {
+    let (hint_index, hint_term) = reject.map_or((0, 0), |hint| (hint.index, hint.term));
+    pb::AppendResponse { index, rejected: reject.is_some(), hint_index, hint_term }
+}
+
+fn hint(response: pb::AppendResponse) -> Option<RejectHint> {
+    response.rejected.then_some(RejectHint { index: response.hint_index, term: response.hint_term })
+}
+
+fn encode_loss(loss: Loss) -> Option<pb::Loss> {
+    let last = match loss {
+        Loss::None => return None,
+        Loss::Entries { term, index } => {
+            Some(pb::LogPosition { last_index: index, last_term: term })
+        }
+        Loss::Unknown => None,
+    };
+    Some(pb::Loss { last })
+}
+
+fn decode_loss(loss: Option<pb::Loss>) -> Loss {
+    match loss.map(|loss| loss.last) {
+        None => Loss::None,
+        Some(Some(last)) => Loss::Entries { term: last.last_term, index: last.last_index },
+        Some(None) => Loss::Unknown,
+    }
 }
 
 fn encode_entry(entry: Entry) -> pb::Entry {

@@ -82,6 +82,7 @@ impl Merge {
                 revision: 0,
                 state_hash: 0,
                 is_lost: false,
+                is_recovering: false,
             },
             line::What::Role { role, term, leader } => {
                 let Some(role) = role_of(role) else { return };

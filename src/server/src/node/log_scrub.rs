@@ -1,0 +1,91 @@
+//! Slowly reads the log again and again, so that damage is repaired while its entries are still in
+//! memory.
+
+use super::log_writer::LogJob;
+use crate::member::{Checkpointing, Event, RaftStatus};
+use crate::metrics::Metrics;
+use detcd_env::recorder::Recorder;
+use detcd_env::{Clock, Disk, Threshold, recorder};
+use detcd_storage::{Extent, StorageError};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+/// Bytes per read.
+const READ_BYTES: Threshold = Threshold::new("log-scrub/read-bytes", 256 << 10, 4096);
+
+/// The task that scrubs the log.
+pub(crate) struct LogScrubber {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
+    pub(crate) inbox: mpsc::Sender<Event>,
+    /// Weak, because the log writer ends with the last sender.
+    pub(crate) log: mpsc::WeakUnboundedSender<LogJob>,
+}
+
+impl LogScrubber {
+    /// Runs until the server stops.
+    pub(crate) async fn run(self) {
+        let options = self.checkpoints.options;
+        while options.scrub_bytes_per_second > 0 {
+            // The start has just read the whole log.
+            self.clock.sleep(options.scrub_interval).await;
+            let Some(extents) = self.extents().await else { return };
+            for extent in extents {
+                let Err(error) = self.verify(&extent).await else { continue };
+                // The segment may have been released meanwhile.
+                let Some(now) = self.extents().await else { return };
+                if error.is_damage() && now.iter().any(|kept| kept.path == extent.path) {
+                    self.repair(&error).await;
+                    break;
+                }
+            }
+        }
+    }
+
+    /// None if the server is stopping.
+    async fn extents(&self) -> Option<Vec<Extent>> {
+        let (reply, extents) = oneshot::channel();
+        self.log.upgrade()?.send(LogJob::Scrub(reply)).ok()?;
+        extents.await.ok()
+    }
+
+    async fn verify(&self, extent: &Extent) -> Result<(), StorageError> {
+        let (path, rate) = (&extent.path, self.checkpoints.options.scrub_bytes_per_second);
+        let file = self.disk.open_to_read(path).map_err(|it| StorageError::reading(path, 0, it))?;
+        let mut crc = 0;
+        for offset in (0..extent.bytes).step_by(READ_BYTES.get()) {
+            let length = (extent.bytes - offset).min(READ_BYTES.get() as u64);
+            let read = file.read_once(offset, length as usize).await;
+            crc = crc32c::crc32c_append(
+                crc,
+                &read.map_err(|it| StorageError::reading(path, offset, it))?,
+            );
+            self.metrics.scrub_bytes_total.inc_by(length);
+            self.clock.sleep(Duration::from_secs_f64(length as f64 / rate as f64)).await;
+        }
+        match crc == extent.crc {
+            true => Ok(()),
+            false => Err(StorageError::corrupt(path, 0, "it is not what was written")),
+        }
+    }
+
+    /// Brings a checkpoint forward, so that few entries remain to be written again.
+    async fn repair(&self, error: &StorageError) {
+        tracing::error!(error = error.summary(), "the regular check of the log has found damage");
+        self.metrics.scrub_damage_total.inc();
+        self.recorder.record(&recorder::Event::ScrubFound);
+        tokio::select! {
+            biased;
+            () = self.checkpoints.wait_for(self.status.view().applied) => {}
+            // A quarantined member takes no checkpoints.
+            () = self.clock.sleep(self.checkpoints.options.scrub_interval) => {}
+        }
+        // If the consensus task has ended, the server is stopping.
+        let _stopping = self.inbox.send(Event::RewriteLog).await;
+    }
+}

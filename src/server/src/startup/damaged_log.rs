@@ -1,0 +1,72 @@
+//! Starts a member whose log is damaged. It keeps its id and what is intact, and the Raft core
+//! recovers the rest from the other members (`docs/raft.md`).
+
+use super::server_config::ServerConfig;
+use super::start_error::StartError;
+use detcd_raft::{HardState, Loss};
+use detcd_storage::{DataDir, Salvage, StorageError, Vote, VoteFiles, Wal, WalBatch, WalState};
+
+/// Replaces a log that can't be opened because of `damage`.
+///
+/// # Errors
+/// If entries or a vote are lost and no other voter can make up for that. Nothing is changed then.
+pub(crate) async fn repair(
+    data_dir: &DataDir,
+    votes: &mut VoteFiles,
+    config: &ServerConfig,
+    damage: StorageError,
+) -> Result<(), StartError> {
+    let Some(salvage) = Salvage::read(data_dir, votes).await? else { return Err(damage.into()) };
+    let (me, voters) = (salvage.metadata.member_id, &salvage.members.voters);
+    let has_others = match salvage.is_alone {
+        Some(is_alone) => !is_alone,
+        None if voters.is_empty() => config.initial_cluster.len() > 1,
+        None => voters.iter().any(|voter| *voter != me),
+    };
+    let damage = damage.summary();
+    if salvage.loss != Loss::None && (!has_others || config.force_new_cluster) {
+        let dir = config.data_dir.display();
+        return Err(StartError::Config(format!(
+            "{damage}. There is no other member to get the data from: restore a backup, or see \
+             what is left with `detcdutl salvage --data-dir {dir}` (docs/runbooks/corruption.md)"
+        )));
+    }
+    let (kept, last) = (salvage.kept().1, salvage.last_index);
+    match salvage.loss {
+        Loss::None => tracing::warn!(damage, "the log is damaged, but no needed entry is lost"),
+        Loss::Entries { .. } | Loss::Unknown => {
+            tracing::error!(
+                damage,
+                kept,
+                last,
+                "the log is damaged: its end will come from the leader"
+            );
+        }
+    }
+    let loss = salvage.loss.max(salvage.earlier_loss);
+    Ok(salvage.write(data_dir, votes, loss, config.wal_options()).await?)
+}
+
+/// Brings the log and the vote files in line, and returns the content for the files. They are
+/// written at the same time, so either may be ahead after a crash.
+pub(crate) async fn reconcile(
+    votes: &mut VoteFiles,
+    (wal, log): (&mut Wal, &mut WalState),
+) -> Result<Vote, StorageError> {
+    if let Some(corruption) = votes.corruption() {
+        tracing::warn!("{}; it is written again", corruption.summary());
+    }
+    let found = votes.get().filter(|vote| vote.metadata == log.metadata);
+    let merged = found.map_or(log.hard_state, |vote| vote.merged_into(log.hard_state));
+    if merged != std::mem::replace(&mut log.hard_state, merged) {
+        wal.append(&[WalBatch { hard_state: Some(merged), ..WalBatch::default() }]).await?;
+    }
+    let (loss, is_alone) = found.map_or((Loss::None, false), |vote| (vote.loss, vote.is_alone));
+    let HardState { term, vote, .. } = merged;
+    let vote = Vote { metadata: log.metadata, term, vote, loss, is_alone, end: wal.end() };
+    // Otherwise the first write stores it, so that a full disk does not keep the member down.
+    if loss != Loss::None {
+        votes.store(vote).await?;
+    }
+    Ok(vote)
+}
