@@ -19,14 +19,10 @@ use std::time::{Duration, Instant};
 const LIMIT: Duration = Duration::from_secs(40);
 
 /// These metrics have nothing to count in detcd.
-const ALWAYS_ZERO: [&str; 3] = [
-    "etcd_disk_backend_defrag_duration_seconds",
-    "etcd_disk_defrag_inflight",
-    "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
-];
+const ALWAYS_ZERO: [&str; 1] = ["etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds"];
 
 /// These metrics need faults or features that this test does not use.
-const NOT_HERE: [&str; 51] = [
+const NOT_HERE: [&str; 53] = [
     "detcd_arriving_request_bytes",
     "detcd_audit_lost_lines_total",
     "detcd_certificate_end_timestamp_seconds",
@@ -51,6 +47,8 @@ const NOT_HERE: [&str; 51] = [
     "detcd_value_reads_total",
     "etcd_debugging_mvcc_pending_events_total",
     "etcd_debugging_mvcc_slow_watcher_total",
+    "etcd_disk_backend_defrag_duration_seconds",
+    "etcd_disk_defrag_inflight",
     "etcd_mvcc_db_open_read_transactions",
     "etcd_network_peer_received_failures_total",
     "etcd_network_server_stream_failures_total",

@@ -74,6 +74,11 @@ pub trait Disk: Send + Sync {
     /// The number of bytes that can still be written in this directory; `u64::MAX` if the file
     /// system has no size.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
+
+    /// Whether two directories are known to be on different file systems.
+    fn are_apart(&self, _one: &Path, _other: &Path) -> bool {
+        false
+    }
 }
 
 /// An open file.

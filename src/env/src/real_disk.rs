@@ -11,7 +11,7 @@ use std::fs;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -140,6 +140,11 @@ impl Disk for RealDisk {
         let stat = file_system(dir)?;
         // ramfs, a tmpfs without a limit and some FUSE file systems report no blocks at all.
         Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail * stat.f_frsize })
+    }
+
+    fn are_apart(&self, one: &Path, other: &Path) -> bool {
+        let device = |dir| fs::metadata(dir).map(|metadata| metadata.dev());
+        matches!((device(one), device(other)), (Ok(one), Ok(other)) if one != other)
     }
 }
 

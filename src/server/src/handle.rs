@@ -3,7 +3,7 @@
 use crate::data_files::table::DataFileTable;
 use crate::member::{
     Budgets, Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Removal, Repairs, Settings,
-    State, Watchers, Writer,
+    Space, State, Watchers, Writer,
 };
 use crate::metrics::Metrics;
 use crate::service::{
@@ -85,6 +85,7 @@ pub struct Internals {
     pub checkpoints: Arc<Checkpointing>,
     /// The open data files, and the corruption found in them.
     pub files: Arc<DataFileTable>,
+    pub(crate) space: Arc<Space>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) keep_alives: Arc<KeepAlives>,
     pub(crate) abandoned: Arc<Abandoned>,

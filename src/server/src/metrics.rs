@@ -273,9 +273,9 @@ family! {
             "How long a backup takes.", Buckets(0.01, 17)
         ),
         backend_defrag_duration_seconds: histogram(
-            "How long a defragmentation takes; there is none here.", Buckets(0.1, 13)
+            "How long a defragmentation takes.", Buckets(0.1, 13)
         ),
-        defrag_inflight: gauge("1 while defragmenting; always 0."),
+        defrag_inflight: gauge("1 while defragmenting."),
     }
     "etcd_debugging_" {
         snap_save_total_duration_seconds: histogram("How long a checkpoint takes.", DISK),

@@ -25,7 +25,7 @@
 //! | `service/key_queues` | deletes the lock and election keys of callers that disconnected |
 //! | `service/watch`, `catch_up` | feeds watchers that lag behind from the history |
 //! | `service/backup` | one for each backup, while it is sent |
-//! | `checkpoints/checkpoint_dir` | takes, installs and rewrites checkpoints, one at a time |
+//! | `checkpoints/checkpoint_dir` | takes, installs and rewrites checkpoints, and reclaims space |
 //! | `checkpoints/hint_writer` | writes what the next start needs to know of the values on disk |
 //! | `checkpoints/repair` | fetches corrupt values from other members |
 //! | `checkpoints/scrub` | reads all data files again and again to find corruption |

@@ -19,7 +19,7 @@ use crate::data_files::table::DataFileTable;
 use crate::member::{
     Authenticator, Budgets, Checkpointing, Event, Everything, Findings, HaltFile, LeaseDeadlines,
     Lifecycle, PendingTable, Quarantine, RaftStatus, Records, Removal, Repairs, Settings,
-    SharedRng, Space, SpaceParts, State, Throttler, Tokens, Watchers, Writer,
+    SharedRng, Space, SpaceParts, State, Throttler, Tokens, Volume, Watchers, Writer,
 };
 use crate::metrics::Metrics;
 use crate::node::applier::Applier;
@@ -31,9 +31,9 @@ use crate::node::raft_node::{Node, NodeHandles, Outputs, election_ticks};
 use crate::node::ticker::{TICKS_PER_HEARTBEAT, Ticker};
 use crate::node::violations::Violations;
 use crate::service::{
-    Abandoned, AuthService, Backups, ClusterService, Consensus, ElectionService, KeepAlives,
-    KeyQueues, KvService, LeaseDriver, LeaseService, LockService, MaintenanceService, Permissions,
-    Proposer, WatchService,
+    Abandoned, AuthService, Backups, ClusterService, Consensus, Defragmenter, ElectionService,
+    KeepAlives, KeyQueues, KvService, LeaseDriver, LeaseService, LockService, MaintenanceService,
+    Permissions, Proposer, WatchService,
 };
 use crate::startup::first_state::first_state;
 use crate::startup::recovery::Recovery;
@@ -231,8 +231,10 @@ impl Handles {
             status, lifecycle, watchers, files));
         let cluster = Arc::new(wire!(ClusterService from self: clock, settings, metrics, state,
             status, lifecycle, peers, consensus, permissions, proposer));
+        let defragmenter = wire!(Defragmenter from self: clock, settings, metrics, state, lifecycle,
+            removal, checkpoints, consensus);
         let maintenance = Arc::new(wire!(MaintenanceService from self: clock, metrics, state,
-            status, space, consensus, permissions, proposer, backups));
+            status, space, consensus, permissions, proposer, backups; defragmenter));
         let auth = Arc::new(wire!(AuthService from self: clock, secrets, state, status,
             authenticator, consensus, permissions, proposer));
         let queues = Arc::new(wire!(KeyQueues from self: permissions, abandoned; kv: kv.clone(),
@@ -247,7 +249,7 @@ impl Handles {
             lifecycle, inbox, files, peers, lease_driver; cluster: cluster.clone(), snapshots,
             refusals);
         let internals = Arc::new(wire!(Internals from self: repairs, status, inbox, pending,
-            watchers, removal, checkpoints, files, peers, keep_alives, abandoned, backups;
+            watchers, removal, checkpoints, files, space, peers, keep_alives, abandoned, backups;
             #[cfg(all(test, feature = "shuttle"))] quarantine: self.quarantine.clone()));
         let handle = wire!(Handle from self: clock, settings, metrics, state, status, lifecycle,
             consensus, budgets; kv, lease, watch, cluster, maintenance, auth, lock, election,
@@ -313,13 +315,14 @@ impl ServerConfig {
     }
 
     fn space(&self, env: &Env, data_dir: &DataDir, wal: &Wal) -> Space {
+        let volume = |dir, path| Volume { dir, reserve: Reserve::new(env.disk.clone(), path) };
         Space::new(SpaceParts {
             disk: env.disk.clone(),
-            dir: data_dir.wal_dir(),
+            log: volume(data_dir.wal_dir(), data_dir.reserve_path()),
+            data: data_dir.data_reserve_path().map(|path| volume(data_dir.checkpoint_dir(), path)),
             quota_bytes: self.quota_bytes,
             segment_bytes: self.segment_bytes,
             next_segment_bytes: wal.next_segment_bytes(),
-            reserve: Reserve::new(env.disk.clone(), data_dir.reserve_path()),
             reserve_bytes: self.reserve_bytes,
             reserve_bytes_min: self.reserve_bytes_min,
         })

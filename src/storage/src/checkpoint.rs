@@ -11,6 +11,7 @@ use crate::data_dir::DataDir;
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::error::StorageError;
 use crate::manifest::{self, KEPT, Manifest};
+use crate::replay::replay_rest;
 use crate::segment::{TEMPORARY, WalMetadata};
 use crate::wal::{Wal, WalOptions, WalState};
 use detcd_env::Disk;
@@ -110,6 +111,12 @@ pub async fn recover_before(
     let (mut wal, mut log) = match (opened, broken) {
         // The log does not continue the older checkpoint, so the corrupt one was needed.
         (Err(StorageError::Missing { .. }), Some(broken)) => return Err(broken),
+        (Err(StorageError::Missing { what, .. }), None)
+            if replay_rest(&**disk, &dir.wal_dir()).is_ok_and(|rest| rest.base.index > after) =>
+        {
+            let what = format!("a manifest or the beginning of the log is missing ({what})");
+            return Err(StorageError::corrupt(&checkpoint_dir, 0, what));
+        }
         (opened, _) => opened?,
     };
     if let Some(found) = &checkpoint {
@@ -215,13 +222,17 @@ fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
 }
 
 /// The result of a cleanup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CleanedUp {
     /// The number of removed files.
     pub removed: usize,
     /// The log may be released up to this index: it still continues every kept manifest. 0 while
     /// there is no older manifest to fall back on, because then the whole log is needed.
     pub releasable: u64,
+    /// The sequence numbers of the manifests that are kept, newest first.
+    pub manifests: Vec<u64>,
+    /// The length of the data files that only the older one names.
+    pub superseded_bytes: u64,
 }
 
 /// Removes all manifests except the newest [`KEPT`], and the data files that none of these names.
@@ -232,29 +243,62 @@ pub async fn clean_up(
     dir: &Path,
     in_use: &BTreeSet<u64>,
 ) -> Result<CleanedUp, StorageError> {
-    let mut wanted = in_use.clone();
-    let mut gone = Vec::new();
-    let mut reached = Vec::new();
+    let (mut kept, mut gone) = (Vec::new(), Vec::new());
     for sequence in Manifest::sequences(disk, dir)? {
         match Manifest::load(disk, dir, sequence).await {
-            Ok(manifest) if reached.len() < KEPT => {
-                wanted.extend(manifest.files.iter().map(|file| file.id));
-                reached.push(manifest.applied_index);
-            }
+            Ok(manifest) if kept.len() < KEPT => kept.push(manifest),
             // A corrupt manifest does not count among those to fall back on.
             Ok(_) | Err(StorageError::Corrupt { .. }) => gone.push(manifest::file_name(sequence)),
             Err(error) => return Err(error),
         }
     }
-    let names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
-    let unwanted =
-        |name: &&String| data_file::parse_name(name).is_some_and(|id| !wanted.contains(&id));
     // Remove the manifests first, durably, so that no manifest is left without its data files.
     remove_all(disk, dir, &gone).await?;
-    let files: Vec<String> = names.iter().filter(unwanted).cloned().collect();
-    remove_all(disk, dir, &files).await?;
-    let oldest = reached.iter().min().copied().filter(|_| reached.len() == KEPT);
-    Ok(CleanedUp { removed: gone.len() + files.len(), releasable: oldest.unwrap_or(0) })
+    let removed = gone.len() + remove_data_files(disk, dir, &kept, in_use).await?;
+    let oldest = kept.iter().map(|manifest| manifest.applied_index).min();
+    let newest: BTreeSet<u64> =
+        kept.iter().take(1).flat_map(|it| &it.files).map(|f| f.id).collect();
+    let older = kept.iter().skip(1).flat_map(|manifest| &manifest.files);
+    Ok(CleanedUp {
+        removed,
+        releasable: oldest.filter(|_| kept.len() == KEPT).unwrap_or(0),
+        manifests: kept.iter().map(|manifest| manifest.sequence).collect(),
+        superseded_bytes: older.filter(|file| !newest.contains(&file.id)).map(|f| f.bytes).sum(),
+    })
+}
+
+/// Removes the data files that are not `in_use` and that no intact manifest names, such as those of
+/// a transfer that broke off.
+pub async fn remove_leftovers(
+    disk: &dyn Disk,
+    dir: &Path,
+    in_use: &BTreeSet<u64>,
+) -> Result<(), StorageError> {
+    let mut intact = Vec::new();
+    for sequence in Manifest::sequences(disk, dir)? {
+        match Manifest::load(disk, dir, sequence).await {
+            Ok(manifest) => intact.push(manifest),
+            Err(StorageError::Corrupt { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    remove_data_files(disk, dir, &intact, in_use).await.map(drop)
+}
+
+/// Removes the data files that are neither `in_use` nor named by one of `manifests`. Returns how
+/// many there were.
+pub async fn remove_data_files(
+    disk: &dyn Disk,
+    dir: &Path,
+    manifests: &[Manifest],
+    in_use: &BTreeSet<u64>,
+) -> Result<usize, StorageError> {
+    let mut wanted = in_use.clone();
+    wanted.extend(manifests.iter().flat_map(|manifest| &manifest.files).map(|file| file.id));
+    let mut names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
+    names.retain(|name| data_file::parse_name(name).is_some_and(|id| !wanted.contains(&id)));
+    remove_all(disk, dir, &names).await?;
+    Ok(names.len())
 }
 
 async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(), StorageError> {

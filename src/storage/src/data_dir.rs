@@ -148,9 +148,11 @@ impl DataDir {
         self.beside_wal().join(reserve::FILE_NAME)
     }
 
-    /// The path of a second reserve, for checkpoints, if the log has a directory of its own.
+    /// The path of a second reserve, for checkpoints, if the log is on another file system.
     pub fn data_reserve_path(&self) -> Option<PathBuf> {
-        self.wal.lock.as_ref().map(|_| self.member_dir().join(reserve::FILE_NAME))
+        let is_apart =
+            self.wal.lock.is_some() && self.disk.are_apart(&self.wal.dir, &self.member_dir());
+        is_apart.then(|| self.member_dir().join(reserve::FILE_NAME))
     }
 
     /// Frees the reserves of the member in `root`, for a start that found the disk full. Returns

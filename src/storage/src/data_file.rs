@@ -444,16 +444,21 @@ impl DataFile {
         Ok(())
     }
 
-    /// Reads header, index and trailer again, because memory has had them since the data file was
-    /// opened. Returns how many bytes were read.
-    pub async fn verify_ends(&self) -> Result<u64, StorageError> {
-        let found = DataFile::read(self.path.clone(), self.file.clone(), self.meta.id).await?;
+    /// Opens the file that has this one's name now, as a start would. It is `Corrupt` if that is
+    /// missing or has other contents.
+    pub async fn open_again(&self, disk: &dyn Disk) -> Result<DataFile, StorageError> {
+        let dir = self.path.parent().expect("a file is in a directory");
+        let found = DataFile::open(disk, dir, self.meta.id).await?;
         if found.meta != self.meta {
             let what = "another data file has taken its place";
             return Err(StorageError::corrupt(&self.path, 0, what));
         }
-        let index = self.index.len() * self.format.index_entry_bytes();
-        Ok(HEADER_BYTES + (TRAILER_BYTES + index) as u64)
+        Ok(found)
+    }
+
+    /// The length of the header, the index and the trailer together.
+    pub fn ends_bytes(&self) -> u64 {
+        HEADER_BYTES + (TRAILER_BYTES + self.index.len() * self.format.index_entry_bytes()) as u64
     }
 
     /// Reads and verifies one block.

@@ -23,6 +23,16 @@ pub struct DataFileReceiver {
     synced: u64,
 }
 
+impl Drop for DataFileReceiver {
+    /// Frees the space of an unfinished file. A finished one has another name.
+    fn drop(&mut self) {
+        // Best effort: the next start removes files with a temporary name.
+        if self.disk.exists(&self.path).unwrap_or(false) {
+            self.disk.remove(&self.path).ok();
+        }
+    }
+}
+
 impl DataFileReceiver {
     /// Begins to receive the data file `expected`, which keeps the sender's id.
     pub fn new(
@@ -62,14 +72,7 @@ impl DataFileReceiver {
     /// Verifies every block, and renames the file to the data file's name. An invalid file is
     /// removed.
     pub async fn finish(self) -> Result<DataFile, StorageError> {
-        match self.verify().await {
-            Ok(()) => {}
-            Err(error) => {
-                // Best effort: the next start removes files with a temporary name.
-                self.disk.remove(&self.path).ok();
-                return Err(error);
-            }
-        }
+        self.verify().await?;
         publish(&*self.disk, &self.dir, &self.path, &*self.file, self.expected.id).await?;
         DataFile::open(&*self.disk, &self.dir, self.expected.id).await
     }
@@ -150,6 +153,10 @@ mod tests {
             block_on(receiver.finish())
         };
         assert!(send(true).is_err(), "a corrupt chunk was taken");
+        assert_eq!(disk.list(dir()).expect("in memory"), Vec::<String>::new());
+        let mut broken_off = DataFileReceiver::new(disk.clone(), dir(), meta).expect("in memory");
+        block_on(broken_off.push(Bytes::from("a piece"))).expect("in memory");
+        drop(broken_off);
         assert_eq!(disk.list(dir()).expect("in memory"), Vec::<String>::new());
         let received = send(false).expect("it is whole");
         let mut scan = received.scan();

@@ -27,9 +27,12 @@ impl Reserve {
     /// How much free space it takes to reserve `bytes`; 0 if they are reserved. A reserve that is
     /// too short does not count, because it is replaced as a whole.
     pub fn missing_bytes(&self, bytes: u64) -> io::Result<u64> {
-        let held = bytes == 0
-            || (self.disk.exists(&self.path)? && self.disk.open(&self.path)?.len()? >= bytes);
-        Ok(if held { 0 } else { bytes })
+        Ok(if bytes == 0 || self.held_bytes()? >= bytes { 0 } else { bytes })
+    }
+
+    /// How much is reserved.
+    pub fn held_bytes(&self) -> io::Result<u64> {
+        if self.disk.exists(&self.path)? { self.disk.open(&self.path)?.len() } else { Ok(0) }
     }
 
     /// Frees the space for other files. Returns false if nothing was reserved.
@@ -47,11 +50,10 @@ impl Reserve {
             return Ok(true);
         }
         self.spend()?;
-        let file = self.disk.create(&self.path)?;
-        match file.allocate(bytes) {
+        match self.disk.create(&self.path).and_then(|file| file.allocate(bytes)) {
             Ok(()) => Ok(true),
             Err(error) => {
-                self.disk.remove(&self.path)?;
+                self.spend()?;
                 if is_full(&error) { Ok(false) } else { Err(error) }
             }
         }

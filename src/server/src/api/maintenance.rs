@@ -110,15 +110,13 @@ impl Maintenance for MaintenanceApi {
         self.interceptor.unary(&self.status, request, work).await
     }
 
-    /// Does nothing: files are written once and merged in the background, so there is no
-    /// fragmentation.
     async fn defragment(
         &self,
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
         let work = |caller: Caller, _: DefragmentRequest| async move {
             self.interceptor.status.check_voter()?;
-            self.service.permissions.check_admin(&caller).await?;
+            self.service.defragment(&caller).await?;
             Ok(DefragmentResponse::default())
         };
         self.interceptor.unary(&self.defragment, request, work).await

@@ -73,7 +73,8 @@ impl SpaceDriver {
         let action = {
             let state = self.state.read();
             let raised = state.alarms.is_raised_by(self.settings.member_id, AlarmType::Nospace);
-            self.space.alarm_action(state.store.live_bytes(), raised)
+            let is_alone = state.members.iter().count() == 1;
+            self.space.alarm_action(state.store.live_bytes(), raised, is_alone)
         };
         let Some(action) = action else { return };
         let is_permitted =
@@ -91,6 +92,11 @@ impl SpaceDriver {
                 self.space.alarm_changed();
                 let raised = action == AlarmAction::Activate;
                 match raised {
+                    true if self.space.is_disk_full() => {
+                        tracing::warn!(
+                            "there is no space for checkpoints: raised the alarm NOSPACE"
+                        )
+                    }
                     true => tracing::warn!("the quota is exceeded: raised the alarm NOSPACE"),
                     false => {
                         tracing::warn!("there is space below the quota: cleared the alarm NOSPACE")

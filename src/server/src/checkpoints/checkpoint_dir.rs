@@ -1,9 +1,10 @@
 //! The task that owns the directory of data files. It takes checkpoints when they are due, replaces
-//! corrupt data files, and installs snapshots: those that the leader offers, and those with which a
-//! corrupt state is rebuilt. A single task does all this, so these jobs never run at the same time.
+//! corrupt data files, reclaims space, and installs snapshots: those that the leader offers, and
+//! those with which a corrupt state is rebuilt. A single task does all this, so these jobs never
+//! run at the same time.
 
 use super::checkpointer::Checkpointer;
-use super::installer;
+use super::{installer, reclaim};
 use crate::background::state_check::Rebuild;
 use crate::member::{Lifecycle, StopReason};
 use detcd_raft::SnapshotOffer;
@@ -17,50 +18,110 @@ pub(crate) async fn run(
     mut rebuilds: mpsc::Receiver<Rebuild>,
 ) {
     let handles = owner.handles.clone();
+    let mut next_look = handles.clock.now() + reclaim::INTERVAL;
     loop {
-        tokio::select! {
+        let transferred = tokio::select! {
             biased;
             offer = offers.recv() => {
                 let Some(offer) = offer else { return };
-                let installed = installer::install(&mut owner, offer).await;
-                forget(&mut offers);
-                if !survives(&handles.lifecycle, installed) {
-                    return;
-                }
+                Some(installer::install(&mut owner, offer).await)
             }
             rebuild = rebuilds.recv() => {
                 let Some(rebuild) = rebuild else { return };
-                let rebuilt = installer::rebuild(&mut owner, rebuild).await;
-                forget(&mut offers);
-                if !survives(&handles.lifecycle, rebuilt) {
-                    return;
-                }
+                Some(installer::rebuild(&mut owner, rebuild).await)
             }
-            () = handles.checkpoints.woken() => {}
+            () = handles.checkpoints.woken() => None,
+            () = handles.clock.sleep_until(next_look) => None,
+        };
+        let is_transfer = transferred.is_some();
+        let looks = is_transfer || handles.clock.now() >= next_look;
+        let mut done = transferred.unwrap_or(Ok(()));
+        if is_transfer {
+            forget(&mut offers);
+            owner.reclaiming.lacks_space = is_no_space(&done);
         }
-        loop {
-            // A state that is known to be corrupt gets no checkpoint, whatever the reason. Neither
-            // does an empty state: a member that fetches a checkpoint takes index 0 to mean that
-            // there is none.
-            let is_intact =
-                !handles.lifecycle.is_quarantined() && handles.status.view().applied > 0;
-            let done = if is_intact && handles.files.corruption.wants_checkpoint() {
-                owner.repair().await
-            } else if owner.is_due() {
-                owner.checkpoint().await
-            } else {
-                break;
-            };
-            let failed = done.is_err();
-            if !survives(&handles.lifecycle, done) {
-                return;
-            }
-            if failed {
-                // Nothing has changed on the disk. Later there may be space, or fewer open files.
-                handles.clock.sleep(handles.settings.election_timeout).await;
-            }
+        // The directory may not be this member's any more.
+        if handles.lifecycle.stop_reason().is_some_and(|why| matches!(why, StopReason::Disk(_))) {
+            return;
+        }
+        if may_go_on(&done) {
+            done = maintain(&mut owner, looks).await.and(done);
+        }
+        if looks {
+            next_look = handles.clock.now() + reclaim::INTERVAL;
+        }
+        handles.space.end_loan();
+        let failed = done.is_err();
+        if !survives(&handles.lifecycle, done) {
+            return;
+        }
+        if failed {
+            // No checkpoint has changed. Later there may be space, or fewer open files.
+            owner.reclaiming.expect_leftovers();
+            handles.clock.sleep(handles.settings.election_timeout).await;
+        }
+        if owner.is_due() || (is_intact(&owner) && handles.files.corruption.wants_checkpoint()) {
+            handles.checkpoints.wake();
         }
     }
+}
+
+/// A state that is known to be corrupt gets no checkpoint, whatever the reason. Neither does an
+/// empty state: a member that fetches a checkpoint takes index 0 to mean that there is none.
+fn is_intact(owner: &Checkpointer) -> bool {
+    !owner.handles.lifecycle.is_quarantined() && owner.handles.status.view().applied > 0
+}
+
+/// Does each job that is due once. With `looks`, it also looks for garbage.
+async fn maintain(owner: &mut Checkpointer, looks: bool) -> Result<(), StorageError> {
+    let handles = owner.handles.clone();
+    let mut done = if looks { owner.remove_leftovers().await } else { Ok(()) };
+    if may_go_on(&done) && is_intact(owner) && handles.files.corruption.wants_checkpoint() {
+        done = owner.repair().await;
+        owner.reclaiming.lacks_space = is_no_space(&done);
+    }
+    if !may_go_on(&done) {
+        return done;
+    }
+    // A repair that has to wait must not keep values in memory, or space in use.
+    let asked = handles.checkpoints.reclaim_asked();
+    let taken = match asked {
+        _ if !is_intact(owner) => Ok(false),
+        Some(_) => owner.defragment().await.map(|()| true),
+        None => take_if_due(owner, looks).await,
+    };
+    let had_space = !is_no_space(&taken);
+    if !had_space || matches!(taken, Ok(true)) {
+        handles.space.set_checkpoint_failed(!had_space);
+    }
+    // After another obstacle, the next round tries again.
+    if let Some(number) = asked.filter(|_| taken.is_ok() || !had_space) {
+        handles.space.end_loan();
+        handles.space.look_at_disk();
+        handles.checkpoints.reclaimed(number, had_space);
+    }
+    taken.and(done)
+}
+
+/// Returns whether a checkpoint was taken.
+async fn take_if_due(owner: &mut Checkpointer, looks: bool) -> Result<bool, StorageError> {
+    if looks && owner.reclaim_if_due().await? {
+        return Ok(true);
+    }
+    let is_due = owner.is_due() || (looks && owner.handles.space.has_checkpoint_failed());
+    if is_due {
+        owner.checkpoint().await?;
+        owner.reclaiming.lacks_space = false;
+    }
+    Ok(is_due)
+}
+
+fn is_no_space<T>(done: &Result<T, StorageError>) -> bool {
+    matches!(done, Err(StorageError::NoSpace { .. }))
+}
+
+fn may_go_on(done: &Result<(), StorageError>) -> bool {
+    done.as_ref().err().is_none_or(StorageError::may_pass)
 }
 
 /// Drops the offer that came during a transfer. It was made for the earlier state, and would have

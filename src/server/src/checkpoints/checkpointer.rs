@@ -9,6 +9,7 @@
 //! One task owns the directory of data files, so that checkpoints, rewrites and installs of a
 //! leader's snapshot never run at the same time.
 
+use super::reclaiming::Reclaiming;
 use crate::data_files::hint_file;
 use crate::data_files::load::positions;
 use crate::data_files::table::{DataFileTable, to_revision};
@@ -24,14 +25,15 @@ use detcd_env::{BURST, Clock, Disk, Mono, Pace, recorder, yield_now};
 use detcd_raft::Index;
 use detcd_state::apply::Image;
 use detcd_state::apply::operations::COMPRESSED_CHECKPOINTS;
-use detcd_state::mvcc::{Location, Record, Revision, Value};
+use detcd_state::mvcc::{Location, Record, Revision, Store, Value};
 use detcd_storage::checkpoint::{NextNumbers, clean_up, next_rewrite};
 use detcd_storage::data_file::{DataFile, DataFileMeta, Format};
 use detcd_storage::data_file_writer::{DataFileWriter, rewrite};
-use detcd_storage::manifest::Manifest;
+use detcd_storage::manifest::{self, Manifest};
 use detcd_storage::record::RecordRevision;
 use detcd_storage::{StorageError, record as stored, to_stored};
 use futures::StreamExt;
+use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 use std::pin::pin;
@@ -48,11 +50,12 @@ const LOOK_RECORDS: Threshold = Threshold::new("checkpointer/look-records", 4096
 const SOON: Duration = Duration::from_secs(4);
 /// After this many rewrites, a checkpoint that is due comes first. A compaction can leave hundreds
 /// of data files to rewrite, and no value leaves memory without a checkpoint.
-const REWRITES_IN_A_ROW: Threshold = Threshold::new("checkpointer/rewrites-in-a-row", 8, 1);
+pub(super) const REWRITES_IN_A_ROW: Threshold =
+    Threshold::new("checkpointer/rewrites-in-a-row", 8, 1);
 /// A rewrite reads only the live values if they are less than `1 / SPARSE` of the data file.
 const SPARSE: u64 = 8;
 /// How long background work runs between two pauses when the write rate is high.
-const BUSY_BURST: Duration = Duration::from_millis(2);
+pub(super) const BUSY_BURST: Duration = Duration::from_millis(2);
 
 /// The result of writing the records since the last checkpoint.
 enum Written {
@@ -93,17 +96,20 @@ pub(crate) struct Checkpointer {
     pub(super) index: Index,
     pub(super) revision: i64,
     /// Data files were rewritten since the newest manifest, which does not name the new ones yet.
-    rewritten: bool,
+    pub(super) rewritten: bool,
     /// Up to this revision, all values that data files hold are evicted from memory. It may be too
     /// low.
     pub(super) evicted: Revision,
     /// The time and the applied bytes when the last checkpoint was started. At first, when this
     /// `Checkpointer` was created.
-    begun: (Mono, u64),
+    pub(super) begun: (Mono, u64),
     /// How long background work runs between two pauses.
-    burst: Duration,
+    pub(super) burst: Duration,
     /// The revision of the compaction that rewrites are waiting for.
     awaited: Option<i64>,
+    /// The last entry of the snapshot that was installed last. The log may not be reset to it yet.
+    pub(super) installed: Option<Index>,
+    pub(super) reclaiming: Reclaiming,
 }
 
 impl Checkpointer {
@@ -114,7 +120,7 @@ impl Checkpointer {
         };
         let (dir, evicted) = (handles.checkpoints.checkpoint_dir.clone(), Revision::default());
         let (begun, burst) = ((handles.clock.now(), 0), BURST);
-        let rewritten = false;
+        let (rewritten, reclaiming) = (false, Reclaiming::new(handles.lifecycle.is_quarantined()));
         Checkpointer {
             handles,
             dir,
@@ -126,6 +132,8 @@ impl Checkpointer {
             begun,
             burst,
             awaited: None,
+            installed: None,
+            reclaiming,
         }
     }
 
@@ -150,7 +158,7 @@ impl Checkpointer {
                 return Ok(());
             }
             let rewritten = self.rewrite(range).await;
-            if !self.is_whole(rewritten)? {
+            if !self.is_rewritten(rewritten)? {
                 break;
             }
         }
@@ -158,12 +166,23 @@ impl Checkpointer {
             && let Some(position) = self.next_to_compress()
         {
             let rewritten = self.rewrite(position..position + 1).await;
-            self.is_whole(rewritten)?;
+            self.is_rewritten(rewritten)?;
         }
-        if std::mem::take(&mut self.rewritten) {
+        if self.rewritten {
             self.take().await?;
         }
         Ok(())
+    }
+
+    /// Like `is_whole`. A rewrite that lacks space is left to `reclaim`.
+    pub(super) fn is_rewritten(
+        &self,
+        done: Result<(), StorageError>,
+    ) -> Result<bool, StorageError> {
+        match done {
+            Err(StorageError::NoSpace { .. }) => Ok(false),
+            done => self.is_whole(done),
+        }
     }
 
     /// Adapts background work to the write rate since the last checkpoint.
@@ -187,7 +206,7 @@ impl Checkpointer {
     }
 
     /// The next data files to rewrite. A corrupt data file must be repaired first.
-    fn next_rewrite(&self) -> Option<Range<usize>> {
+    pub(super) fn next_rewrite(&self) -> Option<Range<usize>> {
         let metas = self.handles.files.metas();
         let is_corrupt = |meta: &DataFileMeta| self.handles.files.corruption.is_corrupt(meta.id);
         next_rewrite(&metas).filter(|range| !metas[range.clone()].iter().any(is_corrupt))
@@ -244,6 +263,7 @@ impl Checkpointer {
         // This is set even if storing the manifest fails: the next manifest names the new data
         // file.
         self.revision = image.revision;
+        self.handles.files.checkpointed();
         drop(pin);
         let manifest = Manifest { files: self.handles.files.metas(), ..self.manifest(&image) };
         self.store(&manifest).await?;
@@ -294,7 +314,7 @@ impl Checkpointer {
             sequence: self.next.manifest - 1,
             cluster_id: self.handles.settings.cluster_id,
             member_id: self.handles.settings.member_id,
-            installed: false,
+            installed: self.installed == Some(image.applied.index),
             applied_index: image.applied.index,
             applied_term: image.applied.term,
             conf_state: image.conf_state.clone(),
@@ -378,16 +398,29 @@ impl Checkpointer {
         self.handles.checkpoints.taken(self.index, bytes);
         self.handles.files.corruption.manifest_written();
         self.handles.files.close_others();
-        let in_use = self.handles.peers.transfers.files();
-        let cleaned = clean_up(&*self.disk(), &self.dir, &in_use).await?;
+        self.rewritten = false;
+        let cleaned = clean_up(&*self.disk(), &self.dir, &self.in_use()).await?;
+        self.reclaiming.cleaned(&cleaned, self.handles.peers.transfers.count() > 0);
+        let is_intact = cleaned.manifests.contains(&manifest.sequence);
+        self.handles.checkpoints.manifests.set(cleaned.manifests);
         let (index, releasable) = (self.index, cleaned.releasable);
         // If there is no receiver, the server is stopping.
         let _stopping = self.handles.inbox.send(Event::Checkpointed { index, releasable }).await;
+        if !is_intact {
+            self.handles.files.corruption.report_manifest();
+            let path = self.dir.join(manifest::file_name(manifest.sequence));
+            return Err(StorageError::CorruptOnWrite { path });
+        }
         Ok(())
     }
 
+    /// The data files that must stay, whatever the manifests on the disk say.
+    pub(super) fn in_use(&self) -> BTreeSet<u64> {
+        &self.handles.files.ids() | &self.handles.peers.transfers.files()
+    }
+
     /// Evicts the oldest values from memory until the rest fits the budget.
-    async fn evict(&mut self) -> Result<(), StorageError> {
+    pub(super) async fn evict(&mut self) -> Result<(), StorageError> {
         let budget = self.handles.checkpoints.options.resident_bytes;
         while self.handles.state.read().store.resident_bytes() > budget {
             // Data files without a value in memory are not read. After a start, that may be all.
@@ -427,24 +460,18 @@ impl Checkpointer {
     }
 
     /// Merges neighbouring data files into one, and leaves out dead records.
-    async fn rewrite(&mut self, range: Range<usize>) -> Result<(), StorageError> {
+    pub(super) async fn rewrite(&mut self, range: Range<usize>) -> Result<(), StorageError> {
         let metas: Vec<DataFileMeta> = self.handles.files.metas()[range.clone()].to_vec();
         let open =
             |meta: &DataFileMeta| self.handles.files.get(meta.id).expect("it is of the state");
         let old: Vec<Arc<DataFile>> = metas.iter().map(open).collect();
         let old: Vec<&DataFile> = old.iter().map(|file| &**file).collect();
+        self.check_space(metas.iter().map(|meta| meta.live_bytes).sum())?;
         let (id, format) = (self.next_file(), self.format());
-        let is_oldest = range.start == 0;
         let handles = self.handles.clone();
-        // Keeps the records that the store may still read. A tombstone also hides older versions of
-        // its key in older data files, so it can go only if there is no older data file. Nor can
-        // one that the sweep removes meanwhile: the version that it hides may be copied by then.
-        let swept = handles.state.read().store.swept_revision();
-        let keep = |record: &stored::Record| {
-            let must_hide = record.tombstone && !(is_oldest && record.main < swept);
-            let revision = Revision::new(record.main, record.sub);
-            must_hide || handles.state.read().store.knows(revision)
-        };
+        let dropped = handles.files.droppable(range.clone());
+        let filter = Filter::new(&handles.state.read().store, range.start == 0);
+        let keep = |record: &stored::Record| filter.keeps(&handles.state.read().store, record);
         let hints = match metas[..] {
             [only] if only.live_bytes < only.bytes / SPARSE => {
                 hint_file::open(&*self.disk(), &self.dir, old[0]).await
@@ -460,7 +487,7 @@ impl Checkpointer {
             self.handles.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
             self.moved(id).await?;
         }
-        self.handles.files.replace(range, written.map(|meta| meta.id));
+        self.handles.files.replace(range, written.map(|meta| meta.id), dropped);
         self.rewritten = true;
         let bytes = metas.iter().map(|meta| meta.bytes).sum();
         let kept = written.map_or(0, |meta| meta.bytes);
@@ -513,6 +540,29 @@ impl Checkpointer {
     }
 }
 
+/// Decides which records a rewrite copies.
+struct Filter {
+    /// There is no older data file than those that are rewritten.
+    is_oldest: bool,
+    /// The last complete sweep when the rewrite began.
+    swept: i64,
+}
+
+impl Filter {
+    fn new(store: &Store, is_oldest: bool) -> Filter {
+        Filter { is_oldest, swept: store.swept_revision() }
+    }
+
+    /// Keeps the records that the store may still read. A tombstone also hides older versions of
+    /// its key in older data files, so it can go only if there is no older data file. Nor can one
+    /// that the sweep removes meanwhile: the version that it hides may be copied by then.
+    fn keeps(&self, store: &Store, record: &stored::Record) -> bool {
+        let Filter { is_oldest, swept } = *self;
+        let must_hide = record.tombstone && !(is_oldest && record.main < swept);
+        must_hide || store.knows(Revision::new(record.main, record.sub))
+    }
+}
+
 fn tombstone(revision: Revision, key: bytes::Bytes) -> stored::Record {
     stored::Record {
         main: revision.main,
@@ -531,5 +581,38 @@ fn value_of(record: &Record) -> bytes::Bytes {
     match &record.value {
         Value::Resident(value) => value.clone(),
         Value::Cold(position) => panic!("revision {:?} is cold at {position:?}", record.revision),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_state::mvcc::Restored;
+
+    #[test]
+    fn a_rewrite_that_has_copied_a_version_keeps_its_tombstone() {
+        let record = |main, tombstone: bool| Record {
+            revision: Revision::new(main, 0),
+            tombstone,
+            key: "key".into(),
+            create_revision: if tombstone { 0 } else { main },
+            version: i64::from(!tombstone),
+            lease: 0,
+            value: Value::Resident(bytes::Bytes::new()),
+        };
+        let records = [record(2, false), record(3, true)];
+        let restored = Restored { revision: 4, compact_revision: -1 };
+        let mut store = Store::restore(records.iter().cloned(), restored);
+        let [version, tombstone] = records.map(|record| to_stored(record, bytes::Bytes::new()));
+        store.compact(4).expect("it has this revision");
+        let begun = Filter::new(&store, true);
+        assert!(begun.keeps(&store, &version));
+        while store.compact_step(1) {}
+        assert!(begun.keeps(&store, &tombstone), "a start would bring the key back");
+        let later = |is_oldest| {
+            [&version, &tombstone]
+                .map(|record| Filter::new(&store, is_oldest).keeps(&store, record))
+        };
+        assert_eq!([later(true), later(false)], [[false, false], [false, true]]);
     }
 }

@@ -22,22 +22,25 @@ impl HintWriter {
     /// Runs until the server stops.
     pub(crate) async fn run(self) {
         loop {
-            let checkpoint = self.checkpoints.newest();
+            let manifests = self.checkpoints.manifests.get();
             if let Err(error) = self.update().await {
                 tracing::warn!(%error, "cannot write a hint file; the next start will take longer");
             }
-            self.checkpoints.after(checkpoint).await;
+            tokio::select! {
+                biased;
+                _ = self.checkpoints.manifests.wait_for(|now| *now != manifests) => {}
+                // A hint file may have been lost, or the disk may have space again.
+                () = self.clock.sleep(self.checkpoints.options.scrub_interval) => {}
+            }
         }
     }
 
     async fn update(&self) -> Result<(), StorageError> {
         let (disk, dir) = (&self.disk, &*self.checkpoints.checkpoint_dir);
         let failed = |error| StorageError::io(dir, "managing the hint files in", error);
+        hint_file::remove_others(&**disk, dir, &self.files.ids(), true).await?;
         let present = hint_file::list(&**disk, dir).map_err(failed)?;
         let files = self.files.metas();
-        for id in present.difference(&files.iter().map(|file| file.id).collect()) {
-            hint_file::remove(&**disk, dir, *id).await.map_err(failed)?;
-        }
         let mut pace = Pace::new(self.clock.clone());
         let least = self.checkpoints.options.hint_file_bytes;
         let is_worth_it = |file: &&DataFileMeta| file.bytes >= file.records * least;

@@ -89,8 +89,7 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
     let (reply, allowed) = oneshot::channel();
     let asked = owner.handles.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
     if !asked || allowed.await != Ok(true) {
-        // The log caught up first, or the server is stopping. The next cleanup deletes the data
-        // files.
+        // The log caught up first, or the server is stopping. The data files are leftovers now.
         return Ok(());
     }
     swap(owner, received, metas).await
@@ -243,7 +242,9 @@ impl Transfer {
         self.received += data.len() as u64;
         while !data.is_empty() {
             if self.manifest.is_none() {
-                self.take_head(&mut data, owner)?;
+                if let Some(bytes) = self.take_head(&mut data, owner)? {
+                    owner.make_space_for(bytes).await?;
+                }
                 continue;
             }
             let receiver = match &mut self.receiver {
@@ -264,10 +265,11 @@ impl Transfer {
         Ok(())
     }
 
-    fn take_head(&mut self, data: &mut Bytes, owner: &Checkpointer) -> Result<(), Broken> {
+    /// Returns the length of all data files, once the manifest is complete.
+    fn take_head(&mut self, data: &mut Bytes, owner: &Checkpointer) -> Result<Option<u64>, Broken> {
         self.head.extend_from_slice(data);
         data.clear();
-        let Some(length) = self.head.first_chunk::<8>() else { return Ok(()) };
+        let Some(length) = self.head.first_chunk::<8>() else { return Ok(None) };
         let length = u64::from_le_bytes(*length);
         if length > MANIFEST_BYTES_MAX {
             return Err(Broken::Transfer(format!("a manifest of {length} bytes is announced")));
@@ -283,8 +285,9 @@ impl Transfer {
             self.loader = Some(Loader::new(&owner.handles.files, bytes, budget));
             self.manifest = Some(manifest);
             *data = head;
+            return Ok(Some(bytes));
         }
-        Ok(())
+        Ok(None)
     }
 
     fn begin_file(&mut self, owner: &Checkpointer) -> Result<&mut DataFileReceiver, Broken> {
@@ -431,6 +434,9 @@ async fn put_in_place(
     assert!(applied >= index, "the snapshot at {index} is installed, but applied is {applied}");
     tracing::info!(index, revision = image.revision, "snapshot installed");
     let bytes = handles.checkpoints.applied_bytes();
-    owner.evicted = Revision::default();
-    owner.stored(&manifest, bytes).await
+    (owner.evicted, owner.installed) = (Revision::default(), Some(index));
+    owner.stored(&manifest, bytes).await?;
+    // The older checkpoint is corrupt, or the log does not continue it any more.
+    handles.files.corruption.report_manifest();
+    Ok(())
 }

@@ -5,6 +5,8 @@ pub(crate) mod checkpoint_dir;
 pub(crate) mod checkpointer;
 pub(crate) mod hint_writer;
 pub(crate) mod installer;
+mod reclaim;
+mod reclaiming;
 pub(crate) mod repair;
 pub(crate) mod scrub;
 pub(crate) mod snapshots;

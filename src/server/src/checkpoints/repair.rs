@@ -284,6 +284,8 @@ impl Checkpointer {
             }
             corruption.forget(id);
         }
+        // The older of the kept checkpoints must be intact too.
+        self.take().await?;
         self.take().await
     }
 
@@ -308,6 +310,8 @@ impl Checkpointer {
     /// knows.
     async fn rebuild(&mut self, position: usize) -> Result<(), StorageError> {
         let up_to = self.handles.files.metas()[position].last.main;
+        let replaced = &self.handles.files.metas()[..=position];
+        self.check_space(replaced.iter().map(|meta| meta.live_bytes).sum())?;
         let id = self.next_file();
         let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format())?;
         let mut next = Some(Revision::default());
@@ -318,6 +322,7 @@ impl Checkpointer {
             let _state = self.handles.state.read();
             self.handles.removal.pin()
         };
+        let dropped = self.handles.files.droppable(0..position + 1);
         while let Some(from) = next {
             let records;
             (records, next) = {
@@ -336,7 +341,8 @@ impl Checkpointer {
             self.moved(id).await?;
         }
         drop(pin);
-        self.handles.files.replace(0..position + 1, written.map(|meta| meta.id));
+        self.handles.files.replace(0..position + 1, written.map(|meta| meta.id), dropped);
+        self.rewritten = true;
         // The fetched values are in memory, and some are older than `evicted`.
         self.evicted = Revision::default();
         Ok(())

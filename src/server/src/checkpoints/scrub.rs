@@ -1,16 +1,23 @@
 //! The scrub: slowly reads all data files and manifests, again and again, so that corruption is
-//! found while other members still have the data.
+//! found while other members still have the data. It looks for missing files much more often: their
+//! contents can be saved only while they are still open.
 
+use crate::data_files::hint_file;
 use crate::data_files::table::DataFileTable;
 use crate::member::Checkpointing;
 use crate::metrics::Metrics;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, Disk, recorder};
-use detcd_storage::StorageError;
-use detcd_storage::data_file::DataFile;
-use detcd_storage::manifest::{KEPT, Manifest};
+use detcd_storage::data_file::{self, DataFile};
+use detcd_storage::manifest::{self, KEPT, Manifest};
+use detcd_storage::{StorageError, remove_unneeded};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The time between two listings of the directory. A file counts as lost if two in a row lack it.
+/// By then a member has stopped if its whole directory was replaced.
+const LISTING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The task that scrubs.
 pub(crate) struct Scrubber {
@@ -23,8 +30,37 @@ pub(crate) struct Scrubber {
 }
 
 impl Scrubber {
-    /// Reads all data files and manifests in a loop; runs until the server stops.
+    /// Runs until the server stops.
     pub(crate) async fn run(self) {
+        futures::future::join(self.scrub_all(), self.look_for_missing()).await;
+    }
+
+    async fn look_for_missing(&self) {
+        let dir = &*self.checkpoints.checkpoint_dir;
+        let mut before = BTreeSet::new();
+        if self.checkpoints.manifests.get().is_empty() {
+            let sequences = Manifest::sequences(&*self.disk, dir).unwrap_or_default();
+            self.checkpoints.manifests.set(sequences.into_iter().take(KEPT).collect());
+        }
+        loop {
+            self.clock.sleep(LISTING_INTERVAL).await;
+            let Ok(present) = self.disk.list(dir) else { continue };
+            let manifests = self.checkpoints.manifests.get().into_iter().map(manifest::file_name);
+            let files = self.files.ids().into_iter().map(data_file::file_name);
+            let missing: BTreeSet<String> = files
+                .chain(manifests)
+                .filter(|name| present.binary_search(name).is_err())
+                .collect();
+            for name in missing.intersection(&before) {
+                let error = StorageError::corrupt(&dir.join(name), 0, "it has been deleted");
+                self.found(&error, data_file::parse_name(name));
+            }
+            before = missing;
+        }
+    }
+
+    /// Reads all data files and manifests in a loop.
+    async fn scrub_all(&self) {
         if self.checkpoints.options.scrub_bytes_per_second == 0 {
             return;
         }
@@ -36,9 +72,11 @@ impl Scrubber {
                 if self.files.corruption.is_corrupt(meta.id) {
                     continue;
                 }
-                if let Err(error) = self.scrub(&file).await {
-                    self.found(&error);
-                    self.files.corruption.report(meta.id);
+                match self.scrub(&file).await {
+                    Ok(()) => self.scrub_hint_file(&file).await,
+                    Err(_) if !self.is_current(&file) => {}
+                    Err(error @ StorageError::Corrupt { .. }) => self.found(&error, Some(meta.id)),
+                    Err(error) => tracing::warn!(%error, "cannot check a data file now"),
                 }
             }
             self.scrub_manifests().await;
@@ -47,22 +85,55 @@ impl Scrubber {
         }
     }
 
-    fn found(&self, error: &StorageError) {
+    /// Has a data file repaired, or without one the manifests, unless that is under way.
+    fn found(&self, error: &StorageError, file: Option<u64>) {
+        let corruption = &self.files.corruption;
+        match file {
+            Some(id) if !corruption.is_corrupt(id) => corruption.report(id),
+            None if !corruption.report_manifest() => self.checkpoints.wake(),
+            Some(_) | None => return,
+        }
         tracing::error!(%error, "the regular check of the data files has found corruption");
         self.metrics.scrub_damage_total.inc();
         self.recorder.record(&recorder::Event::ScrubFound);
     }
 
-    /// Reads a whole data file, at the configured speed.
+    fn is_current(&self, file: &DataFile) -> bool {
+        self.files.get(file.meta().id).is_some()
+    }
+
+    /// Reads the file that a start would find under this one's name.
     async fn scrub(&self, file: &DataFile) -> Result<(), StorageError> {
-        let mut read = file.verify_ends().await?;
-        let mut next = 0;
-        while next < file.blocks() {
+        self.read_all(&file.open_again(&*self.disk).await?).await
+    }
+
+    /// Reads a whole file at the configured speed. It stops when the data file is rewritten: an
+    /// open file keeps its space.
+    async fn read_all(&self, file: &DataFile) -> Result<(), StorageError> {
+        let (mut next, mut read) = (0, file.ends_bytes());
+        while next < file.blocks() && self.is_current(file) {
             let (end, bytes) = file.verify_blocks(next).await?;
             self.pause(read + bytes).await;
             (next, read) = (end, 0);
         }
         Ok(())
+    }
+
+    /// Removes a corrupt hint file, so that it is written again.
+    async fn scrub_hint_file(&self, file: &DataFile) {
+        let (disk, dir) = (&*self.disk, &*self.checkpoints.checkpoint_dir);
+        let path = hint_file::path(dir, file.meta().id);
+        if !disk.exists(&path).unwrap_or(false) {
+            return;
+        }
+        let hints = hint_file::open(disk, dir, file).await;
+        let is_intact = match hints {
+            Some(hints) => self.read_all(&hints).await.is_ok(),
+            None => false,
+        };
+        if !is_intact && let Err(error) = remove_unneeded(disk, &path).await {
+            tracing::warn!(%error, "cannot remove a hint file");
+        }
     }
 
     /// Waits as long as reading these bytes may take at the configured speed.
@@ -76,13 +147,14 @@ impl Scrubber {
     /// Checks the manifests. A corrupt one is useless, and the next checkpoint replaces it.
     async fn scrub_manifests(&self) {
         let (disk, dir) = (&*self.disk, &*self.checkpoints.checkpoint_dir);
-        // A manifest that is missing was deleted meanwhile.
         for sequence in Manifest::sequences(disk, dir).unwrap_or_default().into_iter().take(KEPT) {
             let loaded = Manifest::load(disk, dir, sequence).await;
-            if let Err(error @ StorageError::Corrupt { .. }) = loaded {
-                self.found(&error);
-                self.files.corruption.report_manifest();
-                self.checkpoints.wake();
+            // A manifest that is missing may have been replaced meanwhile.
+            let exists = || disk.exists(&dir.join(manifest::file_name(sequence))).unwrap_or(true);
+            if let Err(error @ StorageError::Corrupt { .. }) = loaded
+                && exists()
+            {
+                self.found(&error, None);
             }
         }
     }

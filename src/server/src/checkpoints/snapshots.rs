@@ -16,7 +16,6 @@ use detcd_raft::{Index, NodeId};
 use detcd_storage::checkpoint::Checkpoint;
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{StorageError, data_file};
-use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -58,22 +57,24 @@ impl Snapshots {
     /// The newest intact checkpoint.
     async fn newest(&self) -> Result<Option<Checkpoint>, StorageError> {
         let (disk, dir) = (&*self.disk, &*self.checkpoints.checkpoint_dir);
-        let mut corrupt = None;
+        let (mut corrupt, mut newest) = (None, None);
         for sequence in Manifest::sequences(disk, dir)? {
             match Checkpoint::open(disk, dir, sequence).await {
-                Ok(found) => return Ok(Some(found)),
+                Ok(found) => {
+                    newest = Some(found);
+                    break;
+                }
+                // This checkpoint was deleted after the file names were read, because a newer one
+                // has replaced it.
+                Err(_) if !Manifest::sequences(disk, dir)?.contains(&sequence) => {}
                 Err(error @ StorageError::Corrupt { .. }) => {
                     self.report(&error);
                     corrupt.get_or_insert(error);
                 }
-                // This checkpoint was deleted after the file names were read, because a newer one
-                // has replaced it.
-                Err(StorageError::Io { source, .. })
-                    if source.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
         }
-        corrupt.map_or(Ok(None), Err)
+        corrupt.filter(|_| newest.is_none()).map_or(Ok(newest), Err)
     }
 
     /// Reports corruption for repair. Otherwise the next receiver of this checkpoint would get the

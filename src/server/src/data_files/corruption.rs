@@ -60,9 +60,9 @@ impl Corruption {
         self.lock().apply_waits
     }
 
-    /// Notes that a manifest is corrupt.
-    pub(crate) fn report_manifest(&self) {
-        self.lock().manifest = true;
+    /// Notes that a manifest is corrupt or lost. Returns whether that was known.
+    pub(crate) fn report_manifest(&self) -> bool {
+        std::mem::replace(&mut self.lock().manifest, true)
     }
 
     pub fn is_corrupt(&self, file: u64) -> bool {

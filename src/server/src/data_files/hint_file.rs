@@ -13,7 +13,7 @@ use detcd_state::mvcc::Location;
 use detcd_storage::data_file::{DataFile, DataFileMeta, Format, Near, Stored};
 use detcd_storage::data_file_writer::{CHUNK_BYTES, DataFileWriter, RECORD_COST_BYTES};
 use detcd_storage::record::{Record, RecordRevision};
-use detcd_storage::{Reader, StorageError, data_file, data_file_writer};
+use detcd_storage::{Reader, StorageError, data_file, data_file_writer, remove_unneeded};
 use futures::StreamExt;
 use std::collections::BTreeSet;
 use std::io;
@@ -151,7 +151,26 @@ pub(crate) fn list(disk: &dyn Disk, checkpoint_dir: &Path) -> io::Result<BTreeSe
     Ok(disk.list(&dir)?.iter().filter_map(|name| data_file::parse_name(name)).collect())
 }
 
-/// Removes the hint file of a data file.
-pub(crate) async fn remove(disk: &dyn Disk, checkpoint_dir: &Path, id: u64) -> io::Result<()> {
-    disk.remove_long(&checkpoint_dir.join(DIR).join(data_file::file_name(id))).await
+/// The path of the hint file of a data file.
+pub(crate) fn path(checkpoint_dir: &Path, id: u64) -> PathBuf {
+    checkpoint_dir.join(DIR).join(data_file::file_name(id))
+}
+
+/// Removes the hint files of all data files but `kept`, and with `unfinished` also what a crash has
+/// left of one.
+pub(crate) async fn remove_others(
+    disk: &dyn Disk,
+    checkpoint_dir: &Path,
+    kept: &BTreeSet<u64>,
+    unfinished: bool,
+) -> Result<(), StorageError> {
+    let dir = checkpoint_dir.join(DIR);
+    // Without the directory there is nothing to remove.
+    for name in disk.list(&dir).unwrap_or_default() {
+        let is_left = unfinished && name.ends_with(".tmp");
+        if data_file::parse_name(&name).map_or(is_left, |id| !kept.contains(&id)) {
+            remove_unneeded(disk, &dir.join(name)).await?;
+        }
+    }
+    Ok(())
 }

@@ -35,7 +35,9 @@ pub(crate) async fn restore(
     for file in &files {
         loader.add(file, hint_files).await?;
     }
-    Ok(loader.finish(restored))
+    let mut store = loader.finish(restored);
+    table.count_swept(store.take_swept(), store.swept_revision());
+    Ok(store)
 }
 
 /// Fills a store with one data file after the other.

@@ -41,6 +41,51 @@ struct Inner {
     held: BTreeSet<u64>,
     /// Tombstones that memory has dropped, and that are newer than the last data file.
     dropped_tombstones: Vec<(Revision, Bytes)>,
+    /// Bytes of the dead records that are newer than the last checkpoint. Only the log has them.
+    dead_in_log: u64,
+    /// The last compaction whose sweep is complete.
+    swept: i64,
+}
+
+/// Bytes of records that the sweep has removed from memory, as if nothing was compressed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Dead {
+    /// A rewrite can always drop these.
+    records: u64,
+    /// A rewrite can drop these only if there is no older data file, and once their sweep is
+    /// complete.
+    tombstones: u64,
+    /// The main revision of the newest of these tombstones.
+    last_tombstone: i64,
+}
+
+impl Dead {
+    fn add_tombstone(&mut self, revision: Revision, key: &[u8]) {
+        self.tombstones += key.len() as u64 + RECORD_OVERHEAD_BYTES;
+        self.last_tombstone = self.last_tombstone.max(revision.main);
+    }
+
+    fn bytes(self) -> u64 {
+        self.records + self.tombstones
+    }
+}
+
+impl Inner {
+    /// All dead records of some data files.
+    fn dead(&self, range: Range<usize>) -> Dead {
+        self.current[range].iter().fold(Dead::default(), |sum, Counted { dead, .. }| Dead {
+            records: sum.records + dead.records,
+            tombstones: sum.tombstones + dead.tombstones,
+            last_tombstone: sum.last_tombstone.max(dead.last_tombstone),
+        })
+    }
+
+    /// The part of them that a rewrite would drop now.
+    fn droppable(&self, range: Range<usize>) -> Dead {
+        let dead = self.dead(range.clone());
+        let drops_tombstones = range.start == 0 && dead.last_tombstone < self.swept;
+        Dead { tombstones: if drops_tombstones { dead.tombstones } else { 0 }, ..dead }
+    }
 }
 
 /// A data file of the state, and how many of its bytes a rewrite would save.
@@ -50,21 +95,16 @@ struct Counted {
     /// The length of the data file if nothing was compressed. The dead bytes are counted in this
     /// way.
     plain_bytes: u64,
-    /// Bytes of dead records that a rewrite can always drop.
-    dead: u64,
-    /// Bytes of dead tombstones, which a rewrite can drop only if there is no older data file.
-    dead_tombstones: u64,
+    dead: Dead,
 }
 
 impl Counted {
     fn new(file: &DataFile) -> Counted {
-        let (meta, plain_bytes) = (*file.meta(), file.plain_bytes());
-        Counted { meta, plain_bytes, dead: 0, dead_tombstones: 0 }
+        Counted { meta: *file.meta(), plain_bytes: file.plain_bytes(), dead: Dead::default() }
     }
 
-    fn meta(&self, is_oldest: bool) -> DataFileMeta {
-        let dead = self.dead + if is_oldest { self.dead_tombstones } else { 0 };
-        let live = self.plain_bytes.saturating_sub(dead);
+    fn meta(&self, droppable: Dead) -> DataFileMeta {
+        let live = self.plain_bytes.saturating_sub(droppable.bytes());
         // Live and dead records probably compress alike.
         let live_bytes =
             u128::from(live) * u128::from(self.meta.bytes) / u128::from(self.plain_bytes);
@@ -95,7 +135,45 @@ impl DataFileTable {
     /// The data files in order, each with the number of bytes that a rewrite would keep.
     pub fn metas(&self) -> Vec<DataFileMeta> {
         let inner = self.lock();
-        inner.current.iter().enumerate().map(|(n, file)| file.meta(n == 0)).collect()
+        let meta = |(n, file): (usize, &Counted)| file.meta(inner.droppable(n..n + 1));
+        inner.current.iter().enumerate().map(meta).collect()
+    }
+
+    /// The ids of the data files of the state.
+    pub(crate) fn ids(&self) -> BTreeSet<u64> {
+        self.lock().current.iter().map(|file| file.meta.id).collect()
+    }
+
+    /// The dead records that a rewrite of these data files drops if it begins now.
+    pub(crate) fn droppable(&self, range: Range<usize>) -> Dead {
+        self.lock().droppable(range)
+    }
+
+    /// The oldest data files, if more than `1 / part` of them are dead tombstones, and the bytes of
+    /// these. Only a rewrite of all those files together can drop them.
+    pub(crate) fn behind_tombstones(&self, part: u64) -> Option<(Range<usize>, u64)> {
+        let inner = self.lock();
+        let (mut found, mut tombstones, mut bytes) = (None, 0, 0);
+        for (n, Counted { plain_bytes, dead, .. }) in inner.current.iter().enumerate() {
+            if dead.last_tombstone >= inner.swept && dead.tombstones > 0 {
+                break;
+            }
+            (tombstones, bytes) = (tombstones + dead.tombstones, bytes + plain_bytes);
+            if dead.tombstones > plain_bytes / part && tombstones > bytes / part {
+                found = Some((0..n + 1, tombstones));
+            }
+        }
+        found
+    }
+
+    /// Bytes of the dead records that only the log has.
+    pub(crate) fn dead_in_log(&self) -> u64 {
+        self.lock().dead_in_log
+    }
+
+    /// Notes that a checkpoint has all records so far, without the dead ones.
+    pub(crate) fn checkpointed(&self) {
+        self.lock().dead_in_log = 0;
     }
 
     /// The number of open data files. Each uses a file descriptor.
@@ -123,12 +201,15 @@ impl DataFileTable {
     /// Adds an open data file after all others.
     pub fn append(&self, id: u64) {
         let mut inner = self.lock();
-        let file = Counted::new(&inner.open[&id]);
+        let mut file = Counted::new(&inner.open[&id]);
         if let Some(last) = inner.current.last() {
             assert!(file.meta.first > last.meta.last, "file {id} overlaps file {}", last.meta.id);
         }
+        let last = to_revision(file.meta.last);
+        for (revision, key) in inner.dropped_tombstones.extract_if(.., |(at, _)| *at <= last) {
+            file.dead.add_tombstone(revision, &key);
+        }
         inner.current.push(file);
-        inner.dropped_tombstones.retain(|(revision, _)| *revision > to_revision(file.meta.last));
     }
 
     /// Sets the data files of the state. They must be open already.
@@ -142,10 +223,14 @@ impl DataFileTable {
     }
 
     /// Replaces some data files by an open data file or by nothing. They stay readable until
-    /// `close_others`.
-    pub fn replace(&self, range: Range<usize>, id: Option<u64>) {
+    /// `close_others`. `dropped` is what `droppable` said when the new one was begun. All other
+    /// dead records may have been copied.
+    pub(crate) fn replace(&self, range: Range<usize>, id: Option<u64>, dropped: Dead) {
         let mut inner = self.lock();
-        let new = id.map(|id| Counted::new(&inner.open[&id]));
+        let mut dead = inner.dead(range.clone());
+        dead.records -= dropped.records;
+        dead.tombstones -= dropped.tombstones;
+        let new = id.map(|id| Counted { dead, ..Counted::new(&inner.open[&id]) });
         inner.current.splice(range, new);
     }
 
@@ -196,19 +281,21 @@ impl DataFileTable {
         }
     }
 
-    /// Counts the records that compaction has removed.
-    pub(crate) fn count_swept(&self, swept: Vec<Swept>) {
-        let mut inner = self.lock();
+    /// Counts the records that compaction has removed. `complete` is the last compaction whose
+    /// sweep has ended.
+    pub(crate) fn count_swept(&self, swept: Vec<Swept>, complete: i64) {
+        let inner = &mut *self.lock();
+        inner.swept = complete;
         for Swept { revision, tombstone, bytes } in swept {
             let at = inner.current.partition_point(|file| to_revision(file.meta.last) < revision);
             let bytes = u64::from(bytes) + RECORD_OVERHEAD_BYTES;
             let is_first = inner.current.is_empty();
             match (inner.current.get_mut(at), tombstone) {
-                (Some(file), Some(_)) => file.dead_tombstones += bytes,
-                (Some(file), None) => file.dead += bytes,
+                (Some(file), Some(key)) => file.dead.add_tombstone(revision, &key),
+                (Some(file), None) => file.dead.records += bytes,
                 (None, Some(key)) if !is_first => inner.dropped_tombstones.push((revision, key)),
                 // A record that is in no data file yet will never be written to one.
-                (None, _) => {}
+                (None, _) => inner.dead_in_log += bytes,
             }
         }
     }
@@ -353,12 +440,49 @@ mod tests {
         assert_eq!(value("key 2"), Bytes::new());
     }
 
+    /// Opens a data file with one record of a thousand bytes.
+    async fn open_file(table: &DataFileTable, id: u64, main: i64) {
+        let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(MemDisk::new()), Path::new("/runs"));
+        disk.create_dir_all(dir).expect("in memory");
+        let records = [record(main, vec![0; 1000])].into_iter();
+        write_file(&disk, dir, (id, Format::Plain), records, |_, _| {}).await.expect("in memory");
+        table.open(DataFile::open(&*disk, dir, id).await.expect("it was written"));
+    }
+
+    #[tokio::test]
+    async fn dead_records_that_a_new_data_file_has_copied_still_count() {
+        let table = table_of_one().await;
+        let swept = |main, is_tombstone: bool| {
+            let tombstone = is_tombstone.then(|| Bytes::from(vec![0; 900]));
+            vec![Swept { revision: Revision::new(main, 0), tombstone, bytes: 900 }]
+        };
+        let is_dead = |n: usize| table.metas()[n].live_bytes < table.metas()[n].bytes / 2;
+        // A checkpoint writes a tombstone that is swept already, and a rewrite copies it.
+        table.count_swept(swept(5, true), 4);
+        open_file(&table, 2, 5).await;
+        table.append(2);
+        assert_eq!(table.behind_tombstones(2), None, "its sweep is not complete");
+        table.count_swept(Vec::new(), 6);
+        open_file(&table, 3, 5).await;
+        table.replace(1..2, Some(3), table.droppable(1..2));
+        assert!(!is_dead(1), "an older data file may have its key");
+        assert_eq!(table.behind_tombstones(2), Some((0..2, 912)));
+        table.replace(0..1, None, table.droppable(0..1));
+        assert!(is_dead(0));
+        // A record is swept while it is being copied.
+        let dropped = table.droppable(0..1);
+        open_file(&table, 4, 5).await;
+        table.count_swept(swept(5, false), 7);
+        table.replace(0..1, Some(4), dropped);
+        assert_eq!(table.droppable(0..1).bytes(), 912);
+    }
+
     #[test]
     fn a_data_file_that_is_held_stays_open_until_another_state_comes() {
         let table = block_on(table_of_one());
         let is_open = || table.get(1).is_some();
         table.hold(1);
-        table.replace(0..1, None);
+        table.replace(0..1, None, Dead::default());
         table.close_others();
         assert!(is_open());
         table.set_current(&[]);

@@ -119,6 +119,9 @@ pub(crate) async fn unhealthy(
             return Some(format!("ALARM {name}"));
         }
     }
+    if pages.internals.space.is_disk_full() && !excluded.iter().any(|name| name == "NOSPACE") {
+        return Some("NOSPACE: the disk of this member is full".to_string());
+    }
     if !serializable && !pages.status.has_leader() {
         return Some("RAFT NO LEADER".to_string());
     }

@@ -56,6 +56,10 @@ pub struct Checkpointing {
     due: Notify,
     /// The last entry in the newest checkpoint.
     newest: Signal<Index>,
+    /// The sequence numbers of the manifests that should be on the disk, newest first.
+    pub(crate) manifests: Signal<Vec<u64>>,
+    /// The number of the last call of `reclaim` that is done, and whether it had the space.
+    reclaimed: Signal<(u64, bool)>,
     progress: Mutex<Progress>,
 }
 
@@ -69,6 +73,8 @@ struct Progress {
     wanted: Index,
     /// Checkpoints are due this many entries after each multiple of `CheckpointOptions::entries`.
     offset: u64,
+    /// How often `reclaim` was called.
+    reclaims: u64,
 }
 
 impl Checkpointing {
@@ -84,6 +90,8 @@ impl Checkpointing {
             checkpoint_dir,
             due: Notify::new(),
             newest: Signal::new(applied),
+            manifests: Signal::default(),
+            reclaimed: Signal::default(),
             progress,
         }
     }
@@ -115,6 +123,12 @@ impl Checkpointing {
         self.progress().applied_bytes
     }
 
+    /// The part of them that no checkpoint includes.
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
+        let progress = self.progress();
+        progress.applied_bytes - progress.newest_bytes
+    }
+
     /// Notes this member's position among `members`. They take their checkpoints in turn, so that a
     /// quorum is seldom busy with them at the same time.
     pub(crate) fn set_turn(&self, position: usize, members: usize) {
@@ -123,7 +137,7 @@ impl Checkpointing {
 
     pub fn is_due(&self) -> bool {
         let (newest, options, progress) = (self.newest(), &self.options, self.progress());
-        let Progress { applied, applied_bytes, newest_bytes, wanted, offset } = *progress;
+        let Progress { applied, applied_bytes, newest_bytes, wanted, offset, .. } = *progress;
         let turns_until = |index: Index| Some(index.checked_sub(offset)? / options.entries);
         turns_until(applied) > turns_until(newest)
             || (newest < wanted && applied >= wanted)
@@ -142,9 +156,27 @@ impl Checkpointing {
         self.newest.get()
     }
 
-    /// Completes once there is another checkpoint than the one at `index`.
-    pub async fn after(&self, index: Index) {
-        self.newest.wait_for(|newest| *newest != index).await;
+    /// Completes once all space is free that can be freed now. Returns false if the disk was too
+    /// full for that. Callers that wait together share the work.
+    pub(crate) async fn reclaim(&self) -> bool {
+        let number = {
+            let mut progress = self.progress();
+            progress.reclaims += 1;
+            progress.reclaims
+        };
+        self.wake();
+        self.reclaimed.wait_for(|(done, _)| *done >= number).await.1
+    }
+
+    /// The number of the last call of `reclaim`, unless that is done.
+    pub(crate) fn reclaim_asked(&self) -> Option<u64> {
+        let asked = self.progress().reclaims;
+        (asked > self.reclaimed.get().0).then_some(asked)
+    }
+
+    /// Completes the calls of `reclaim` up to this one.
+    pub(crate) fn reclaimed(&self, number: u64, had_space: bool) {
+        self.reclaimed.set((number, had_space));
     }
 
     /// Completes once a checkpoint includes the entry `index`.

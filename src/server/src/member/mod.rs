@@ -42,7 +42,7 @@ pub(crate) use replicated::{
 pub(crate) use rng::SharedRng;
 pub use settings::Limits;
 pub(crate) use settings::Settings;
-pub(crate) use space::{Space, SpaceParts};
+pub(crate) use space::{Space, SpaceParts, Volume};
 pub(crate) use state::{Calls, Change, Findings, MemberState};
 pub(crate) use status::RaftStatus;
 pub(crate) use throttle::{Pause, Throttle, Throttler};

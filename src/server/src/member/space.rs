@@ -9,14 +9,18 @@
 //! then use the reserved space, so that deletes, compactions and the checkpoints after them still
 //! work.
 //!
+//! With `--wal-dir`, the disk of the checkpoints has a reserve too. If only that disk is full, the
+//! log goes on while no value can leave memory. Only the alarm stops that, so it is raised then.
+//!
 //! The reserve is for an operator who deletes data to make space. It must hold the log of the
 //! deletes and the files of a checkpoint. While there is little data, there is little to delete, so
 //! the reserve starts small and grows with the log and the data.
 
-use detcd_env::Disk;
 use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_env::{Disk, Signal};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::{Error, Result};
+use detcd_raft::Index;
 use detcd_state::alarm::Quota;
 use detcd_storage::Reserve;
 use std::path::PathBuf;
@@ -27,16 +31,25 @@ use tokio::sync::Notify;
 /// and `space_driver` acts on it.
 pub(crate) struct Space {
     quota: Quota,
-    reserve: Reserve,
+    log: Volume,
+    /// Where the checkpoints are, if the log is on another file system.
+    data: Option<Volume>,
     /// The size of the reserve of a member whose data has grown, and the least size.
     reserve_bytes: u64,
     reserve_bytes_min: u64,
-    /// The directory of the log, and the size of a segment once the log has grown.
-    dir: PathBuf,
+    /// The size of a segment once the log has grown.
     segment_bytes: u64,
     disk: Arc<dyn Disk>,
     state: Mutex<State>,
     changed: Notify,
+    /// The segments that a release of the log up to this index frees are removed.
+    pub(crate) log_released: Signal<Index>,
+}
+
+/// A directory, and the reserve on its file system.
+pub(crate) struct Volume {
+    pub(crate) dir: PathBuf,
+    pub(crate) reserve: Reserve,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -45,21 +58,37 @@ struct State {
     exceeded: bool,
     /// This member still has to raise its alarm.
     alarm_due: bool,
-    disk_full: bool,
+    /// The volume is short of space.
+    log_full: bool,
+    data_full: bool,
+    /// The last write of the log, or the last checkpoint, did not fit. The free space may not show
+    /// that, for example with a quota of the file system.
+    log_failed: bool,
+    checkpoint_failed: bool,
+    /// A checkpoint is using the space of the reserve.
+    is_lent: bool,
+    /// The last log line on the disk said that it is full.
+    logged_full: bool,
     /// The size of the live data after the last applied entry.
     live_bytes: u64,
     /// The size of the next segment of the log.
     next_segment_bytes: u64,
 }
 
+impl State {
+    fn is_disk_full(&self) -> bool {
+        self.log_full || self.data_full || self.checkpoint_failed
+    }
+}
+
 /// The arguments of [`Space::new`].
 pub(crate) struct SpaceParts {
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) dir: PathBuf,
+    pub(crate) log: Volume,
+    pub(crate) data: Option<Volume>,
     pub(crate) quota_bytes: i64,
     pub(crate) segment_bytes: u64,
     pub(crate) next_segment_bytes: u64,
-    pub(crate) reserve: Reserve,
     pub(crate) reserve_bytes: u64,
     pub(crate) reserve_bytes_min: u64,
 }
@@ -69,14 +98,15 @@ impl Space {
         let next_segment_bytes = parts.next_segment_bytes;
         Space {
             quota: Quota::new(parts.quota_bytes),
-            reserve: parts.reserve,
+            log: parts.log,
+            data: parts.data,
             reserve_bytes: parts.reserve_bytes,
             reserve_bytes_min: parts.reserve_bytes_min,
-            dir: parts.dir,
             segment_bytes: parts.segment_bytes,
             disk: parts.disk,
             state: Mutex::new(State { next_segment_bytes, ..State::default() }),
             changed: Notify::new(),
+            log_released: Signal::new(0),
         }
     }
 
@@ -89,7 +119,7 @@ impl Space {
     }
 
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.lock().disk_full
+        self.lock().is_disk_full()
     }
 
     /// Refuses a request from a caller of this member if there is no space for it.
@@ -98,7 +128,7 @@ impl Space {
             return Ok(());
         }
         let mut state = self.lock();
-        if state.disk_full {
+        if state.is_disk_full() {
             return Err(Error::NoSpace);
         }
         if !self.quota.admits(live_bytes, cost_bytes) {
@@ -124,9 +154,10 @@ impl Space {
         }
     }
 
-    /// Notes the size of the next segment of the log.
+    /// Notes that a batch was written, and the size of the next segment of the log.
     pub(crate) fn log_grew(&self, next_segment_bytes: u64) {
-        self.lock().next_segment_bytes = next_segment_bytes;
+        let mut state = self.lock();
+        (state.next_segment_bytes, state.log_failed) = (next_segment_bytes, false);
     }
 
     /// The size that the reserve should have now: the share of `reserve_bytes` that the next
@@ -141,30 +172,62 @@ impl Space {
     /// Notes that the log found the disk full. Returns true if it got the reserve and may try
     /// again.
     pub(crate) fn free_reserve_for_log(&self) -> bool {
-        self.lock().disk_full = true;
+        {
+            let mut state = self.lock();
+            (state.log_full, state.log_failed) = (true, true);
+        }
         self.changed.notify_one();
-        self.reserve.spend().unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot free the disk reserve for the log");
-            false
-        })
+        spend(&self.log)
     }
 
-    fn restore_reserve(&self, bytes: u64) -> bool {
-        self.reserve.restore(bytes).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot create the disk reserve");
-            false
-        })
+    fn of_checkpoints(&self) -> &Volume {
+        self.data.as_ref().unwrap_or(&self.log)
+    }
+
+    /// The bytes that `lend_reserve` would free.
+    pub(crate) fn lendable_bytes(&self) -> u64 {
+        self.of_checkpoints().reserve.held_bytes().unwrap_or(0)
+    }
+
+    /// Frees the reserve for a checkpoint that makes space, until `end_loan`. Returns false if
+    /// there is none.
+    pub(crate) fn lend_reserve(&self) -> bool {
+        self.lock().is_lent = true;
+        spend(self.of_checkpoints())
+    }
+
+    /// Lets `look_at_disk` restore the reserve again.
+    pub(crate) fn end_loan(&self) {
+        self.lock().is_lent = false;
+    }
+
+    /// Notes whether the last checkpoint found the disk full.
+    pub(crate) fn set_checkpoint_failed(&self, failed: bool) {
+        if std::mem::replace(&mut self.lock().checkpoint_failed, failed) != failed {
+            self.changed.notify_one();
+        }
+    }
+
+    pub(crate) fn has_checkpoint_failed(&self) -> bool {
+        self.lock().checkpoint_failed
     }
 
     /// How to change this member's alarm, given whether it is raised and the size of the live data.
-    pub(crate) fn alarm_action(&self, live_bytes: u64, is_raised: bool) -> Option<AlarmAction> {
-        let may_disarm = self.quota.may_disarm(live_bytes);
+    /// Without other members, it costs nothing to raise it before a checkpoint fails.
+    pub(crate) fn alarm_action(
+        &self,
+        live_bytes: u64,
+        is_raised: bool,
+        is_alone: bool,
+    ) -> Option<AlarmAction> {
         let mut state = self.lock();
-        state.alarm_due &= !is_raised && !may_disarm;
-        match (state.alarm_due, is_raised && may_disarm) {
-            (true, _) => Some(AlarmAction::Activate),
-            (false, true) => Some(AlarmAction::Deactivate),
-            (false, false) => None,
+        let lacks_space = state.checkpoint_failed || (state.data_full && is_alone);
+        let must_stop_log = lacks_space && self.data.is_some() && !state.log_full;
+        let is_below_quota = self.quota.may_disarm(live_bytes);
+        state.alarm_due &= !is_raised && !is_below_quota;
+        match is_raised {
+            false => (state.alarm_due || must_stop_log).then_some(AlarmAction::Activate),
+            true => (is_below_quota && !must_stop_log).then_some(AlarmAction::Deactivate),
         }
     }
 
@@ -178,42 +241,62 @@ impl Space {
         self.changed.notified().await;
     }
 
-    /// Checks the free space on the disk, and restores the reserve if there is space for it.
+    /// Checks the free space on the disks, and restores the reserves if there is space for them.
     pub(crate) fn look_at_disk(&self) {
-        let State { disk_full: before, next_segment_bytes, .. } = *self.lock();
-        let free = match self.disk.free_bytes(&self.dir) {
-            Ok(free) => free,
-            Err(error) => {
-                tracing::warn!(%error, "cannot find out how much of the disk is free");
-                return;
-            }
+        let State { log_full, data_full, log_failed, is_lent, .. } = *self.lock();
+        // A reserve that is being used stays spent.
+        let log_full =
+            log_failed || (is_lent && self.data.is_none()) || self.is_full(&self.log, log_full);
+        let data_full =
+            self.data.as_ref().is_some_and(|data| is_lent || self.is_full(data, data_full));
+        let (before, full) = {
+            let mut state = self.lock();
+            (state.log_full, state.data_full) = (log_full, data_full);
+            let full = state.is_disk_full();
+            (std::mem::replace(&mut state.logged_full, full), full)
         };
-        // Beside the reserve there must be space for the next segment, or for two if the disk was
-        // full.
-        let segments = if before { 2 } else { 1 };
-        let segment_bytes = next_segment_bytes.min(self.segment_bytes);
-        let reserve = self.wanted_reserve();
-        let full = match self.reserve.missing_bytes(reserve) {
-            Ok(missing) if free < missing + segments * segment_bytes => true,
-            Ok(0) => false,
-            Ok(_) => !self.restore_reserve(reserve),
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the size of the disk reserve");
-                before
-            }
-        };
-        self.lock().disk_full = full;
+        let dir = if log_full { &self.log.dir } else { &self.of_checkpoints().dir };
+        let free = || self.disk.free_bytes(dir).unwrap_or(0);
         match (before, full) {
             (false, true) => tracing::warn!(
-                free_bytes = free,
+                free_bytes = free(),
+                dir = %dir.display(),
                 "the disk is full: this member refuses writes until there is space again"
             ),
             (true, false) => {
-                tracing::warn!(free_bytes = free, "the disk has space again: writes are accepted");
+                tracing::warn!(
+                    free_bytes = free(),
+                    "the disk has space again: writes are accepted"
+                );
             }
             _ => {}
         }
     }
+
+    /// Whether a volume lacks space for its reserve and for the next segment, or for two if it was
+    /// full before. A checkpoint is about as long as a segment.
+    fn is_full(&self, volume: &Volume, before: bool) -> bool {
+        let segments = if before { 2 } else { 1 };
+        let next_bytes = self.lock().next_segment_bytes.min(self.segment_bytes);
+        let reserve = self.wanted_reserve();
+        let full = self.disk.free_bytes(&volume.dir).and_then(|free| {
+            let missing = volume.reserve.missing_bytes(reserve)?;
+            Ok(free < missing + segments * next_bytes || !volume.reserve.restore(reserve)?)
+        });
+        full.unwrap_or_else(|error| {
+            let dir = volume.dir.display();
+            tracing::warn!(%error, %dir, "cannot check the free space, or create the disk reserve");
+            before
+        })
+    }
+}
+
+/// Frees the reserve of a volume. Returns false if there is none.
+fn spend(volume: &Volume) -> bool {
+    volume.reserve.spend().unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot free the disk reserve");
+        false
+    })
 }
 
 #[cfg(test)]
@@ -223,23 +306,25 @@ mod tests {
 
     fn space(quota_bytes: i64) -> Space {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        disk.create_dir_all("/m".as_ref()).expect("memory has space");
-        let dir = PathBuf::from("/m");
-        let reserve = Reserve::new(disk.clone(), dir.join("reserve"));
+        let volume = |dir: &str| {
+            let dir = PathBuf::from(dir);
+            disk.create_dir_all(&dir).expect("memory has space");
+            Volume { reserve: Reserve::new(disk.clone(), dir.join("reserve")), dir }
+        };
         Space::new(SpaceParts {
-            disk,
-            dir,
+            disk: disk.clone(),
+            log: volume("/log"),
+            data: Some(volume("/data")),
             quota_bytes,
             segment_bytes: 100,
             next_segment_bytes: 100,
-            reserve,
             reserve_bytes: 100,
             reserve_bytes_min: 10,
         })
     }
 
     fn missing(space: &Space) -> u64 {
-        space.reserve.missing_bytes(space.wanted_reserve()).expect("memory does not fail")
+        space.log.reserve.missing_bytes(space.wanted_reserve()).expect("memory does not fail")
     }
 
     #[test]
@@ -278,13 +363,42 @@ mod tests {
     }
 
     #[test]
+    fn a_checkpoint_that_does_not_fit_raises_the_alarm_unless_the_log_stops_too() {
+        let space = space(-1);
+        space.set_checkpoint_failed(true);
+        assert_eq!(space.admit(0, 1), Err(Error::NoSpace));
+        let actions = || [false, true].map(|is_raised| space.alarm_action(0, is_raised, false));
+        assert_eq!(actions(), [Some(AlarmAction::Activate), None]);
+        space.free_reserve_for_log();
+        assert_eq!(actions(), [None, Some(AlarmAction::Deactivate)]);
+        space.set_checkpoint_failed(false);
+        space.log_grew(100);
+        space.look_at_disk();
+        assert_eq!((actions(), space.admit(0, 1)), ([None, Some(AlarmAction::Deactivate)], Ok(())));
+    }
+
+    #[test]
+    fn a_reserve_is_not_restored_while_it_is_lent() {
+        let space = space(-1);
+        space.look_at_disk();
+        assert!(space.lend_reserve());
+        space.look_at_disk();
+        assert_eq!((space.lendable_bytes(), missing(&space)), (0, 0));
+        space.end_loan();
+        space.look_at_disk();
+        assert_eq!(space.lendable_bytes(), 100);
+    }
+
+    #[test]
     fn a_full_disk_refuses_until_the_reserve_stands_again() {
         let space = space(-1);
         space.look_at_disk();
         assert_eq!(missing(&space), 0);
         assert!(space.free_reserve_for_log(), "the reserve was spent");
         assert!(!space.free_reserve_for_log(), "there is none left");
-        assert_eq!(space.admit(0, 1), Err(Error::NoSpace));
+        space.look_at_disk();
+        assert_eq!(space.admit(0, 1), Err(Error::NoSpace), "the log still waits");
+        space.log_grew(100);
         space.look_at_disk();
         assert_eq!(space.admit(0, 1), Ok(()));
         assert_eq!(missing(&space), 0);

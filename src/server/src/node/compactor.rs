@@ -41,7 +41,7 @@ impl Compactor {
                     }
                     let (more, swept) = state.compact_step(STEP_RECORDS.get());
                     let count = swept.len() as u64;
-                    self.files.count_swept(swept);
+                    self.files.count_swept(swept, state.store.swept_revision());
                     metrics.mvcc_db_compaction_keys_total.inc_by(count);
                     metrics.mvcc_db_compaction_pause_duration_milliseconds.observe(ms_since(held));
                     (more, state.store.is_sweep_held(), state.store.compact_revision())

@@ -1,8 +1,9 @@
 //! Deletes released log segments in a separate task. Deleting a segment takes some ten
 //! milliseconds, and no write should wait for that.
 
-use crate::member::{Lifecycle, StopReason};
+use crate::member::{Lifecycle, Space, StopReason};
 use detcd_env::Disk;
+use detcd_raft::Index;
 use detcd_storage::{Detached, Salvage, StorageError};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -18,10 +19,11 @@ type Removal = BoxFuture<'static, Result<(), StorageError>>;
 pub(crate) struct LogRemover {
     queue: mpsc::UnboundedSender<Removal>,
     task: JoinHandle<()>,
+    space: Arc<Space>,
 }
 
 impl LogRemover {
-    pub(crate) fn start(lifecycle: Arc<Lifecycle>) -> LogRemover {
+    pub(crate) fn start(lifecycle: Arc<Lifecycle>, space: Arc<Space>) -> LogRemover {
         let (queue, mut removals) = mpsc::unbounded_channel::<Removal>();
         let task = tokio::spawn(async move {
             while let Some(removal) = removals.recv().await {
@@ -29,15 +31,24 @@ impl LogRemover {
                     lifecycle.stop(StopReason::Disk(error.to_string()));
                     return;
                 }
+                
             }
         });
-        LogRemover { queue, task }
+        LogRemover { queue, task, space }
     }
 
-    /// Queues segments to be deleted.
-    pub(crate) fn remove(&self, segments: Detached) {
+    /// Queues segments to be deleted. `up_to` is the index of the release that has detached them.
+    pub(crate) fn remove(&self, up_to: Option<Index>, segments: Detached) {
+        let space = self.space.clone();
+        let removal = async move {
+            segments.remove().await?;
+            if let Some(index) = up_to {
+                space.log_released.set(index);
+            }
+            Ok(())
+        };
         // If the task has failed, the server is stopping.
-        let _stopping = self.queue.send(async { segments.remove().await.map(drop) }.boxed());
+        let _stopping = self.queue.send(removal.boxed());
     }
 
     /// Queues the files that a start has set aside in `dirs` to be deleted.

@@ -66,12 +66,12 @@ pub(crate) struct LogWriter {
 impl LogWriter {
     /// Runs until the consensus task has ended or the disk has failed.
     pub(crate) async fn run(mut self) {
-        let remover = LogRemover::start(self.lifecycle.clone());
+        let remover = LogRemover::start(self.lifecycle.clone(), self.space.clone());
         let mut has_damaged_files = true;
         while let Some(job) = self.next().await {
             let done = match job {
                 LogJob::Release { up_to } => {
-                    remover.remove(self.wal.detach(up_to));
+                    remover.remove(Some(up_to), self.wal.detach(up_to));
                     Ok(())
                 }
                 LogJob::Write(first) => self.write_batch(first).await,
@@ -82,7 +82,7 @@ impl LogWriter {
                 LogJob::Scrub(reply) => self.scrub(reply).await,
                 LogJob::Rewrite { base, entries } => match self.wal.rewrite(base, entries).await {
                     Ok(damaged) => {
-                        remover.remove(damaged);
+                        remover.remove(None, damaged);
                         tracing::info!("the damaged log was replaced");
                         self.recorder.record(&recorder::Event::LogRepaired);
                         Ok(())
@@ -213,7 +213,9 @@ impl LogWriter {
                 biased;
                 job = self.jobs.recv() => match job {
                     Some(LogJob::Release { up_to }) => {
-                        if self.wal.release(up_to).await? > 0 {
+                        let removed = self.wal.release(up_to).await?;
+                        self.space.log_released.set(up_to);
+                        if removed > 0 {
                             return Ok(());
                         }
                     }

@@ -2,6 +2,7 @@
 
 use super::backup::{BackupChunks, Backups};
 use super::consensus::Consensus;
+use super::defragment::Defragmenter;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
 use crate::member::{RaftStatus, Space, State};
@@ -50,6 +51,7 @@ pub struct MaintenanceService {
     pub(crate) permissions: Arc<Permissions>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) backups: Arc<Backups>,
+    pub(crate) defragmenter: Defragmenter,
 }
 
 impl MaintenanceService {
@@ -201,6 +203,15 @@ impl MaintenanceService {
         }
         let header = Some(self.status.header());
         Ok(DowngradeResponse { header, version: current.to_string() })
+    }
+
+    /// Frees the disk space of everything that is compacted.
+    ///
+    /// # Errors
+    /// `NoSpace` if the disk is too full for a checkpoint, even with its reserve.
+    pub async fn defragment(&self, caller: &Caller) -> Result<()> {
+        self.permissions.check_admin(caller).await?;
+        self.defragmenter.run().await
     }
 
     /// Starts a backup of this member's current state.

@@ -90,6 +90,11 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     // with the next ids.
     next.file +=
         env.seed % FILE_IDS_SKIPPED + if manifest.is_none() { FILE_IDS_SKIPPED } else { 0 };
+    if manifest.as_ref().map_or(0, |loaded| loaded.sequence + 1) != next.manifest {
+        // The newest checkpoint is corrupt, and must not count among the two that are kept.
+        files.corruption.report_manifest();
+    }
+    
     // A removed member may still start, because others may need its vote (see `leave`).
     if state.members.is_removed(member_id) && config.force_new_cluster {
         return Err(removed(member_id));

@@ -19,8 +19,10 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// On a volume below 1 GiB, shrinks the log and the reserve so that they take about half of it.
 pub(super) fn fit_to_volume(mut config: ServerConfig) -> ServerConfig {
-    let dir = config.wal_dir.as_ref().unwrap_or(&config.data_dir);
-    let Some(volume) = RealDisk::volume_bytes(dir) else { return config };
+    let dirs = config.wal_dir.iter().chain([&config.data_dir]);
+    let Some(volume) = dirs.filter_map(|dir| RealDisk::volume_bytes(dir)).min() else {
+        return config;
+    };
     let part = (volume / 16).max(config.first_segment_bytes);
     config.segment_bytes = config.segment_bytes.min(1 << part.ilog2());
     config.reserve_bytes = config.reserve_bytes.min(2 * part).max(config.reserve_bytes_min);

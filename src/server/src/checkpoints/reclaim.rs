@@ -1,0 +1,241 @@
+//! Frees disk space without waiting for writes to make a checkpoint due.
+//!
+//! Compacted records take space in the log, in data files, and in the data files that only the
+//! older checkpoint names. To reclaim it, the member takes a checkpoint, rewrites data files, and
+//! takes checkpoints until both kept ones name only the new files. It does that when
+//!
+//! - an operator calls Defragment,
+//! - the disk becomes full, or has garbage while it is full, or
+//! - there is much garbage, and no checkpoint was due for a while.
+
+use super::checkpointer::{BUSY_BURST, Checkpointer, REWRITES_IN_A_ROW};
+use crate::data_files::hint_file;
+use detcd_env::{BURST, Threshold};
+use detcd_raft::Index;
+use detcd_storage::StorageError;
+use detcd_storage::checkpoint::{remove_data_files, remove_leftovers};
+use detcd_storage::data_file::DataFileMeta;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The time between two looks at the garbage.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+/// Less garbage waits for the next checkpoint that is due. Until then the log can still replace a
+/// corrupt newest data file.
+const GARBAGE_BYTES_MIN: Threshold = Threshold::new("reclaim/garbage-bytes-min", 4 << 20, 256);
+/// A data file is rewritten if more than one part in so many is dead: as a rule, and if space is
+/// short or was asked for.
+const USUAL_PART: u64 = 2;
+const THOROUGH_PART: u64 = 32;
+
+impl Checkpointer {
+    /// Reclaims space if the garbage or the disk calls for it. Returns whether it tried.
+    pub(super) async fn reclaim_if_due(&mut self) -> Result<bool, StorageError> {
+        let handles = self.handles.clone();
+        let compacted = handles.state.read().store.compact_revision();
+        if !handles.removal.is_done(compacted) {
+            return Ok(false);
+        }
+        let is_short = handles.space.is_disk_full() || self.reclaiming.lacks_space;
+        let was_short = std::mem::replace(&mut self.reclaiming.was_short, is_short);
+        let part = if is_short { THOROUGH_PART } else { USUAL_PART };
+        let garbage = self.garbage_bytes(part);
+        let new = garbage.saturating_sub(self.reclaiming.left_bytes);
+        let is_due = match is_short {
+            true => new > 0 || !was_short,
+            false => {
+                let is_quiet = handles.clock.now() - self.begun.0 >= INTERVAL;
+                is_quiet
+                    && (if was_short { garbage } else { new }) >= GARBAGE_BYTES_MIN.get() as u64
+            }
+        };
+        if is_due {
+            // The reserve is not for a checkpoint that takes more space than it frees.
+            let frees = garbage > 0 && garbage >= handles.checkpoints.unwritten_bytes() / 2;
+            self.reclaim(part, frees).await?;
+        }
+        Ok(is_due)
+    }
+
+    /// Reclaims all that is worth a rewrite, for an operator.
+    pub(super) async fn defragment(&mut self) -> Result<(), StorageError> {
+        self.handles.metrics.defrag_inflight.set(1);
+        let done = self.reclaim(THOROUGH_PART, true).await;
+        self.handles.metrics.defrag_inflight.set(0);
+        done
+    }
+
+    /// The bytes that `reclaim` would free.
+    fn garbage_bytes(&self, part: u64) -> u64 {
+        let files = &self.handles.files;
+        let dead: u64 = self.dead_files(part).iter().map(|meta| meta.bytes - meta.live_bytes).sum();
+        let tombstones = files.behind_tombstones(part).map_or(0, |(_, bytes)| bytes);
+        dead + tombstones + files.dead_in_log() + self.reclaiming.superseded_bytes
+    }
+
+    /// The data files of which more than `1 / part` is dead. Those that need the least space for a
+    /// rewrite come first.
+    fn dead_files(&self, part: u64) -> Vec<DataFileMeta> {
+        let mut metas = self.handles.files.metas();
+        metas.retain(|meta| meta.bytes - meta.live_bytes > meta.bytes / part);
+        metas.sort_by_key(|meta| meta.live_bytes);
+        metas
+    }
+
+    async fn reclaim(&mut self, part: u64, may_borrow: bool) -> Result<(), StorageError> {
+        self.burst = if part == USUAL_PART { BURST } else { BUSY_BURST };
+        let done = self.rewrite_garbage(part, may_borrow).await;
+        self.reclaiming.left_bytes = self.garbage_bytes(part);
+        done
+    }
+
+    async fn rewrite_garbage(&mut self, part: u64, may_borrow: bool) -> Result<(), StorageError> {
+        self.take_borrowing(may_borrow).await?;
+        let evicted = self.evict().await;
+        self.is_whole(evicted)?;
+        let (files, index) = (self.handles.files.clone(), self.index);
+        for dead in self.dead_files(part) {
+            if let Some(at) = files.metas().iter().position(|meta| meta.id == dead.id) {
+                self.rewrite_borrowing(at..at + 1, may_borrow).await?;
+            }
+        }
+        if let Some((range, _)) = files.behind_tombstones(part) {
+            self.rewrite_borrowing(range, may_borrow).await?;
+        }
+        for _ in 0..REWRITES_IN_A_ROW.get() {
+            let Some(range) = self.next_rewrite() else { break };
+            if !self.rewrite_borrowing(range, false).await? {
+                break;
+            }
+        }
+        self.free_replaced(index, may_borrow).await
+    }
+
+    /// Takes a checkpoint, with the reserve if it does not fit otherwise.
+    async fn take_borrowing(&mut self, may_borrow: bool) -> Result<(), StorageError> {
+        if self.handles.lifecycle.is_quarantined() {
+            return Ok(());
+        }
+        match self.take().await {
+            Err(StorageError::NoSpace { .. }) if may_borrow => {
+                self.borrow_reserve().await?;
+                self.take().await
+            }
+            done => done,
+        }
+    }
+
+    /// Rewrites data files, with the space of earlier rewrites and then with the reserve if they do
+    /// not fit otherwise. Returns false if they are left as they are.
+    async fn rewrite_borrowing(
+        &mut self,
+        range: Range<usize>,
+        may_borrow: bool,
+    ) -> Result<bool, StorageError> {
+        let files = self.handles.files.clone();
+        let metas = &files.metas()[range.clone()];
+        let is_corrupt = metas.iter().any(|meta| files.corruption.is_corrupt(meta.id));
+        if is_corrupt || self.handles.lifecycle.is_quarantined() {
+            return Ok(false);
+        }
+        let bytes = metas.iter().map(|meta| meta.live_bytes).sum();
+        if self.check_space(bytes).is_err() {
+            self.free_replaced(0, may_borrow).await?;
+            if may_borrow {
+                self.borrow_for(bytes).await?;
+            }
+        }
+        let rewritten = self.rewrite(range).await;
+        let is_rewritten = self.is_rewritten(rewritten)?;
+        if self.is_due() {
+            self.take_borrowing(may_borrow).await?;
+            let evicted = self.evict().await;
+            self.is_whole(evicted)?;
+        }
+        Ok(is_rewritten)
+    }
+
+    /// Takes checkpoints until no kept one needs a replaced data file or the log up to `index`, and
+    /// waits until their space is free.
+    async fn free_replaced(&mut self, index: Index, may_borrow: bool) -> Result<(), StorageError> {
+        if self.rewritten {
+            self.take_borrowing(may_borrow).await?;
+        }
+        if self.reclaiming.superseded_bytes > 0 || self.reclaiming.releasable < index {
+            self.take_borrowing(may_borrow).await?;
+        }
+        let handles = &self.handles;
+        let hints =
+            hint_file::remove_others(&*handles.disk, &self.dir, &handles.files.ids(), false).await;
+        hints.unwrap_or_else(|error| tracing::warn!(%error, "cannot remove a hint file"));
+        let needed = handles.peers.transfers.oldest_index().unwrap_or(Index::MAX);
+        let up_to = self.reclaiming.releasable.min(needed);
+        tokio::select! {
+            biased;
+            _ = handles.space.log_released.wait_for(|released| *released >= up_to) => {}
+            // The disk of the log may stall.
+            () = handles.clock.sleep(handles.settings.election_timeout) => {}
+        }
+        self.await_freed().await
+    }
+
+    async fn await_freed(&self) -> Result<(), StorageError> {
+        let freed = self.handles.disk.await_freed(&self.dir).await;
+        freed.map_err(|error| StorageError::io(&self.dir, "opening", error))
+    }
+
+    async fn borrow_reserve(&self) -> Result<(), StorageError> {
+        if self.handles.space.lend_reserve() {
+            tracing::warn!("the disk is full: freed the reserve to make space");
+        }
+        self.await_freed().await
+    }
+
+    /// Borrows the reserve if `bytes` fit only with it.
+    async fn borrow_for(&self, bytes: u64) -> Result<(), StorageError> {
+        let rest = bytes.saturating_sub(self.handles.space.lendable_bytes());
+        if self.check_space(bytes).is_err() && self.check_space(rest).is_ok() {
+            self.borrow_reserve().await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses to begin files of so many bytes if they can't fit. They would only take the last
+    /// space from the log.
+    pub(super) fn check_space(&self, bytes: u64) -> Result<(), StorageError> {
+        match self.handles.disk.free_bytes(&self.dir) {
+            Ok(free) if free < bytes => Err(StorageError::NoSpace { path: self.dir.clone() }),
+            // If the free space is unknown, the writes will tell.
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Removes the data files that nothing needs, if there may be any.
+    pub(super) async fn remove_leftovers(&self) -> Result<(), StorageError> {
+        if self.reclaiming.has_leftovers.load(Ordering::Relaxed) {
+            let is_sending = self.handles.peers.transfers.count() > 0;
+            self.handles.files.close_others();
+            remove_leftovers(&*self.disk(), &self.dir, &self.in_use()).await?;
+            self.reclaiming.has_leftovers.store(is_sending, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Makes space for a snapshot of so many bytes, whose transfer begins.
+    pub(super) async fn make_space_for(&self, bytes: u64) -> Result<(), StorageError> {
+        self.reclaiming.expect_leftovers();
+        self.remove_leftovers().await?;
+        self.reclaiming.expect_leftovers();
+        if self.check_space(bytes).is_ok() {
+            return Ok(());
+        }
+        // The checkpoints of a member without a state are corrupt, and another member has one.
+        if self.handles.state.read().is_lost() {
+            remove_data_files(&*self.disk(), &self.dir, &[], &self.in_use()).await?;
+        }
+        self.await_freed().await?;
+        self.borrow_for(bytes).await?;
+        self.check_space(bytes)
+    }
+}

@@ -1,0 +1,62 @@
+//! Defragment: frees the disk space of everything that is compacted, before it returns. The member
+//! serves all other calls meanwhile.
+
+use super::consensus::Consensus;
+use crate::member::{Checkpointing, Lifecycle, Removal, Settings, State};
+use crate::metrics::Metrics;
+use detcd_env::Clock;
+use detcd_proto::{Error, Result};
+use std::sync::Arc;
+
+/// Serves the call Defragment. `checkpoints/reclaim` does the work.
+pub(crate) struct Defragmenter {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) removal: Arc<Removal>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
+    pub(crate) consensus: Arc<Consensus>,
+}
+
+impl Defragmenter {
+    /// # Errors
+    /// `NoSpace` if not even a checkpoint fits. Another one if the member stops serving.
+    pub(crate) async fn run(&self) -> Result<()> {
+        let begun = self.clock.now();
+        let work = async {
+            self.await_compaction().await;
+            self.checkpoints.reclaim().await
+        };
+        let had_space = tokio::select! {
+            biased;
+            had_space = work => had_space,
+            error = self.lifecycle.closing() => return Err(error),
+        };
+        let took = (self.clock.now() - begun).as_secs_f64();
+        self.metrics.backend_defrag_duration_seconds.observe(took);
+        if had_space { Ok(()) } else { Err(Error::NoSpace) }
+    }
+
+    /// Waits until the records of the cluster's last compaction are out of memory. It gives up
+    /// without a quorum, and on a reader that still needs them.
+    async fn await_compaction(&self) {
+        let patience = || self.clock.sleep(self.settings.election_timeout);
+        tokio::select! {
+            biased;
+            _known_or_not = self.consensus.linearizable_barrier() => {}
+            () = patience() => {}
+        }
+        let compacted = self.state.read().store.compact_revision();
+        let is_held = || self.removal.pins() > 0 || self.state.read().store.is_sweep_held();
+        let until = self.clock.now() + self.settings.request_timeout();
+        while self.clock.now() < until || !is_held() {
+            tokio::select! {
+                biased;
+                () = self.removal.wait_done(compacted) => return,
+                () = patience() => {}
+            }
+        }
+    }
+}
