@@ -159,6 +159,7 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("data file repaired", "a whole data file took the place of a corrupt one"),
     ("backup taken", "a backup was read to its end"),
     ("compacted during a backup", "a value was replaced and compacted while a backup was read"),
+    ("full disks healed", "deletes and a compaction made space on disks that stayed as small"),
     ("large keyspace", "a member got tens of thousands of keys to write and to delete"),
 ];
 
@@ -201,6 +202,7 @@ pub(crate) const EVERYDAY: &[&str] = &[
     "alarm raised",
     "alarm taken back",
     "disk full",
+    "full disks healed",
     "automatic compaction",
     "watcher compacted",
     "watcher canceled beside another",

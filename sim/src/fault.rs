@@ -3,6 +3,7 @@
 
 pub(crate) mod describe;
 
+use crate::random::SimRng;
 use serde::{Deserialize, Serialize};
 
 /// One fault, with the time at which it begins. The fault itself says how long it lasts.
@@ -32,6 +33,37 @@ pub(crate) enum Direction {
     In,
     Out,
     Both,
+}
+
+/// How a file is damaged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Damage {
+    #[default]
+    FlippedBit,
+    /// Reads of a sector fail with `EIO`.
+    BadSector,
+    ZeroedBlock,
+    Cut,
+    Deleted,
+    /// The oldest file of its kind takes its name.
+    Replaced,
+}
+
+impl Damage {
+    pub(crate) fn draw(s: &mut SimRng) -> Damage {
+        use Damage::{BadSector, Cut, Deleted, FlippedBit, Replaced, ZeroedBlock};
+        *s.pick(&[
+            FlippedBit,
+            FlippedBit,
+            BadSector,
+            BadSector,
+            ZeroedBlock,
+            Cut,
+            Deleted,
+            Replaced,
+        ])
+    }
 }
 
 /// One fault. All times are simulated time.
@@ -284,9 +316,11 @@ pub(crate) enum Fault {
         #[serde(default)]
         unwritten: bool,
     },
-    /// A bit of a data file or a manifest of the target flips, mostly while the target works.
+    /// A data file or a manifest of the target is damaged, mostly while the target works.
     DataFileRot {
         target: Target,
+        #[serde(default)]
+        damage: Damage,
     },
     /// A bit flips in a value that only a new data file of the target holds. Then a client
     /// overwrites that value and asks for the old one. Nothing happens if there is no such data
@@ -310,9 +344,11 @@ pub(crate) enum Fault {
         target: Target,
         within_ms: u64,
     },
-    /// A bit flips in every manifest or in every data file of the target while it is down.
+    /// Every manifest or every data file of the target is damaged while it is down.
     CheckpointRot {
         target: Target,
+        #[serde(default)]
+        damage: Damage,
         down_ms: u64,
     },
     /// Like `checkpoint-rot`, but it waits until a checkpoint has released all of the target's log

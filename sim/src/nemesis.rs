@@ -5,7 +5,7 @@
 //! misdirected writes destroy durable data. They hit at most a minority of the members, always the
 //! same ones in one run, and never a cluster of one member.
 
-use crate::fault::{Action, Direction, Fault, Shape, Target};
+use crate::fault::{Action, Damage, Direction, Fault, Shape, Target};
 use crate::options::{Mode, Options};
 use crate::random::SimRng;
 
@@ -492,7 +492,7 @@ fn log_damage(s: &mut SimRng, frame: &Frame) -> Fault {
 }
 
 fn data_file_rot(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::DataFileRot { target: of_the_minority(s, frame) }
+    Fault::DataFileRot { target: of_the_minority(s, frame), damage: Damage::draw(s) }
 }
 
 fn value_rot(s: &mut SimRng, frame: &Frame) -> Fault {
@@ -512,7 +512,8 @@ fn offer_rot(s: &mut SimRng, frame: &Frame) -> Fault {
 }
 
 fn checkpoint_rot(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::CheckpointRot { target: of_the_minority(s, frame), down_ms: span(s, frame) }
+    let (target, down_ms) = (of_the_minority(s, frame), span(s, frame));
+    Fault::CheckpointRot { target, damage: Damage::draw(s), down_ms }
 }
 
 fn released_rot(s: &mut SimRng, frame: &Frame) -> Fault {

@@ -72,6 +72,8 @@ pub(crate) struct Options {
     /// How many of a thousand reads are not in the page cache.
     #[serde(default)]
     pub(crate) cold_reads_per_mille: u64,
+    #[serde(default)]
+    pub(crate) disks: Disks,
     /// The number of revisions that may wait in a watch stream.
     #[serde(default = "default_watch_queue")]
     pub(crate) watch_queue: usize,
@@ -125,6 +127,42 @@ pub(crate) struct Options {
     pub(crate) limits: BTreeMap<String, u64>,
     #[serde(default)]
     pub(crate) thresholds: Thresholds,
+}
+
+/// What kind of disks and file systems the members have. `DiskFaults` explains the fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Disks {
+    pub(crate) sector_bytes: u64,
+    pub(crate) copies_on_write: bool,
+    pub(crate) writes_whole_blocks: bool,
+    pub(crate) freeing_ms: u64,
+    pub(crate) naming_us: u64,
+}
+
+impl Default for Disks {
+    fn default() -> Disks {
+        Disks {
+            sector_bytes: detcd_env::SECTOR_BYTES,
+            copies_on_write: false,
+            writes_whole_blocks: false,
+            freeing_ms: 0,
+            naming_us: 0,
+        }
+    }
+}
+
+impl Disks {
+    fn draw(seed: u64) -> Disks {
+        let mut s = SimRng::new(seed, "options/disks");
+        Disks {
+            sector_bytes: *s.pick(&[detcd_env::SECTOR_BYTES, 4096]),
+            copies_on_write: s.chance(400),
+            writes_whole_blocks: s.chance(700),
+            freeing_ms: if s.chance(500) { s.log_between(1, 2_000) } else { 0 },
+            naming_us: if s.chance(300) { s.log_between(10, 1_000) } else { 0 },
+        }
+    }
 }
 
 /// How sockets behave.
@@ -353,6 +391,7 @@ impl Options {
             heartbeat_ms: self.heartbeat_ms,
             election_ms: self.election_ms,
             clock_rates: self.clock_rates.clone(),
+            disks: self.disks,
             ..Options::shipped(self.members)
         };
     }
@@ -371,6 +410,7 @@ impl Options {
             latency_us: (200, 2_000),
             fsync_us: (100, 3_000),
             cold_reads_per_mille: 0,
+            disks: Disks::default(),
             watch_queue: default_watch_queue(),
             catch_up_changes: default_catch_up_changes(),
             apply_step_keys: default_apply_step_keys(),
@@ -434,6 +474,7 @@ impl Options {
             latency_us,
             fsync_us,
             cold_reads_per_mille: draw_cold_reads(seed),
+            disks: Disks::draw(seed),
             clock_rates,
             quotas: draw_quotas(seed, members),
             auto_compaction_ms: draw_auto_compaction(seed),

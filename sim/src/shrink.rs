@@ -221,7 +221,7 @@ fn corrupts_minority_only(plan: &Plan) -> bool {
     let corrupt = |action: &Action| {
         let (Fault::BitRot { target: Target::Member(member), .. }
         | Fault::LogDamage { target: Target::Member(member), .. }
-        | Fault::DataFileRot { target: Target::Member(member) }
+        | Fault::DataFileRot { target: Target::Member(member), .. }
         | Fault::ValueRot { target: Target::Member(member), .. }
         | Fault::InstallRot { target: Target::Member(member), .. }
         | Fault::OfferRot { target: Target::Member(member), .. }
@@ -247,7 +247,11 @@ mod tests {
     fn no_more_than_a_minority_stays_corrupt() {
         let rot = |member| Action {
             at_ms: 100,
-            fault: Fault::CheckpointRot { target: Target::Member(member), down_ms: 10 },
+            fault: Fault::ReleasedRot {
+                target: Target::Member(member),
+                within_ms: 10,
+                down_ms: 10,
+            },
         };
         let mut plan = Plan::draw(1, Some(Mode::Lite));
         plan.actions = vec![rot(1)];

@@ -91,6 +91,8 @@ pub(crate) enum Guarantee {
     RefusedIsNotApplied,
     /// An alarm is raised only because of a fault or a setting that explains it.
     NoNeedlessAlarm,
+    /// A member frees the space of what it does not need, without further writes.
+    SpaceComesBack,
     /// A member whose disk has gone back to an earlier copy takes no part any more.
     LostLogRecovers,
     /// A daemon exits with 0 after a signal, and in time. After a failure it exits with 1 and a

@@ -80,8 +80,8 @@ impl SimDisk {
         exists
     }
 
-    /// Gives `path` to a new, durable file with these contents, such as an older copy. The file that
-    /// had the name stays usable where it is open.
+    /// Gives `path` to a new, durable file with these contents, such as an older copy. The file
+    /// that had the name stays usable where it is open.
     pub fn replace(&self, path: &Path, contents: &[u8]) {
         let file = FileRef::default();
         file.get().overwrite(0, contents);

@@ -37,7 +37,7 @@ use harness::nodes::{
     BACKUP_NODES, LEASE_CLIENT_NODES, LOCK_CLIENT_NODES, RETRYING_NODES, WAITERS_NODE,
 };
 
-use post_heal::{heal, large_keyspace, rollback};
+use post_heal::{heal, large_keyspace, rollback, space};
 use probes::{bounds, durable_images, logs, values};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -94,6 +94,7 @@ async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
         logs::check(&cluster);
         // After a rollback, one member is gone for good.
         if !rollback::check(&cluster).await {
+            space::check(&cluster).await;
             large_keyspace::run(&cluster).await;
             disaster::run(&cluster).await;
         }

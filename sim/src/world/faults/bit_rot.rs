@@ -3,6 +3,7 @@
 use crate::checker::raft::Fact;
 use crate::directories::{DATA_DIR, wal_dir};
 use crate::disk::SimDisk;
+use crate::fault::Damage;
 use crate::random::SimRng;
 use crate::timer;
 use crate::world::faults::log_damage::{self, Written};
@@ -38,7 +39,7 @@ fn segments(disk: &SimDisk) -> Vec<Region> {
     log_damage::segments(disk).into_iter().map(region).collect()
 }
 
-fn checkpoint_dir() -> PathBuf {
+pub(crate) fn checkpoint_dir() -> PathBuf {
     Path::new(DATA_DIR).join("member").join("runs")
 }
 
@@ -49,24 +50,55 @@ fn of_checkpoints(disk: &SimDisk, kind: &str) -> Vec<PathBuf> {
     names.iter().filter(|name| name.ends_with(kind)).map(|name| dir.join(name)).collect()
 }
 
+/// Damages a file, beside which there is the `oldest` of its kind. Returns the place.
+fn damage_file(
+    disk: &SimDisk,
+    (path, oldest): (&Path, &Path),
+    damage: Damage,
+    rng: &mut SimRng,
+) -> Option<(PathBuf, u64)> {
+    const BLOCK_BYTES: u64 = 4096;
+    let offset = rng.below(disk.durable_bytes(path)?.len().max(1) as u64);
+    let is_done = match damage {
+        Damage::FlippedBit => disk.rot(path, offset, rng.below(8) as u8),
+        Damage::BadSector => disk.make_unreadable(path, offset),
+        Damage::ZeroedBlock => disk.zero(path, offset - offset % BLOCK_BYTES, BLOCK_BYTES),
+        Damage::Cut => disk.cut(path, offset),
+        Damage::Deleted => disk.vanish(path),
+        Damage::Replaced => {
+            disk.replace(path, &disk.durable_bytes(oldest)?);
+            true
+        }
+    };
+    is_done.then(|| (path.to_path_buf(), offset))
+}
+
 impl Cluster {
-    /// Flips a bit in every hint file of a member. None of its data is lost by that.
+    /// Damages every hint file of a member. None of its data is lost by that.
     pub(crate) fn rot_hint_files(&self, member: usize, rng: &mut SimRng) {
         let (disk, dir) = (self.disk(member), checkpoint_dir().join("outlines"));
-        for path in disk.durable_names(&dir) {
-            let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len() as u64);
-            disk.rot(&path, rng.below(bytes.max(1)), rng.below(8) as u8);
+        let paths = disk.durable_names(&dir);
+        for path in &paths {
+            damage_file(disk, (path, &paths[0]), Damage::draw(rng), rng);
         }
     }
 
-    /// Flips a bit in a data file or a manifest of a member. Returns the place, or nothing if there
-    /// is none.
-    pub(crate) fn rot_checkpoint(&self, member: usize, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
+    /// Damages a data file or a manifest of a member. Returns the place, or nothing if there is
+    /// none.
+    pub(crate) fn rot_checkpoint(
+        &self,
+        member: usize,
+        damage: Damage,
+        rng: &mut SimRng,
+    ) -> Option<(PathBuf, u64)> {
         let disk = self.disk(member);
         let kind = if rng.chance(800) { ".run" } else { ".manifest" };
         let paths = of_checkpoints(disk, kind);
-        let path = if paths.is_empty() { return None } else { rng.pick(&paths).clone() };
-        self.rot_anywhere(member, path, rng)
+        let oldest = paths.first()?;
+        let path = rng.pick(&paths);
+        let place = damage_file(disk, (path, oldest), damage, rng)?;
+        self.mark_checkpoints_corrupt(member);
+        Some(place)
     }
 
     /// Flips a bit anywhere in this file of a member. Returns the place.
@@ -168,18 +200,18 @@ impl Cluster {
         files
     }
 
-    /// Flips a bit in every manifest or in every data file of a member. Returns the places.
-    pub(crate) fn rot_checkpoints(&self, member: usize, rng: &mut SimRng) -> Vec<(PathBuf, u64)> {
+    /// Damages every manifest or every data file of a member. Returns the places.
+    pub(crate) fn rot_checkpoints(
+        &self,
+        member: usize,
+        damage: Damage,
+        rng: &mut SimRng,
+    ) -> Vec<(PathBuf, u64)> {
         let kind = if rng.chance(500) { ".run" } else { ".manifest" };
         let disk = self.disk(member);
-        let mut places = Vec::new();
-        for path in of_checkpoints(disk, kind) {
-            let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len() as u64);
-            let offset = rng.below(bytes.max(1));
-            if disk.rot(&path, offset, rng.below(8) as u8) {
-                places.push((path, offset));
-            }
-        }
+        let paths = of_checkpoints(disk, kind);
+        let strike = |path: &PathBuf| damage_file(disk, (path, &paths[0]), damage, rng);
+        let places: Vec<_> = paths.iter().filter_map(strike).collect();
         if !places.is_empty() {
             self.mark_checkpoints_corrupt(member);
         }

@@ -1,7 +1,7 @@
 //! Carries out the faults that corrupt files on a disk. `super::bit_rot` knows which places may be
 //! corrupted.
 
-use crate::fault::{Action, Fault};
+use crate::fault::{Action, Damage, Fault};
 use crate::random::SimRng;
 use crate::world::actors::overwriters;
 use crate::world::harness::cluster::Cluster;
@@ -16,9 +16,9 @@ fn ms(ms: u64) -> Duration {
 /// Carries out one such fault.
 pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
     match &action.fault {
-        Fault::DataFileRot { target } => {
+        Fault::DataFileRot { target, damage } => {
             let member = cluster.resolve(*target);
-            let place = cluster.rot_checkpoint(member, &mut rot_rng(cluster, action));
+            let place = cluster.rot_checkpoint(member, *damage, &mut rot_rng(cluster, action));
             rots(cluster, member, place);
         }
         Fault::ValueRot { target, within_ms } => {
@@ -45,7 +45,7 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
             }
             rots(cluster, member, place);
         }
-        Fault::CheckpointRot { target, down_ms } => {
+        Fault::CheckpointRot { target, down_ms, .. } => {
             checkpoints_rot(cluster, action, cluster.resolve(*target), *down_ms).await;
         }
         Fault::ReleasedRot { target, within_ms, down_ms } => {
@@ -117,7 +117,11 @@ async fn value_rots(cluster: &Cluster, action: &Action, member: usize, within_ms
 
 async fn checkpoints_rot(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
     cluster.hold_down(member, true);
-    for place in cluster.rot_checkpoints(member, &mut rot_rng(cluster, action)) {
+    let damage = match action.fault {
+        Fault::CheckpointRot { damage, .. } => damage,
+        _ => Damage::FlippedBit,
+    };
+    for place in cluster.rot_checkpoints(member, damage, &mut rot_rng(cluster, action)) {
         rots(cluster, member, Some(place));
     }
     tokio::time::sleep(ms(down_ms)).await;
@@ -131,6 +135,6 @@ fn rot_rng(cluster: &Cluster, action: &Action) -> SimRng {
 fn rots(cluster: &Cluster, member: usize, place: Option<(PathBuf, u64)>) {
     if let Some((path, offset)) = place {
         let path = path.display();
-        cluster.event_log().line(format_args!("m{member} has a flipped bit at {offset} of {path}"));
+        cluster.event_log().line(format_args!("m{member} has damage at {offset} of {path}"));
     }
 }

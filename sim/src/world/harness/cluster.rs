@@ -465,15 +465,15 @@ impl Cluster {
         self.disk(member).set_faults(|faults| *faults = usual);
     }
 
-    /// Whether a disk fault explains this stop. A full disk keeps a member from starting, but does
-    /// not stop a running one.
+    /// Whether a disk fault explains this stop. A full disk may keep a member from starting, but
+    /// does not stop a running one. Neither does a failed read.
     pub(crate) fn is_excused(&self, stop: &Stop) -> bool {
         let member = stop.member;
         let disk = self.disk(member);
         let (now, then) = (disk.counters(), self.state(member).counters);
         let faults = |c: DiskCounters| {
             let full = if stop.at_start { c.full } else { 0 };
-            c.failed_writes + c.failed_syncs + c.failed_reads + full + c.misdirected
+            c.failed_writes + c.failed_syncs + full + c.misdirected
         };
         disk.has_crashed() || faults(now) > faults(then)
     }
@@ -633,6 +633,11 @@ fn usual_disk(options: &Options) -> DiskFaults {
     DiskFaults {
         sync_latency: Duration::from_micros(low)..Duration::from_micros(high),
         cold_reads_per_mille: options.cold_reads_per_mille,
+        sector_bytes: options.disks.sector_bytes,
+        copies_on_write: options.disks.copies_on_write,
+        writes_whole_blocks: options.disks.writes_whole_blocks,
+        freeing: Duration::from_millis(options.disks.freeing_ms),
+        naming: Duration::from_micros(options.disks.naming_us),
         ..DiskFaults::none()
     }
 }

@@ -14,4 +14,5 @@ mod progress;
 mod reconfiguration;
 pub(crate) mod rollback;
 pub(crate) mod rolling_stop;
+pub(crate) mod space;
 pub(crate) mod write_latency;

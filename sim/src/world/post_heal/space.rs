@@ -1,0 +1,160 @@
+//! Space comes back without writes. At the end of some runs, no member may keep a data file that no
+//! manifest names. Then all disks become full and stay as small, and the runbook must help: delete
+//! all, compact, and perhaps defragment.
+//!
+//! These requests are not in the history of the clients, which is checked without them.
+
+use crate::checker::{Guarantee, Violation};
+use crate::options::Mode;
+use crate::random::SimRng;
+use crate::world::faults::bit_rot::checkpoint_dir;
+use crate::world::harness::cluster::Cluster;
+use crate::world::harness::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
+use detcd_env::Disk;
+use detcd_proto::{Error, etcdserverpb as api};
+use detcd_server::{Caller, Handle};
+use detcd_storage::data_file;
+use detcd_storage::manifest::{self, Manifest};
+use futures::future::OptionFuture;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// With shorter segments, the reserve may not hold a manifest. Longer ones take long to fill.
+const SEGMENT_BYTES: RangeInclusive<u64> = (32 << 10)..=(256 << 10);
+/// The data takes this many segments. A member needs four to be free.
+const SEGMENTS: u64 = 6;
+const VALUES_A_SEGMENT: u64 = 4;
+/// The time for checkpoints, rewrites and removals, and for transfers to be given up.
+const PATIENCE: Duration = Duration::from_secs(60);
+const STEP: Duration = Duration::from_millis(250);
+
+pub(crate) async fn check(cluster: &Cluster) {
+    let (plan, event_log) = (cluster.plan(), cluster.event_log());
+    let mut rng = SimRng::new(plan.seed, "space");
+    let all = event_log.lock().voters();
+    let is_simple = plan.workload.has_model() && plan.options.quotas.is_empty() && !plan.corrupts();
+    let is_whole = matches!(plan.mode, Mode::Safety | Mode::Lite)
+        && !plan.changes_members()
+        && !all.iter().any(|member| cluster.is_log_corrupt(*member));
+    if !(is_simple && is_whole) || event_log.is_broken() || !agreed_leader(cluster, &all) {
+        return;
+    }
+    let is_tidy = |member| leftover(cluster, member).is_none();
+    let mut done = await_all(cluster, &all, "keeps a file that no manifest names", is_tidy).await;
+    if done.is_ok() && SEGMENT_BYTES.contains(&plan.options.wal_segment_bytes) && rng.chance(400) {
+        done = fill_and_free(cluster, &all, &mut rng).await;
+        all.iter().for_each(|member| cluster.heal_disk(*member));
+    }
+    if let Err(text) = done.or_else(|text| if event_log.is_broken() { Ok(()) } else { Err(text) }) {
+        event_log.violated(Violation::new(Guarantee::SpaceComesBack, Some(event_log.now()), text));
+    }
+}
+
+/// A finished or unfinished data file of a member that none of its manifests names.
+fn leftover(cluster: &Cluster, member: usize) -> Option<String> {
+    let (disk, dir) = (cluster.disk(member), checkpoint_dir());
+    let names = disk.list(&dir).ok()?;
+    let mut named = Vec::new();
+    for name in names.iter().filter(|name| manifest::parse_name(name).is_some()) {
+        // What a corrupt manifest names is not known.
+        let manifest = Manifest::decode(&disk.durable_bytes(&dir.join(name))?, &dir).ok()?;
+        named.extend(manifest.files.iter().map(|file| data_file::file_name(file.id)));
+    }
+    names.into_iter().find(|name| name.contains(".run") && !named.contains(name))
+}
+
+/// Waits until `is_done` holds for each member in turn.
+async fn await_all(
+    cluster: &Cluster,
+    members: &[usize],
+    otherwise: &str,
+    is_done: impl Fn(usize) -> bool,
+) -> Result<(), String> {
+    let patience = PATIENCE.as_nanos() as u64 + limit(&cluster.plan().options);
+    let until = cluster.event_log().now() + patience;
+    for member in members {
+        let done = wait_until(cluster, until, STEP, || is_done(*member)).await;
+        done.ok_or_else(|| format!("m{member} {otherwise}"))?;
+    }
+    Ok(())
+}
+
+async fn fill_and_free(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
+    let bytes = cluster.plan().options.wal_segment_bytes / VALUES_A_SEGMENT;
+    let values = (0..SEGMENTS * VALUES_A_SEGMENT)
+        .map(|_| (0..bytes / 8).flat_map(|_| rng.next().to_le_bytes()).collect())
+        .collect();
+    if call(cluster, all[0], |server| put_all(server, values)).await.is_err() {
+        return Ok(());
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    for member in all {
+        let disk = cluster.disk(*member);
+        let capacity = disk.used_bytes() + if rng.chance(500) { 0 } else { rng.below(bytes) };
+        disk.set_faults(|faults| faults.capacity_bytes = capacity);
+    }
+    tokio::time::sleep(Duration::from_millis(rng.below(3_000))).await;
+    if rng.chance(300) {
+        let member = *rng.pick(all);
+        cluster.hold_down(member, rng.chance(500));
+        cluster.release(member);
+        await_all(cluster, &[member], "does not start on a full disk", |member| {
+            cluster.server(member).is_some()
+        })
+        .await?;
+    }
+    let mut deleted = Err(Error::Stopped);
+    for _ in 0..10 {
+        wait_for_leader(cluster, all).await;
+        deleted = call(cluster, all[0], delete_all).await;
+        if deleted.is_ok() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    deleted.map_err(|error| format!("full disks take no delete and compaction: {error}"))?;
+    for member in all.iter().filter(|_| rng.chance(300)) {
+        let defragment = |server: Handle| async move {
+            server.maintenance.defragment(&Caller::anonymous()).await
+        };
+        let done = call(cluster, *member, defragment).await;
+        cluster.event_log().line(format_args!("m{member} is defragmented: {done:?}"));
+    }
+    let has_space = |member| {
+        let status = cluster.server(member).map(|it| it.maintenance.status(&Caller::anonymous()));
+        status.is_some_and(|status| status.is_ok_and(|status| status.errors.is_empty()))
+    };
+    await_all(cluster, all, "stays full, though all data is compacted", has_space).await?;
+    cluster.event_log().reach("full disks healed");
+    Ok(())
+}
+
+async fn call<F: Future<Output = Result<(), Error>> + Send + 'static>(
+    cluster: &Cluster,
+    member: usize,
+    work: impl FnOnce(Handle) -> F,
+) -> Result<(), Error> {
+    OptionFuture::from(cluster.within(member, work)).await.flatten().unwrap_or(Err(Error::Stopped))
+}
+
+async fn put_all(server: Handle, values: Vec<Vec<u8>>) -> Result<(), Error> {
+    for (number, value) in values.into_iter().enumerate() {
+        let (key, value) = (format!("filler/{number}").into(), value.into());
+        let put = api::PutRequest { key, value, ..Default::default() };
+        server.kv.put(&Caller::anonymous(), put).await?;
+    }
+    Ok(())
+}
+
+async fn delete_all(server: Handle) -> Result<(), Error> {
+    let caller = Caller::anonymous();
+    let (key, range_end) = ("filler/".into(), "filler0".into());
+    let delete = api::DeleteRangeRequest { key, range_end, prev_kv: false };
+    server.kv.delete_range(&caller, delete).await?;
+    let compaction =
+        api::CompactionRequest { revision: server.status.header().revision, physical: false };
+    match server.kv.compact(&caller, compaction).await {
+        Ok(_) | Err(Error::Compacted) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
