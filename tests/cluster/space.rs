@@ -18,20 +18,20 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
-const LIMIT: Duration = Duration::from_secs(30);
+pub(crate) const LIMIT: Duration = Duration::from_secs(120);
 const EXCEEDED: &str = "etcdserver: mvcc: database space exceeded";
 
 fn value(bytes: usize) -> String {
     "v".repeat(bytes)
 }
 
-fn assert_refused<T: std::fmt::Debug>(what: &str, response: Result<T, Status>) {
+pub(crate) fn assert_refused<T: std::fmt::Debug>(what: &str, response: Result<T, Status>) {
     let status = response.expect_err(what);
     assert_eq!(status.code(), Code::ResourceExhausted, "{what}: {status:?}");
     assert_eq!(status.message(), EXCEEDED, "{what}");
 }
 
-async fn alarms(url: &str, action: AlarmAction, member_id: u64) -> Vec<pb::AlarmMember> {
+pub(crate) async fn alarms(url: &str, action: AlarmAction, member_id: u64) -> Vec<pb::AlarmMember> {
     let alarm = if action == AlarmAction::Get { 0 } else { pb::AlarmType::Nospace as i32 };
     let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
     let mut client = MaintenanceClient::new(channel(url));
@@ -48,7 +48,7 @@ fn txn(op: Request) -> pb::TxnRequest {
     pb::TxnRequest { success, ..Default::default() }
 }
 
-async fn delete_all(url: &str) -> i64 {
+pub(crate) async fn delete_all(url: &str) -> i64 {
     let request = pb::DeleteRangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
@@ -58,7 +58,7 @@ async fn delete_all(url: &str) -> i64 {
     deleted.header.expect("a response has a header").revision
 }
 
-async fn until<F: Future<Output = bool>>(what: &str, done: impl Fn() -> F) {
+pub(crate) async fn until<F: Future<Output = bool>>(what: &str, done: impl Fn() -> F) {
     let begin = Instant::now();
     while !done().await {
         assert!(begin.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
@@ -154,7 +154,7 @@ impl SmallDisk {
     }
 }
 
-fn free(dir: &Path) -> u64 {
+pub(crate) fn free(dir: &Path) -> u64 {
     let output = Command::new("df").args(["--output=avail", "-B1"]).arg(dir).output();
     let text = String::from_utf8(output.expect("df is there").stdout).expect("df writes text");
     let line = text.lines().nth(1).expect("df names one file system");

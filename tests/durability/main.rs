@@ -2,6 +2,7 @@
 //! must be there afterwards, and data that can't be trusted must be refused.
 
 mod checkpoint;
+mod outcomes;
 mod real;
 mod salvage;
 mod wal;

@@ -135,6 +135,12 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     }),
     stage("disk-faults", 40, |sh| compat(sh, "disk_faults")),
     stage("partitions", 25, partitions),
+    stage("file-systems", 40, |sh| {
+        require_binaries(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs"]);
+        require(cmd!(sh, "losetup --find"));
+        let only = ["file_systems::", "--ignored", "--test-threads=1", "--nocapture"];
+        Ok(cmd!(sh, "cargo test --test cluster -- {only...}").run()?)
+    }),
     stage("package", 30, package::run),
     stage("release", 45, published::run),
     stage("chart", 45, chart),

@@ -1,0 +1,235 @@
+//! Tests of full disks and bad sectors on ext4, xfs and btrfs, in loop devices. They need root:
+//! `cargo xtask nightly file-systems`. A file system that can't be mounted is skipped.
+
+use crate::binary;
+use crate::client::{bounded, kv, leader, page, put, status, wait_writable};
+use crate::garbage::{VALUE_BYTES, bytes_in, check_values, compact, defragment, put_values};
+use crate::lost_files::{VALUES, files, fill, is_intact};
+use crate::space::{LIMIT, alarms, assert_refused, delete_all, free, move_leader, until};
+use detcd_proto::etcdserverpb as pb;
+use pb::alarm_request::AlarmAction;
+use process::{Cluster, scratch_dir};
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const MIB: u64 = 1 << 20;
+/// A little more than the smallest xfs.
+const VOLUME_BYTES: u64 = 400 * MIB;
+
+/// A file system in a loop device, mounted until this value is dropped.
+struct Volume {
+    scratch: PathBuf,
+}
+
+fn succeeds(command: &mut Command) -> bool {
+    command.output().is_ok_and(|output| output.status.success())
+}
+
+impl Volume {
+    /// Each file system that this process can make and mount.
+    fn each() -> impl Iterator<Item = Volume> {
+        ["ext4", "xfs", "btrfs"].into_iter().filter_map(|kind| {
+            let volume = Volume { scratch: scratch_dir(kind).expect("a scratch directory") };
+            File::create(volume.image()).and_then(|it| it.set_len(VOLUME_BYTES)).expect("a hole");
+            fs::create_dir(volume.dir()).expect("a directory");
+            let (image, dir) = (volume.image(), volume.dir());
+            let is_mounted = succeeds(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image))
+                && succeeds(Command::new("mount").args(["-o", "loop"]).arg(image).arg(dir));
+            println!("{kind}{}", if is_mounted { "" } else { ": skipped, it can't be mounted" });
+            is_mounted.then_some(volume)
+        })
+    }
+
+    fn image(&self) -> PathBuf {
+        self.scratch.join("image")
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.scratch.join("mounted")
+    }
+
+    /// Writes until that fails, as a runaway log does, and then gives `free_bytes` back.
+    fn fill(&self, free_bytes: u64) {
+        let path = self.dir().join("filler");
+        let mut file = File::options().create(true).append(true).open(path).expect("a file fits");
+        for chunk in [vec![1; MIB as usize], vec![1; 4096]] {
+            while file.write_all(&chunk).is_ok() {}
+            let _may_be_full = file.sync_all();
+        }
+        let length = file.metadata().expect("it is open").len();
+        file.set_len(length - free_bytes).expect("it shrinks");
+        succeeds(Command::new("sync").arg("-f").arg(self.dir()));
+    }
+
+    /// Changes a byte of a data file on the device. btrfs then fails the read with `EIO`.
+    fn change_below(&self, path: &Path) {
+        // The checksum of the first block is nowhere else.
+        let mark = fs::read(path).expect("it is intact")[..96].to_vec();
+        let image = File::options().read(true).write(true).open(self.image()).expect("it is there");
+        let (mut block, mut found) = ([0; 1024], 0);
+        for offset in (0..VOLUME_BYTES).step_by(block.len()) {
+            image.read_exact_at(&mut block, offset).expect("it is so long");
+            if block.starts_with(&mark) {
+                image.write_all_at(&[!block[500]], offset + 500).expect("the disk works");
+                found += 1;
+            }
+        }
+        assert!(found > 0, "{} is not on the device", path.display());
+        let mut evict = Command::new("dd");
+        assert!(succeeds(
+            evict.arg(format!("if={}", path.display())).args(["iflag=nocache", "count=0"])
+        ));
+    }
+
+    /// Starts a cluster whose first member has its data directory here.
+    async fn start(&self, members: usize, flags: &[&str]) -> (Cluster, String) {
+        let mut cluster = Cluster::prepare(&binary(), members, flags).expect("ports are free");
+        cluster.members[0].dir = self.dir().join("m0");
+        (0..members).for_each(|index| cluster.spawn(index).expect("it starts"));
+        (0..members).for_each(|index| cluster.wait_ready(index, LIMIT).expect("it is ready"));
+        let url = cluster.endpoints().remove(0);
+        assert!(wait_writable(&url, LIMIT).await, "a fresh cluster takes writes");
+        (cluster, url)
+    }
+}
+
+impl Drop for Volume {
+    fn drop(&mut self) {
+        succeeds(Command::new("umount").arg("-l").arg(self.dir()));
+        drop(fs::remove_dir_all(&self.scratch));
+    }
+}
+
+fn restart(cluster: &mut Cluster) {
+    cluster.kill(0).expect("it ends");
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_ready(0, LIMIT).expect("it serves again");
+}
+
+async fn await_refusal(url: &str) {
+    until("puts are refused", || async { put(url, "a", "b").await.is_err() }).await;
+    assert_refused("a put on a full disk", put(url, "a", "b").await);
+    let health = |path| async move { page(url, "GET", path).await.expect("a page").0 };
+    assert_eq!((health("/health").await, health("/health?exclude=NOSPACE").await), (503, 200));
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn the_runbook_frees_space_on_a_disk_that_stays_full() {
+    for volume in Volume::each() {
+        let (_cluster, url) = volume.start(1, &[]).await;
+        put_values(&url, 0..100 * MIB / VALUE_BYTES).await.expect("there is space");
+        defragment(&url).await;
+        volume.fill(8 * MIB);
+        await_refusal(&url).await;
+        let before = free(&volume.dir());
+        compact(&url, delete_all(&url).await).await;
+        defragment(&url).await;
+        put(&url, "at", "once").await.expect("there is space again");
+        let freed = free(&volume.dir()).saturating_sub(before);
+        assert!(freed > 90 * MIB, "only {freed} bytes were freed");
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
+    for volume in Volume::each() {
+        let (mut cluster, url) = volume.start(1, &[]).await;
+        let count = 100 * MIB / VALUE_BYTES;
+        put_values(&url, 0..count).await.expect("there is space");
+        for _ in 0..2 {
+            volume.fill(0);
+            await_refusal(&url).await;
+            let nothing = pb::DeleteRangeRequest { key: "none".into(), ..Default::default() };
+            bounded(kv(&url).delete_range(nothing)).await.expect("deletes go on");
+            volume.fill(0);
+            restart(&mut cluster);
+            check_values(&url, [0, count - 1].into_iter()).await;
+        }
+        compact(&url, delete_all(&url).await).await;
+        assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn a_byte_that_changes_below_a_data_file_is_repaired() {
+    for volume in Volume::each() {
+        let (mut cluster, _) = volume.start(3, &["--resident-bytes=0"]).await;
+        let (url, dir) = (fill(&cluster, 0).await, cluster.members[0].dir.clone());
+        for restarts in [false, true] {
+            let mut data_files = files(&dir, "run");
+            data_files.sort_by_key(|path| fs::metadata(path).expect("it is there").len());
+            volume.change_below(data_files.last().expect("there is one"));
+            assert!(!is_intact(&dir).await, "the page cache hides the damage");
+            if restarts {
+                restart(&mut cluster);
+            }
+            check_values(&url, 0..VALUES).await;
+            until("the file is replaced", || is_intact(&dir)).await;
+            defragment(&url).await;
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn a_transfer_that_broke_off_leaves_no_files_in_the_way() {
+    for volume in Volume::each() {
+        let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=1"];
+        let (mut cluster, url) = volume.start(3, &flags).await;
+        let (urls, dir) = (cluster.endpoints(), cluster.members[0].dir.clone());
+        move_leader(&urls, 1).await;
+        cluster.kill(0).expect("it ends");
+        let count = 80 * MIB / VALUE_BYTES;
+        put_values(&urls[1], 0..count).await.expect("two members are a quorum");
+        // One snapshot fits, but not one and a half.
+        volume.fill(100 * MIB);
+        cluster.spawn(0).expect("it starts");
+        let runs = dir.join("member/runs");
+        let begun = std::time::Instant::now();
+        while bytes_in(&runs) < 40 * MIB {
+            assert!(begun.elapsed() < 5 * LIMIT, "no snapshot comes: {:?}", cluster.log(0));
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        cluster.freeze(0).expect("it runs");
+        move_leader(&urls[1..], 1).await;
+        cluster.kill(1).expect("it ends");
+        cluster.signal(0, "-CONT").expect("it runs");
+        cluster.spawn(1).expect("it starts");
+        leader(&urls, LIMIT).await.expect("a leader");
+        cluster.wait_ready(0, LIMIT).expect("it gets the other snapshot");
+        check_values(&url, [0, count - 1].into_iter()).await;
+        until("no file is left over", || async { bytes_in(&runs) < 85 * MIB }).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn a_full_data_disk_stops_writes_though_the_log_has_space() {
+    for (volume, members) in Volume::each().zip([3, 1, 3]) {
+        let mut cluster = Cluster::prepare(&binary(), members, &[]).expect("ports are free");
+        let wal_dir = format!("--wal-dir={}", volume.scratch.join("wal").display());
+        cluster.members[0].dir = volume.dir().join("m0");
+        cluster.spawn_with(0, &[&wal_dir]).expect("it starts");
+        (1..members).for_each(|index| cluster.spawn(index).expect("it starts"));
+        let (url, other) = (cluster.endpoints().remove(0), cluster.endpoints().remove(members - 1));
+        assert!(wait_writable(&url, LIMIT).await, "a fresh cluster takes writes");
+        let count = 100 * MIB / VALUE_BYTES;
+        put_values(&url, 0..count).await.expect("there is space");
+        defragment(&url).await;
+
+        volume.fill(0);
+        assert_refused("more puts", put_values(&other, count..4 * count).await);
+        until("an alarm", || async { !alarms(&other, AlarmAction::Get, 0).await.is_empty() }).await;
+        await_refusal(&url).await;
+
+        compact(&other, delete_all(&other).await).await;
+        assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
+        assert_eq!(status(&url).await.expect("it runs").errors, Vec::<String>::new());
+    }
+}
