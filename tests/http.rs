@@ -490,13 +490,6 @@ async fn cancel_thousands(Port { server, address, stop }: Port) {
     server.stop();
 }
 
-/// Puts a value of this length over a new connection.
-async fn put(address: &str, bytes: usize) -> Result<(), String> {
-    let mut client = KvClient::connect(format!("http://{address}")).await.expect("it listens");
-    let put = PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() };
-    client.put(put).await.map(drop).map_err(|status| status.message().to_string())
-}
-
 async fn wait_until(is_done: impl Fn() -> bool) {
     let wait = async {
         while !is_done() {
@@ -506,69 +499,68 @@ async fn wait_until(is_done: impl Fn() -> bool) {
     tokio::time::timeout(LIMIT, wait).await.expect("it happens");
 }
 
-/// The value of a metric without labels.
+/// The value of a metric.
 async fn metric(address: &str, name: &str) -> u64 {
     let page = ask(address, "GET", "/metrics").await.2;
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.expect("the metric is there")
 }
 
+/// Limits with 1.6 MiB for open calls, and as much for data.
+fn small_limits() -> Limits {
+    Limits { memory_bytes: 8 << 20, ..Limits::default() }
+}
+
 #[tokio::test]
-async fn a_client_that_opens_calls_without_end_is_refused_and_others_are_not() {
-    let limits = Limits { max_open_call_bytes: 256 << 10, ..Limits::default() };
-    let Port { server, address, stop } =
-        start_within(limits, options(true, HostPolicy::default())).await;
-    let budget = server.handle().budgets.open_calls.clone();
+async fn a_client_that_opens_calls_without_end_is_refused_and_gets_all_back() {
+    let Port { server, address, stop } = start_within(small_limits(), unlimited()).await;
+    let admission = server.handle().admission;
     // Each of these bytes stands for a whole header. Then fewer calls use up the limit.
-    for (headers, calls) in [(0, 60), (250, 40)] {
+    for (headers, calls) in [(0, 200), (250, 40)] {
         for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"] {
+            let first = frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Txn"));
+            let mut stream =
+                send_frames(&address, &[first, frame(DATA, END_STREAM, 1, &[0; 5])]).await;
+            first_data(&mut stream).await;
             let head = [call(path), vec![0x90; headers]].concat();
-            let opens: Vec<_> =
-                (0..calls).map(|n| frame(HEADERS, END_HEADERS, 2 * n + 1, &head)).collect();
-            let mut stream = send_frames(&address, &opens).await;
+            let opens = (1..=calls).flat_map(|n| frame(HEADERS, END_HEADERS, 2 * n + 1, &head));
+            stream.write_all(&opens.collect::<Vec<u8>>()).await.expect("it reads");
             let reset = tokio::time::timeout(LIMIT, until(&mut stream, RST_STREAM)).await;
             assert_eq!(reset.expect("one is refused"), Ok(7_u32.to_be_bytes().to_vec()), "{path}");
-            assert_eq!(put(&address, 1).await, Ok(()));
-            assert!(metric(&address, "detcd_open_call_bytes").await >= 256 << 10);
-            assert!(metric(&address, "detcd_refused_calls_total").await > 0);
+            assert!((1 << 20..2 << 20).contains(&admission.held_bytes()));
             drop(stream);
-            wait_until(|| budget.held() == 0).await;
+            wait_until(|| admission.held_bytes() == 0).await;
         }
     }
+    assert!(metric(&address, "detcd_limited_total{action=\"refused\"}").await >= 4);
     drop(stop);
     server.stop();
 }
 
+fn unlimited() -> Options {
+    Options { max_concurrent_streams: u32::MAX, ..options(true, HostPolicy::default()) }
+}
+
+/// It sends ten times the memory for data at once, and asks for as much.
 #[tokio::test]
-async fn requests_that_lack_their_end_hold_up_only_other_long_ones() {
-    let limits = Limits { max_arriving_bytes: 256 << 10, ..Limits::default() };
-    let Port { server, address, stop } =
-        start_within(limits, options(true, HostPolicy::default())).await;
-    let budget = server.handle().budgets.arriving_requests.clone();
-    // The first 16 KiB of a message of 1 MiB, and also any further 16 KiB of it.
-    let part = [&b"\0\0\x10\0\0"[..], &[0; (16 << 10) - 5]].concat();
-    let begin = |n: u32| {
-        let head = frame(HEADERS, END_HEADERS, 2 * n + 1, &call("/etcdserverpb.KV/Put"));
-        [head, frame(DATA, 0, 2 * n + 1, &part).repeat(3)].concat()
+async fn a_lone_client_is_slowed_down_and_none_of_its_calls_fails() {
+    let Port { server, address, stop } = start_within(small_limits(), unlimited()).await;
+    let client = KvClient::connect(format!("http://{address}")).await.expect("it listens");
+    let put = |n: usize| {
+        let (key, value) = (format!("k{}", n % 4).into(), vec![7; 400 << 10].into());
+        let mut client = client.clone();
+        async move { client.put(PutRequest { key, value, ..Default::default() }).await }
     };
-    let stream = send_frames(&address, &(0..8).map(begin).collect::<Vec<_>>()).await;
-    wait_until(|| budget.is_full()).await;
-    assert!(metric(&address, "detcd_arriving_request_bytes").await >= 256 << 10);
-    assert_eq!(put(&address, 100_000).await, Err("etcdserver: too many requests".to_string()));
-    assert_eq!(put(&address, 10_000).await, Ok(()));
-    // A compressed request counts with what it expands to.
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
-    std::io::Write::write_all(&mut encoder, &[0; 100_000]).expect("it is in memory");
-    let short = encoder.finish().expect("it is in memory");
-    let head = [&call("/etcdserverpb.KV/Put")[..], b"\0\x0dgrpc-encoding\x04gzip"].concat();
-    let body = [&[1][..], &(short.len() as u32).to_be_bytes(), &short].concat();
-    let frames = [frame(HEADERS, END_HEADERS, 1, &head), frame(DATA, END_STREAM, 1, &body)];
-    let refusal = until(&mut send_frames(&address, &frames).await, HEADERS).await.expect("open");
-    assert!(String::from_utf8_lossy(&refusal).contains("too%20many%20requests"));
-    drop(stream);
-    wait_until(|| budget.held() == 0).await;
-    assert_eq!(put(&address, 100_000).await, Ok(()));
-    assert_eq!(budget.held(), 0);
+    futures::future::try_join_all((0..80).map(put)).await.expect("all are served");
+    let read = |_| {
+        let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let mut client = client.clone();
+        async move { client.range(all).await.map(|all| all.into_inner().kvs.len()) }
+    };
+    assert_eq!(futures::future::try_join_all((0..10).map(read)).await.expect("served"), [4; 10]);
+    assert!(metric(&address, "detcd_limited_total{action=\"delayed\"}").await > 0);
+    drop(client);
+    wait_until(|| server.handle().admission.held_bytes() == 0).await;
     drop(stop);
     server.stop();
 }
@@ -592,18 +584,14 @@ async fn a_long_put_needs_no_update_of_a_window() {
 }
 
 #[tokio::test]
-async fn the_windows_of_a_distant_client_grow_and_are_counted_until_it_leaves() {
-    let limits = Limits { max_request_bytes: 8 << 20, max_window_bytes: 1, ..Limits::default() };
-    let Port { server, address, stop } =
-        start_within(limits, options(true, HostPolicy::default())).await;
-    let budget = server.handle().budgets.client_windows.clone();
+async fn the_windows_of_an_idle_client_count_for_nothing_however_they_have_grown() {
+    let limits = Limits { max_request_bytes: 8 << 20, ..Limits::default() };
+    let Port { server, address, stop } = start_within(limits, unlimited()).await;
     let far = Forwarder::start(&address, Duration::from_millis(200)).expect("a free port");
     let mut client = KvClient::connect(far.url.clone()).await.expect("it listens");
     let range = RangeRequest { key: vec![7; 7 << 20].into(), ..RangeRequest::default() };
     client.range(range).await.expect("it is within the limit");
-    assert_eq!(budget.held(), 4 << 20, "they double once, and then the budget is used up");
-    drop(client);
-    wait_until(|| budget.held() == 0).await;
+    wait_until(|| (1..64 << 10).contains(&server.handle().admission.held_bytes())).await;
     drop(stop);
     server.stop();
 }

@@ -394,7 +394,11 @@ async fn salts_and_tokens_do_not_follow_from_the_seed() {
             world.run(handle.auth.change_auth(&Caller::anonymous(), op)).await.expect("a leader");
         }
         // bcrypt takes real time, so the clock stays where it is.
-        let token = handle.auth.authenticate("root", "a".into()).await.expect("the right password");
+        let token = handle
+            .auth
+            .authenticate(&Caller::anonymous(), "root", "a".into())
+            .await
+            .expect("the right password");
         drawn.push((hash, token.split_once('.').expect("two parts").0.to_string()));
     }
     assert!(drawn[0].0 != drawn[1].0 && drawn[0].1 != drawn[1].1, "{drawn:?}");

@@ -15,10 +15,6 @@ struct Echo;
 impl Calls for Echo {
     fn heard(&mut self) {}
 
-    fn reserve(&mut self, _bytes: usize) -> bool {
-        true
-    }
-
     fn start(&mut self, head: &mut Head, call: Call) {
         if let Some((head, body)) = head.take_request(call.body()).map(|r| r.into_parts()) {
             let mut response = Response::new(body);

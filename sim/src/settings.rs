@@ -132,6 +132,8 @@ const FLAGS: &[(&str, u64, &[&str])] = &[
     ("bcrypt-cost", 50, &["5"]),
     ("audit-log", 250, &["/audit.log"]),
     ("audit-rules", 500, &["all", "denied,leases", "users,reads:a,writes:k"]),
+    ("memory-limit-bytes", 400, &["67108864"]),
+    ("user-limits", 200, &["*:requests=100000,*:bytes=10000000,*:watches=10000"]),
     ("metrics", 200, &["extensive"]),
     ("wait-cluster-ready-timeout", 300, &["100ms", "1s"]),
     ("flight-recorder-bytes", 100, &["1048576"]),
@@ -173,14 +175,19 @@ const LIMITS: &[Limit] = &[
     ("max_pending_bytes", 256 << 10, 4 << 20, |c, n| c.limits.max_pending_bytes = n),
     ("max_waiting_reads", 128, 512, |c, n| c.limits.max_waiting_reads = n),
     ("max_apply_lag", 128, 2_000, |c, n| c.limits.max_apply_lag = n as u64),
-    ("max_unsent_bytes", 16 << 10, 1 << 20, |c, n| c.limits.max_unsent_bytes = n),
-    ("max_json_bytes", 16 << 10, 1 << 20, |c, n| c.limits.max_json_bytes = n),
-    ("max_arriving_bytes", 16 << 10, 1 << 20, |c, n| c.limits.max_arriving_bytes = n),
-    ("max_open_call_bytes", 64 << 10, 4 << 20, |c, n| c.limits.max_open_call_bytes = n),
-    ("max_window_bytes", 1, 16 << 20, |c, n| c.limits.max_window_bytes = n),
+    ("memory_bytes", 16 << 20, 48 << 20, |c, n| c.limits.memory_bytes = n),
     ("first_segment_bytes", 1 << 10, 16 << 10, |c, n| c.first_segment_bytes = n as u64),
     ("hint_file_bytes", 1, 64 << 10, |c, n| c.checkpoints.hint_file_bytes = n as u64),
     ("rollback_time_ms", 3_000, 10_000, |c, n| c.rollback_time = Duration::from_millis(n as u64)),
+];
+
+/// Plans that were written down may still name these.
+const FORMER_LIMITS: [&str; 5] = [
+    "max_unsent_bytes",
+    "max_json_bytes",
+    "max_arriving_bytes",
+    "max_open_call_bytes",
+    "max_window_bytes",
 ];
 
 /// Draws some of the limits.
@@ -218,7 +225,9 @@ pub(crate) fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> 
     config.lease_checkpoint_interval = Duration::from_millis(options.lease_checkpoint_ms);
     config.feature_version = if is_old { options.old_feature_version } else { FEATURE_VERSION };
     config.rollback_time = Duration::from_secs(3);
-    for (name, value) in &options.limits {
+    for (name, value) in
+        options.limits.iter().filter(|(name, _)| !FORMER_LIMITS.contains(&&name[..]))
+    {
         let (.., set) = LIMITS.iter().find(|limit| limit.0 == name).expect("a known limit");
         set(&mut config, *value as usize);
     }

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use tonic::Request;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
-const SECRET: &str = "hunter2";
+pub(crate) const SECRET: &str = "hunter2";
 
 /// Makes a user `root`, and turns the check of permissions on. Returns root's token.
-async fn enable(url: &str) -> String {
+pub(crate) async fn enable(url: &str) -> String {
     let mut auth = AuthClient::new(channel(url));
     let (name, password) = ("root".to_string(), SECRET.to_string());
     let added = pb::AuthUserAddRequest {

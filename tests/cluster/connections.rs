@@ -17,7 +17,7 @@ const IDLE: usize = 600;
 fn ask(host: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(host).ok()?;
     stream.set_read_timeout(Some(LIMIT)).ok()?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n").ok()?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").ok()?;
     let mut text = String::new();
     stream.read_to_string(&mut text).ok()?;
     text.starts_with("HTTP/1.1 200").then_some(text)
@@ -43,7 +43,7 @@ async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
     assert!(wait_writable(&url, LIMIT).await, "it takes writes");
     let host = url.strip_prefix("http://").expect("a plain address").to_string();
 
-    // Connections beyond the limit are closed at once.
+    // Beyond the limit, the oldest of them are closed.
     let idle: Vec<_> = (0..IDLE).filter_map(|_| TcpStream::connect(&host).ok()).collect();
     let begin = Instant::now();
     let metrics = loop {

@@ -35,6 +35,7 @@ mod recording;
 mod restore;
 mod side_channels;
 mod space;
+mod starvation;
 mod states;
 mod versions;
 mod wal_dump;

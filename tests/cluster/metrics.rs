@@ -22,28 +22,23 @@ const LIMIT: Duration = Duration::from_secs(40);
 const ALWAYS_ZERO: [&str; 1] = ["etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds"];
 
 /// These metrics need faults or features that this test does not use.
-const NOT_HERE: [&str; 53] = [
-    "detcd_arriving_request_bytes",
+const NOT_HERE: [&str; 48] = [
     "detcd_audit_lost_lines_total",
     "detcd_certificate_end_timestamp_seconds",
+    "detcd_client_calls",
+    "detcd_client_limited",
     "detcd_damaged_runs",
     "detcd_disk_full",
     "detcd_failed_handshakes_total",
-    "detcd_gateway_request_bytes",
-    "detcd_handshakes",
+    "detcd_limited_total",
     "detcd_log_lost_lines_total",
-    "detcd_grown_window_bytes",
-    "detcd_open_call_bytes",
-    "detcd_opening_peer_calls",
     "detcd_quarantined",
     "detcd_quarantines_total",
     "detcd_raft_violations_total",
-    "detcd_refused_calls_total",
     "detcd_refused_connections_total",
     "detcd_repaired_values_total",
     "detcd_scrub_bytes_total",
     "detcd_scrub_damage_total",
-    "detcd_unsent_answer_bytes",
     "detcd_value_reads_total",
     "etcd_debugging_mvcc_pending_events_total",
     "etcd_debugging_mvcc_slow_watcher_total",

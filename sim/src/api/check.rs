@@ -451,6 +451,13 @@ impl Judge<'_> {
 
 fn has_no_effect(text: &str) -> bool {
     use Error::{NoLeader, NotCapable, NotServing, NotSupportedForLearner, TooManyRequests};
-    let unsent = [NoLeader, NotCapable, NotServing, NotSupportedForLearner, TooManyRequests];
+    let unsent = [
+        NoLeader,
+        NotCapable,
+        NotServing,
+        NotSupportedForLearner,
+        TooManyRequests,
+        Error::OverLimit,
+    ];
     refusal(text).is_some() || unsent.into_iter().any(|error| to_status(error).message() == text)
 }

@@ -161,6 +161,19 @@ pub const FLAGS: &[Flag] = &[
         "The most calls at once on one connection; 0 means no limit.",
     ),
     on(
+        "memory-limit-bytes",
+        Uint,
+        "0",
+        "The memory that this member may use; 0 takes that of its cgroup or machine. The limits \
+         for clients derive from it (detcd only).",
+    ),
+    on(
+        "user-limits",
+        Text,
+        "",
+        "Limits by user, such as ci:requests=100,ci:bytes=67108864,*:watches=1000 (detcd only).",
+    ),
+    on(
         "connection-threads",
         Text,
         "auto",

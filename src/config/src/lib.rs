@@ -20,6 +20,7 @@ mod similar;
 pub mod sources;
 mod tls;
 pub mod url;
+pub mod user_limits;
 pub mod yaml;
 
 pub use security_warnings::security_warnings;

@@ -10,6 +10,7 @@ use crate::raw::Raw;
 use crate::sources::{self, Action};
 use crate::tls::Tls;
 use crate::url::{self, Url};
+use crate::user_limits::UserLimits;
 use crate::yaml;
 use core::net::{IpAddr, SocketAddr};
 use std::collections::BTreeMap;
@@ -56,6 +57,8 @@ const RAFT_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// More threads than this would only get in each other's way.
 const CONNECTION_THREADS_MAX: usize = 64;
+/// The least value of `--memory-limit-bytes`.
+pub const MEMORY_BYTES_MIN: usize = 64 << 20;
 
 /// The setting for automatic compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -114,6 +117,9 @@ pub struct Config {
     pub max_concurrent_streams: u32,
     /// Threads that serve clients; `None` leaves it to the number of cores.
     pub connection_threads: Option<usize>,
+    /// The memory that the member may use; `None` leaves it to the machine.
+    pub memory_limit_bytes: Option<usize>,
+    pub user_limits: UserLimits,
     pub enable_grpc_gateway: bool,
     /// The origins whose web pages may make requests; empty allows all.
     pub cors: Vec<Url>,
@@ -292,7 +298,6 @@ impl Config {
 
 impl Raw {
     fn read(&self) -> Result<Config, String> {
-        let name = self.text("name").to_string();
         self.check_cluster_flags()?;
         let advertised = self.urls("initial-advertise-peer-urls")?;
         let initial_cluster = self.initial_cluster(&advertised)?;
@@ -330,6 +335,8 @@ impl Raw {
             max_request_bytes: self.size("max-request-bytes").min(REQUEST_BYTES_MAX),
             max_concurrent_streams: self.max_concurrent_streams(),
             connection_threads: self.connection_threads()?,
+            memory_limit_bytes: self.memory_limit_bytes()?,
+            user_limits: UserLimits::parse(self.text("user-limits"))?,
             enable_grpc_gateway: self.bool("enable-grpc-gateway"),
             cors: if self.text("cors") == "*" { Vec::new() } else { self.urls("cors")? },
             host_whitelist: self.names("host-whitelist"),
@@ -356,7 +363,7 @@ impl Raw {
             log: Log::read(self)?,
             has_extensive_metrics: self.text("metrics") == "extensive",
             data_dir: self.data_dir(),
-            name,
+            name: self.text("name").to_string(),
             wal_dir: self.text("wal-dir").to_string(),
             warnings,
         })
@@ -409,6 +416,16 @@ impl Raw {
         match self.uint("max-concurrent-streams") {
             0 => u32::MAX,
             streams => u32::try_from(streams).expect("it was checked"),
+        }
+    }
+
+    fn memory_limit_bytes(&self) -> Result<Option<usize>, String> {
+        match self.size("memory-limit-bytes") {
+            0 => Ok(None),
+            bytes @ MEMORY_BYTES_MIN.. => Ok(Some(bytes)),
+            bytes => Err(format!(
+                "--memory-limit-bytes must be at least {MEMORY_BYTES_MIN} (set to {bytes})"
+            )),
         }
     }
 
@@ -663,6 +680,7 @@ mod tests {
         let threads = |n: &str| config(&[&format!("--connection-threads={n}")]).connection_threads;
         assert_eq!([threads("auto"), threads("0"), threads("9999")], [None, Some(0), Some(64)]);
         assert!(refusal(&["--connection-threads=-1"]).contains("a number or auto"));
+        assert!(refusal(&["--memory-limit-bytes=512"]).contains("at least 67108864"));
         let streams = |n: &str| config(&[&format!("--max-concurrent-streams={n}")]);
         assert_eq!(streams("0").max_concurrent_streams, u32::MAX, "0 is no limit");
         assert_eq!(streams("7").max_concurrent_streams, 7);

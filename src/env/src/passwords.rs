@@ -2,6 +2,7 @@
 //! and only a few passwords are hashed at once.
 
 use crate::spawn_blocking;
+use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// Passwords that are hashed at the same time. Others wait.
@@ -13,13 +14,13 @@ pub const PASSWORD_BYTES_MAX: usize = 72;
 /// Hashes passwords, and compares them with their hashes.
 pub struct Passwords {
     cost: u32,
-    turns: Semaphore,
+    turns: Arc<Semaphore>,
 }
 
 impl Passwords {
     /// `cost` is the binary logarithm of the rounds (`--bcrypt-cost`).
     pub fn new(cost: u32) -> Passwords {
-        Passwords { cost, turns: Semaphore::new(AT_ONCE) }
+        Passwords { cost, turns: Arc::new(Semaphore::new(AT_ONCE)) }
     }
 
     /// The hash of a password, in the usual text form that etcd reads too.
@@ -47,8 +48,9 @@ impl Passwords {
     }
 
     async fn work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let _turn = self.turns.acquire().await.expect("the semaphore is never closed");
-        spawn_blocking(work).await
+        let turn = self.turns.clone().acquire_owned().await.expect("the semaphore is never closed");
+        // The work goes on when its caller gives up, so it keeps the turn itself.
+        spawn_blocking(move || (work(), drop(turn)).0).await
     }
 }
 

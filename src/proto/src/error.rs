@@ -80,6 +80,8 @@ pub enum Error {
     TimeoutConnectionLost,
     TimeoutWaitAppliedIndex,
     TooManyRequests,
+    /// The client is beyond its share, or a limit of its user. Nothing was done.
+    OverLimit,
     /// A value can't be read now: it must first be fetched from the disk, or it is corrupt. Callers
     /// get this error only if corruption is not repaired in time.
     Unreadable,
@@ -119,6 +121,7 @@ impl Error {
                 | Error::TimeoutConnectionLost
                 | Error::TimeoutWaitAppliedIndex
                 | Error::TooManyRequests
+                | Error::OverLimit
                 | Error::UnhealthyCluster
                 | Error::Unreadable
                 | Error::ResponseTooLarge

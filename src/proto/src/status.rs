@@ -9,6 +9,7 @@
 //! members". The Go client finds the intended code by the text, so we return the same as etcd.
 
 use crate::error::Error;
+use std::time::Duration;
 use tonic::Code::{
     Cancelled, DataLoss, FailedPrecondition, InvalidArgument, NotFound, OutOfRange,
     PermissionDenied, ResourceExhausted, Unauthenticated, Unavailable, Unknown,
@@ -114,6 +115,7 @@ pub fn to_status(error: Error) -> Status {
             let text = "auth: authentication failed, password was given for no password user";
             Status::new(Unknown, text)
         }
+        Error::OverLimit => over_limit(Duration::from_secs(1)),
         Error::PasswordTooLong => Status::new(Unknown, "bcrypt: password length exceeds 72 bytes"),
         Error::Unimplemented(call) => {
             Status::new(Code::Unimplemented, format!("{call} is not there yet"))
@@ -124,6 +126,16 @@ pub fn to_status(error: Error) -> Status {
             Status::new(*code, format!("etcdserver: {text}"))
         }
     }
+}
+
+/// The metadata that tells a gRPC client after how many milliseconds to try again (gRFC A6).
+pub const RETRY_HEADER: &str = "grpc-retry-pushback-ms";
+
+/// The status for `Error::OverLimit`, with the time after which the client may try again.
+pub fn over_limit(retry: Duration) -> Status {
+    let mut status = Status::new(ResourceExhausted, "etcdserver: too many requests");
+    status.metadata_mut().insert(RETRY_HEADER, (retry.as_micros().div_ceil(1000) as u64).into());
+    status
 }
 
 /// The errors of a client that does not prove who it is, or may not do what it asks for.
@@ -172,7 +184,7 @@ mod tests {
     fn every_failure_has_exactly_one_response() {
         let mut rows: Vec<String> = TABLE.iter().map(|(e, _, _)| format!("{e:?}")).collect();
         rows.extend(
-            ["UnknownEnum", "Unimplemented", "NoPasswordUser", "PasswordTooLong"]
+            ["UnknownEnum", "Unimplemented", "NoPasswordUser", "PasswordTooLong", "OverLimit"]
                 .map(str::to_string),
         );
         let set: BTreeSet<String> = rows.iter().cloned().collect();

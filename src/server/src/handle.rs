@@ -1,8 +1,9 @@
 //! The way into a running server for its ports, the daemon, the simulator and tests.
 
+use crate::admission::Admission;
 use crate::data_files::table::DataFileTable;
 use crate::member::{
-    Budgets, Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Removal, Repairs, Settings,
+    Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Removal, Repairs, Settings,
     Space, State, Watchers, Writer,
 };
 use crate::metrics::Metrics;
@@ -61,8 +62,8 @@ pub struct Handle {
     pub lifecycle: Arc<Lifecycle>,
     /// Linearizable barriers and leadership transfers.
     pub consensus: Arc<Consensus>,
-    /// The memory limits of its client port.
-    pub budgets: Arc<Budgets>,
+    /// Shares its memory and its work among clients.
+    pub admission: Arc<Admission>,
     /// What metrics and checkers look at, and where the simulator injects faults.
     pub internals: Arc<Internals>,
 }

@@ -8,7 +8,8 @@
 //! | module | contents |
 //! |---|---|
 //! | `data_files` | reads values that are on the disk and not in memory |
-//! | `member` | the handles that tasks share: settings, the state, the Raft status, budgets |
+//! | `member` | the handles that tasks share: settings, the state, the Raft status |
+//! | `admission` | shares memory and work among the clients |
 //! | `transport`, `peer_service` | the connections to the other members, and from them |
 //! | `node` | the tasks that propose, write and apply entries |
 //! | `service`, `api` | the services that clients call, and their gRPC adapters |
@@ -16,6 +17,7 @@
 //! | `checkpoints` | writes, sends, receives and repairs checkpoints |
 //! | `startup`, `wiring` | recovery and joining; then each task gets the handles that it uses |
 
+mod admission;
 mod api;
 mod background;
 mod checkpoints;

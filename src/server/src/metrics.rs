@@ -227,13 +227,11 @@ family! {
     }
     "detcd_" {
         disk_full: gauge("1 while the disk of this member has no space."),
-        /// By port: clients, members, probes; and those beyond the clients' limit.
+        /// By port: clients, members, probes.
         connections: gauges("Open connections, by port.", &["port"]),
         refused_connections_total: counters(
             "Connections beyond the limit, by port.", &["port"]
         ),
-        /// By port.
-        handshakes: gauges("TLS handshakes under way, by port.", &["port"]),
         /// By port.
         failed_handshakes_total: counters("TLS handshakes that failed, by port.", &["port"]),
         /// By the flag that names its file.
@@ -242,13 +240,14 @@ family! {
         ),
         log_lost_lines_total: counter("Lines of the log that an output did not take."),
         audit_lost_lines_total: counter("Lines of the audit log that the disk did not take."),
-        unsent_answer_bytes: gauge("Bytes of responses that clients have not read."),
-        grown_window_bytes: gauge("Bytes by which the flow-control windows of clients have grown."),
-        open_call_bytes: gauge("Bytes of open calls beyond the first 32 of each connection."),
-        refused_calls_total: counter("Calls that were refused because too many were open."),
-        arriving_request_bytes: gauge("Bytes of long gRPC requests that are being read or served."),
-        gateway_request_bytes: gauge("Bytes of requests in JSON that are being read or served."),
-        opening_peer_calls: gauge("Calls of members whose first message has not come."),
+        memory_limit_bytes: gauge("The memory that this member may use."),
+        admitted_bytes: gauges("Memory of clients: calls, data and strangers.", &["pool"]),
+        limited_total: counters("Calls and connections that were limited.", &["action"]),
+        client_bytes: gauges("Memory of the five clients that hold most.", &["client"]),
+        client_calls: gauges("Calls in the last second, of the five busiest.", &["client"]),
+        client_limited: gauges(
+            "1 for up to ten clients that were limited in the last minute.", &["client", "action"]
+        ),
         member_state: gauges("1 for the state that this member is in.", &["state"]),
         quarantined: gauge("1 while the data of this member is known to be corrupt."),
         raft_violations_total: counter("Proofs that a guarantee of Raft is broken."),

@@ -37,6 +37,7 @@
 //! | `background/space_driver` | checks the quota and the disk, and raises the alarm NOSPACE |
 //! | `background/state_check` | compares this member's state with those of the others |
 //! | `member/quarantine` | checks the values in memory (`--corrupt-check-time`) |
+//! | `admission` | ends calls that have had their time, and logs who is limited |
 //! | `background/quorum` | logs which members are missing; only the daemon starts it |
 //! | `daemon/scaling` | with `--statefulset`: removes the members that were scaled away |
 //! | `system/directories` | stops the member if its directories are removed or replaced |
@@ -69,7 +70,7 @@
 //! | depth of nested transactions | 32 | `too many operations` |
 //! | operations and compares in a transaction | 4 times `--max-txn-ops` | `too many operations` |
 //! | keys that its compares read | 100,000, and the largest range | `too many operations` |
-//! | bytes of one response | 2 GiB | a read is refused; a write's response is cut, with `more` |
+//! | bytes of one response | `Limits` | a read is refused; a write's response is cut, with `more` |
 //! | entries committed and not yet applied | `Limits`: 50,000 | `too many requests` |
 //! | jobs for `log_writer` | 512 MiB of uncommitted data in the core | the core refuses proposals |
 //! | jobs for `applier` | the entries committed and not yet applied, as above | as above |
@@ -85,37 +86,20 @@
 //! | messages for one peer | 4,096 | dropped and reported; Raft sends again |
 //! | batches in a peer's stream | HTTP/2 flow control | they wait in the queue above |
 //!
-//! These limits apply to network clients. Each number is in the named file of `http/`, or in
-//! `Limits`. Names that begin with `detcd_` are metrics.
+//! `admission` keeps any one client from filling these queues, and bounds the memory and the
+//! connections of clients: see `docs/limits.md`. The others are in the named file of `http/`.
 //!
-//! - Open files and sockets: the limit of the process. Without a free one, the log and the
-//!   checkpoints wait and log a warning.
-//! - Client connections (`detcd_connections`, `permits`): that limit less 310 and the open data
-//!   files. Another 16 may make one plain HTTP request, such as `/metrics`. All further ones are
-//!   closed (`detcd_refused_connections_total`).
-//! - Connections of members 128, of probes 16 (`permits`). Further ones are closed.
-//! - A connection without a request is closed after a minute (`connection`).
+//! - Open files and sockets: the limit of the process (`permits`). Without a free one, the log and
+//!   the checkpoints wait and log a warning.
 //! - Request headers: 16 KiB (`http2`); in HTTP/1 64 KiB and 30 seconds (`settings`).
 //! - Bytes that a connection reads before other connections run: 32 KiB (`http2`).
 //! - Bytes that wait for the socket: about 640 KiB a connection (`http2`). Then it is not read.
-//! - Unread data: 2 MiB per call, 4 MiB per connection. Then the client must wait (`settings`).
-//!   These windows grow up to eightfold, by 256 MiB for all clients together (`calls`). Those of
-//!   members are twice as wide, and have another 256 MiB. Of a snapshot, 64 MiB may be unread.
+//! - Unread data: 2 MiB per call. Then the client must wait (`settings`). This window grows up to
+//!   eightfold. Those of members are twice as wide. Of a snapshot, 64 MiB may be unread.
 //! - Calls per connection: `--max-concurrent-streams`. Then the client must wait.
-//! - Open calls beyond the first 32 of each connection (`detcd_open_call_bytes`, `calls`): 1 GiB
-//!   together, which is about 65,000 calls. Further ones are refused with `REFUSED_STREAM`
-//!   (`detcd_refused_calls_total`).
-//! - Requests of more than 16 KiB that are still arriving (`detcd_arriving_request_bytes`,
-//!   `request_body`): 512 MiB together. Beyond that `too many requests`.
-//! - One message: `--max-request-bytes` plus 512 KiB; `received message larger than max`. A
-//!   compressed one counts twice among the arriving requests: as it came, and expanded (`gzip`).
-//! - Peer calls that have not identified their caller (`detcd_opening_peer_calls`,
-//!   `peer_call_body`): 1,000, with 64 KiB and 10 seconds each. Further ones are refused.
-//! - JSON requests (`detcd_gateway_request_bytes`): 64 MiB together, and a minute each. Long ones
-//!   are converted one at a time. Beyond that `too many requests`.
-//! - Responses that clients have not read (`detcd_unsent_answer_bytes`, `response_body`): 512 MiB
-//!   together. Then reads wait up to 5 seconds before `too many requests`, and unread responses are
-//!   dropped.
+//! - One message: `--max-request-bytes` plus 512 KiB; `received message larger than max`.
+//! - The first message of a peer call: 64 KiB (`peer_call_body`).
+//! - Long JSON messages are converted one at a time (`gateway`).
 
 use crate::handle::Handle;
 use crate::member::{Calls, Change, StopReason};

@@ -3,6 +3,7 @@
 use super::checkpoints::checkpoint_dir;
 use super::handle::{Handle, Internals, wire};
 use super::peer_service::PeerService;
+use crate::admission::Admission;
 use crate::background::auto_compactor::AutoCompactor;
 use crate::background::auto_promote::AutoPromoter;
 use crate::background::publish::Publisher;
@@ -17,7 +18,7 @@ use crate::checkpoints::scrub::Scrubber;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::data_files::table::DataFileTable;
 use crate::member::{
-    Authenticator, Budgets, Checkpointing, Event, Everything, Findings, HaltFile, LeaseDeadlines,
+    Authenticator, Checkpointing, Event, Everything, Findings, HaltFile, LeaseDeadlines,
     Lifecycle, PendingTable, Quarantine, RaftStatus, Records, Removal, Repairs, Settings,
     SharedRng, Space, SpaceParts, State, Throttler, Tokens, Volume, Watchers, Writer,
 };
@@ -90,7 +91,7 @@ struct Handles {
     removal: Arc<Removal>,
     checkpoints: Arc<Checkpointing>,
     files: Arc<DataFileTable>,
-    budgets: Arc<Budgets>,
+    admission: Arc<Admission>,
     throttler: Arc<Throttler>,
     peers: Arc<Peers>,
     consensus: Arc<Consensus>,
@@ -185,7 +186,7 @@ impl Handles {
         let status = Arc::new(RaftStatus::new(settings.clone(), state.clone()));
         let lifecycle = Arc::new(Lifecycle::new(findings, metrics.clone(), recorder.clone()));
         let authenticator = Arc::new(config.authenticator());
-        let budgets = Arc::new(Budgets::new(&config.limits));
+        let admission = Admission::new(&config.limits, clock.clone());
         let hub = Hub::new(config.hub_options(*seed), state.revision());
         let watchers = Arc::new(Watchers::new(hub));
         let removal = Removal::new(state.read().store.compact_revision());
@@ -217,14 +218,14 @@ impl Handles {
             throttler; running: Signal::new(0)));
         wire!(Handles: clock, disk, secrets, recorder, settings, metrics, rng, state, deadlines,
             records, repairs, status, lifecycle, quarantine, inbox, pending, space, authenticator,
-            watchers, removal, checkpoints, files, budgets, throttler, peers, consensus,
+            watchers, removal, checkpoints, files, admission, throttler, peers, consensus,
             permissions, proposer, keep_alives, abandoned, backups, lease_driver)
     }
 
     /// The services for clients, and the one for the other members.
     fn services(&self) -> (Handle, PeerService) {
         let kv = Arc::new(wire!(KvService from self: clock, settings, metrics, state, status,
-            lifecycle, removal, files, budgets, consensus, proposer));
+            lifecycle, removal, files, consensus, proposer));
         let lease = Arc::new(wire!(LeaseService from self: clock, settings, rng, state, status,
             lifecycle, peers, consensus, permissions, proposer, keep_alives, lease_driver));
         let watch = Arc::new(wire!(WatchService from self: clock, settings, metrics, state,
@@ -236,7 +237,7 @@ impl Handles {
         let maintenance = Arc::new(wire!(MaintenanceService from self: clock, metrics, state,
             status, space, consensus, permissions, proposer, backups; defragmenter));
         let auth = Arc::new(wire!(AuthService from self: clock, secrets, state, status,
-            authenticator, consensus, permissions, proposer));
+            authenticator, consensus, permissions, proposer; refusals: RateLimiter::default()));
         let queues = Arc::new(wire!(KeyQueues from self: permissions, abandoned; kv: kv.clone(),
             lease: lease.clone(), watch: watch.clone()));
         let lock = Arc::new(LockService { kv: kv.clone(), queues: queues.clone() });
@@ -252,7 +253,7 @@ impl Handles {
             watchers, removal, checkpoints, files, space, peers, keep_alives, abandoned, backups;
             #[cfg(all(test, feature = "shuttle"))] quarantine: self.quarantine.clone()));
         let handle = wire!(Handle from self: clock, settings, metrics, state, status, lifecycle,
-            consensus, budgets; kv, lease, watch, cluster, maintenance, auth, lock, election,
+            consensus, admission; kv, lease, watch, cluster, maintenance, auth, lock, election,
             internals);
         (handle, peer_service)
     }
@@ -297,6 +298,7 @@ impl Handles {
             tokio::spawn(publisher.clone().run()),
             tokio::spawn(publisher.catch_up()),
             tokio::spawn(self.quarantine.clone().recheck(config.corrupt_check_interval)),
+            tokio::spawn(self.admission.clone().run()),
             tokio::spawn(versions.run(config.rollback_time)),
             tokio::spawn(compactor.run(config.auto_compaction)),
         ]

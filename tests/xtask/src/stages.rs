@@ -82,6 +82,11 @@ pub(crate) const NIGHTLY: &[Stage] = &[
         let packages = ["--package=detcd-env", "--package=detcd-server"];
         Ok(cmd!(sh, "cargo test {packages...} --lib --features shuttle thread_orders").run()?)
     }),
+    // At their full size, the floods need an optimised server, and the machine to themselves.
+    stage("starvation", 45, |sh| {
+        sh.set_var("DETCD_FLOOD", "full");
+        Ok(cmd!(sh, "cargo test --release --test cluster starvation -- --test-threads=1").run()?)
+    }),
     stage("deployments-etcd", 20, |sh| against_etcd(sh, "deployments::etcd")),
     stage("upgrade", 30, upgrade),
     stage("monitoring", 20, |sh| {

@@ -91,7 +91,8 @@ const CURES: &[(Error, &str)] = &[
     (Error::Stopped, ANOTHER_MEMBER),
     (Error::Canceled, ANOTHER_MEMBER),
     (Error::BackupInterrupted, ANOTHER_MEMBER),
-    (Error::TooManyRequests, "Wait, and try again. `detcdctl top` shows the load."),
+    (Error::TooManyRequests, TOO_MANY),
+    (Error::OverLimit, TOO_MANY),
     (Error::ResponseTooLarge, "Read in pages (--limit), or only the keys (--keys-only)."),
     (Error::BadLeaderTransferee, "Use the id of a voting member from `detcdctl member list`."),
 ];
@@ -112,6 +113,8 @@ const OTHERS: [(&str, &str); 7] = [
     ),
     ("Active Alarm(s): ", "`detcdctl doctor` says what ends each alarm."),
 ];
+
+const TOO_MANY: &str = "Wait, and try again. `detcdctl top` shows the load. See docs/limits.md";
 
 /// The cure for the server's error within this text, if there is one.
 pub(crate) fn for_error(text: &str) -> Option<&'static str> {

@@ -37,11 +37,6 @@ impl Call {
         lock(&self.session).is_open(self.id)
     }
 
-    /// The number of open calls on the connection, with this one.
-    pub fn open_calls(&self) -> usize {
-        lock(&self.session).open_streams()
-    }
-
     /// Ends the call, and tells the client that nothing was done and it may try again.
     pub fn refuse(self) {
         lock(&self.session).reset(self.id, Code::RefusedStream);

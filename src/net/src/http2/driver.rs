@@ -20,12 +20,20 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Bytes that a connection reads in one turn, so that a busy one does not delay the others.
 const TURN_BYTES: usize = 32 << 10;
 
+/// A turn with so many bytes or calls was a busy one.
+const BUSY_BYTES: usize = 8 << 10;
+const BUSY_CALLS: usize = 32;
+
 /// The user of a connection.
 pub trait Calls {
     /// Notes that the client has sent something.
     fn heard(&mut self);
-    /// Reserves memory for wider windows, until the connection ends; false if there is none.
-    fn reserve(&mut self, bytes: usize) -> bool;
+    /// Completes when the connection may read. `was_busy` says whether its last turn read much.
+    fn poll_turn(&mut self, _was_busy: bool, _cx: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
+    /// Ends a turn. It may count `Session::buffered`, and narrow the session.
+    fn end_turn(&mut self, _session: &mut Session, _is_busy: bool, _cx: &Context<'_>) {}
     /// Starts a call. It may take the head.
     fn start(&mut self, head: &mut Head, call: Call);
 }
@@ -38,12 +46,20 @@ pub struct Driver<S, C> {
     reader: Reader,
     /// The beginning of a frame. An idle connection has no other buffer.
     partial: Vec<u8>,
+    is_busy: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
     /// A driver that hands each new request on `socket` to `calls`.
     pub fn new(socket: S, session: Arc<Mutex<Session>>, calls: C) -> Driver<S, C> {
-        Driver { socket, calls, session, reader: Reader::default(), partial: Vec::new() }
+        Driver {
+            socket,
+            calls,
+            session,
+            reader: Reader::default(),
+            partial: Vec::new(),
+            is_busy: false,
+        }
     }
 
     /// Runs until the connection ends.
@@ -64,9 +80,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
             session.driver = None;
             session.takes_input()
         };
-        let ended = if reads { self.poll_read(cx) } else { Poll::Pending };
+        let has_turn = self.calls.poll_turn(self.is_busy, cx).is_ready();
+        self.is_busy &= !has_turn;
+        let ended = if reads && has_turn { self.poll_read(cx) } else { Poll::Pending };
         let mut session = lock(&self.session);
-        session.grow_windows(|bytes| self.calls.reserve(bytes));
+        session.grow_windows();
         session.fill_output();
         if !session.output.is_empty() {
             session.last_output_bytes = session.output.len();
@@ -83,7 +101,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         } else if is_sent {
             session.output = BytesMut::new();
         }
-        wait(&mut session.driver, cx)
+        let waits = wait(&mut session.driver, cx);
+        self.calls.end_turn(&mut session, self.is_busy, cx);
+        waits
     }
 
     /// Reads the bytes of one turn. Completes when the client has closed the connection.
@@ -111,21 +131,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
             joined.extend_from_slice(rest);
             rest = &joined;
         }
-        self.take_frames(&mut rest);
+        self.is_busy =
+            self.take_frames(&mut rest) >= BUSY_CALLS || buffer.filled().len() >= BUSY_BYTES;
         self.partial = rest.to_vec();
         ended
     }
 
-    fn take_frames(&mut self, bytes: &mut &[u8]) {
-        let mut head = Head::default();
+    /// Returns the number of calls that began. A call starts when the frames up to the next call
+    /// are taken, so one that is reset at once costs no task.
+    fn take_frames(&mut self, bytes: &mut &[u8]) -> usize {
+        let (mut last, mut count) = (None, 0);
         loop {
-            let read = self.reader.read(bytes, &mut lock(&self.session), &mut head);
+            let (mut head, mut session) = (Head::default(), lock(&self.session));
+            let read = self.reader.read(bytes, &mut session, &mut head);
+            let before = last.filter(|(id, _)| session.is_open(*id));
+            drop(session);
+            if let Some((id, mut head)) = before {
+                self.calls.start(&mut head, Call::new(self.session.clone(), id));
+            }
             match read {
-                Ok(Some(id)) => self.calls.start(&mut head, Call::new(self.session.clone(), id)),
-                Ok(None) => return,
+                Ok(Some(id)) => (last, count) = (Some((id, head)), count + 1),
+                Ok(None) => return count,
                 Err(violation) => {
                     tracing::debug!(?violation, "a client broke the rules of HTTP/2");
-                    return lock(&self.session).fail(violation);
+                    lock(&self.session).fail(violation);
+                    return count;
                 }
             }
         }

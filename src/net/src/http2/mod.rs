@@ -19,10 +19,10 @@
 //! |---|---|
 //! | sends long headers | 16 KiB when decoded, then status 431 |
 //! | splits headers into many frames | 6 frames, then the connection ends |
-//! | sends more than its calls read | the windows, which grow only with `Calls::reserve` |
-//! | opens many calls | `Settings::streams_max` or the limit in `calls`, then `REFUSED_STREAM` |
+//! | sends more than its calls read | the window of each stream, and `Calls::end_turn` |
+//! | opens many calls | `Settings::streams_max` or `Calls::start`, then `REFUSED_STREAM` |
 //! | sends pings or requests, and reads nothing | 640 KiB of output, then it is not read |
-//! | sends any frames without a pause | 32 KiB in a turn, then all other tasks run |
+//! | sends any frames without a pause | 32 KiB in a turn, then `Calls::poll_turn` |
 
 pub(crate) mod call;
 pub(crate) mod driver;

@@ -23,6 +23,8 @@ const OUTPUT_BYTES_MAX: usize = 640 << 10;
 const OUTPUT_FIRST_BYTES: usize = 2 << 10;
 /// The most bytes that a call gets at once, so that its own buffers stay short.
 pub(super) const READ_BYTES_MAX: Threshold = Threshold::new("session/read-bytes-max", 64 << 10, 16);
+/// The first window of streams once the connection is narrowed.
+const NARROW_WINDOW: u32 = 8 << 10;
 /// The payload of the ping between the two GOAWAY frames of a graceful shutdown.
 const CLOSING_PING: [u8; 8] = *b"closing?";
 
@@ -33,7 +35,7 @@ pub struct Settings {
     pub streams_max: u32,
     /// Bytes that a client may send on one stream before the call reads any, at first.
     pub stream_window: u32,
-    /// The same for all streams together.
+    /// Bytes that may be on their way for all streams together.
     pub connection_window: u32,
     /// The window of the connection may grow up to this, and that of a stream to half of it.
     pub connection_window_max: u32,
@@ -45,7 +47,8 @@ pub struct Settings {
 /// - A stream is in `streams` from its request until its response is written or it is reset.
 /// - A stream has `is_queued` set exactly if its id is in `queue`. It is queued if it has unsent
 ///   data and its own window is open.
-/// - Each received byte is in a stream's `received`, or was freed in `window`.
+/// - `unread` is the length of all `received`. Only the windows of streams wait for calls to read,
+///   so a call that reads nothing never holds up another.
 pub struct Session {
     /// Its windows are the present ones.
     settings: Settings,
@@ -58,6 +61,9 @@ pub struct Session {
     is_closed: bool,
     /// The connection has ended, and all streams with it.
     is_lost: bool,
+    /// See `narrow`.
+    is_narrow: bool,
+    unread: usize,
     window: Window,
     estimator: Estimator,
     /// Bytes of data that the client accepts on the connection, and at first on each stream.
@@ -81,6 +87,9 @@ struct Stream {
     /// Bytes of the body that are still to come, if the client has declared its length.
     expected: Option<u64>,
     window: Window,
+    /// The call has read something, and it has asked for more on a narrow connection.
+    has_read: bool,
+    is_widened: bool,
     /// Window updates less the bytes that were sent. The first window comes on top.
     send_credit: i64,
     unsent: Bytes,
@@ -126,6 +135,8 @@ impl Session {
             last_reset: 0,
             is_closed: false,
             is_lost: false,
+            is_narrow: false,
+            unread: 0,
             window: Window::new(settings.connection_window),
             estimator: Estimator::default(),
             send_window: FIRST_WINDOW.into(),
@@ -155,30 +166,37 @@ impl Session {
         self.write(frame::SETTINGS, 0, 0, &settings.iter().flat_map(encode).collect::<Vec<u8>>());
     }
 
-    /// Doubles the window of streams if it slows the client down, and that of the connection if
-    /// calls that read nothing nearly fill it. `reserve` must grant the further bytes.
-    pub(super) fn grow_windows(&mut self, reserve: impl FnOnce(usize) -> bool) {
+    /// Doubles the windows if they slow the client down.
+    pub(super) fn grow_windows(&mut self) {
         let Settings { stream_window, connection_window, connection_window_max, .. } =
             self.settings;
         let is_slow = std::mem::take(&mut self.estimator.sample) >= stream_window / 2;
-        let (stream, connection) = match (is_slow, self.window.is_nearly_full(connection_window)) {
-            (true, _) => (2 * stream_window, connection_window.max(4 * stream_window)),
-            (false, true) => (stream_window, 2 * connection_window),
-            (false, false) => return,
-        };
-        let more = connection - connection_window;
-        if connection > connection_window_max || !reserve(more as usize) {
+        let connection = connection_window.max(stream_window.saturating_mul(4));
+        if !is_slow || self.is_narrow || connection > connection_window_max {
             return;
         }
-        (self.settings.stream_window, self.settings.connection_window) = (stream, connection);
-        if stream > stream_window {
-            self.streams.values_mut().for_each(|open| open.window.open += stream - stream_window);
-            self.announce(&[(frame::INITIAL_WINDOW_SIZE, stream)]);
-        }
-        if more > 0 {
+        (self.settings.stream_window, self.settings.connection_window) =
+            (2 * stream_window, connection);
+        self.streams.values_mut().for_each(|open| open.window.open += stream_window);
+        self.announce(&[(frame::INITIAL_WINDOW_SIZE, 2 * stream_window)]);
+        if let more @ 1.. = connection - connection_window {
             self.window.open += more;
             self.write(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
         }
+    }
+
+    /// Slows the client down for good: of each request it may send only the beginning, until the
+    /// call asks for more. Data that was on its way is accepted.
+    pub fn narrow(&mut self) {
+        if !std::mem::replace(&mut self.is_narrow, true) {
+            self.announce(&[(frame::INITIAL_WINDOW_SIZE, NARROW_WINDOW)]);
+            self.streams.values_mut().for_each(|stream| wake(&mut stream.reader));
+        }
+    }
+
+    /// The bytes that wait for calls, and those that wait for the socket.
+    pub fn buffered(&self) -> (usize, usize) {
+        (self.unread, self.output.len())
     }
 
     pub(super) fn write(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
@@ -235,7 +253,7 @@ impl Session {
 
     /// Ends all streams.
     pub(super) fn lose(&mut self) {
-        (self.is_closed, self.is_lost) = (true, true);
+        (self.is_closed, self.is_lost, self.unread) = (true, true, 0);
         for mut stream in std::mem::take(&mut self.streams).into_values() {
             wake(&mut stream.reader);
             wake(&mut stream.writer);
@@ -289,6 +307,8 @@ impl Session {
             is_whole: false,
             expected,
             window: Window::new(self.settings.stream_window),
+            has_read: false,
+            is_widened: false,
             send_credit: 0,
             unsent: Bytes::new(),
             is_queued: false,
@@ -320,8 +340,8 @@ impl Session {
         }
         let stream = self.streams.get_mut(&id);
         let added = stream.map(|stream| stream.add((data, counted), is_last, id, &mut self.output));
-        let kept = if added == Some(Ok(())) { data.len() } else { 0 };
-        self.window.free(counted - kept, 0, &mut self.output);
+        self.unread += if added == Some(Ok(())) { data.len() } else { 0 };
+        self.window.free(counted, 0, &mut self.output);
         match added {
             Some(Err(code)) => self.reset(id, code),
             None if id > self.last_reset => self.reset(id, Code::StreamClosed),
@@ -334,18 +354,27 @@ impl Session {
     /// if the stream has ended.
     pub(super) fn poll_body(&mut self, id: u32, cx: &Context<'_>) -> Poll<Option<Vec<u8>>> {
         let Some(stream) = self.streams.get_mut(&id) else { return Poll::Ready(None) };
-        if stream.received.is_empty() && !stream.is_whole {
-            return wait(&mut stream.reader, cx);
+        let before = self.output.len();
+        if self.is_narrow && stream.has_read && !stream.is_widened && !stream.is_whole {
+            stream.is_widened = true;
+            let payload = &(self.settings.stream_window - NARROW_WINDOW).to_be_bytes();
+            Frame { kind: frame::WINDOW_UPDATE, flags: 0, stream: id, payload }
+                .write(&mut self.output);
         }
-        let (data, before) = (stream.read(), self.output.len());
-        if !stream.is_whole {
-            stream.window.free(data.len(), id, &mut self.output);
-        }
-        self.window.free(data.len(), 0, &mut self.output);
+        let polled = if stream.received.is_empty() && !stream.is_whole {
+            wait(&mut stream.reader, cx)
+        } else {
+            let data = stream.read();
+            (stream.has_read, self.unread) = (true, self.unread - data.len());
+            if !stream.is_whole {
+                stream.window.free(data.len(), id, &mut self.output);
+            }
+            Poll::Ready(Some(data))
+        };
         if self.output.len() > before {
             wake(&mut self.driver);
         }
-        Poll::Ready(Some(data))
+        polled
     }
 
     /// Completes when the stream has ended.
@@ -376,7 +405,7 @@ impl Session {
     fn remove(&mut self, id: u32) -> Option<Stream> {
         let mut stream = self.streams.remove(&id)?;
         wake(&mut stream.reader);
-        self.window.free(stream.received.len(), 0, &mut self.output);
+        self.unread -= stream.received.len();
         // A client whose window stays closed could make the queue grow for ever.
         if self.queue.len() > 2 * self.streams.len() {
             self.queue.retain(|id| self.streams.contains_key(id));
@@ -679,31 +708,36 @@ mod tests {
         assert!(session.is_open(id), "the window of the stream is open too");
     }
 
-    /// Sends this part of a window in each of five round trips. Returns the windows in KiB, and
-    /// the KiB that were reserved.
-    fn windows_after(part: u32, budget: usize) -> (u32, u32, usize) {
-        let (mut session, mut reserved) = (growing(), 0);
+    /// Sends this part of a window in each of five round trips. Returns the windows in KiB.
+    fn windows_after(part: u32, mut session: Session) -> (u32, u32) {
         for _ in 0..5 {
             let bytes = session.settings.stream_window / part / 4;
             (0..4).for_each(|_| receive(&mut session, 1, bytes));
             while session.poll_body(1, &Context::from_waker(Waker::noop())).is_ready() {}
             session.ping_acked(MEASURING_PING);
-            session.grow_windows(|bytes| {
-                let fits = reserved + bytes <= budget;
-                reserved += if fits { bytes } else { 0 };
-                fits
-            });
+            session.grow_windows();
         }
         let Settings { stream_window, connection_window, .. } = session.settings;
-        (stream_window >> 10, connection_window >> 10, reserved >> 10)
+        (stream_window >> 10, connection_window >> 10)
     }
 
     #[test]
-    fn windows_grow_while_they_slow_the_client_down_and_there_is_memory() {
-        assert_eq!(windows_after(1, usize::MAX), (256, 512, 384));
-        assert_eq!(windows_after(1, 200 << 10), (128, 256, 128));
-        assert_eq!(windows_after(1, 0), (64, 128, 0));
-        assert_eq!(windows_after(4, usize::MAX), (64, 128, 0));
+    fn windows_grow_while_they_slow_the_client_down_unless_they_were_narrowed() {
+        assert_eq!(windows_after(1, growing()), (256, 512));
+        assert_eq!(windows_after(4, growing()), (64, 128));
+        assert_eq!(windows_after(1, Session { is_narrow: true, ..growing() }), (64, 128));
+    }
+
+    #[test]
+    fn a_narrow_stream_is_widened_once_when_its_call_asks_for_more_than_the_beginning() {
+        let (mut session, cx) = (session(0, 0), Context::from_waker(Waker::noop()));
+        session.narrow();
+        assert!(session.poll_body(1, &cx).is_pending());
+        receive(&mut session, 1, 100);
+        assert!(session.poll_body(1, &cx).is_ready());
+        assert_eq!(frames(&session), [(frame::SETTINGS, 0, 6)]);
+        assert!(session.poll_body(1, &cx).is_pending() && session.poll_body(1, &cx).is_pending());
+        assert_eq!(frames(&session)[1..], [(frame::WINDOW_UPDATE, 0, 4)]);
     }
 
     #[test]
@@ -724,9 +758,10 @@ mod tests {
         for id in (3..16).step_by(2) {
             assert!(session.open(id, None));
             receive(&mut session, id, 64 << 10);
-            session.grow_windows(|_| true);
         }
-        assert_eq!((session.window.open, session.settings.stream_window), (64 << 10, 64 << 10));
+        assert!(session.window.open >= 64 << 10);
+        session.cancel(3);
+        assert_eq!(session.buffered().0, 6 * (64 << 10));
     }
 
     /// Otherwise the client of a long request waits for ever.

@@ -38,10 +38,6 @@ struct Echo;
 impl Calls for Echo {
     fn heard(&mut self) {}
 
-    fn reserve(&mut self, _bytes: usize) -> bool {
-        true
-    }
-
     fn start(&mut self, head: &mut Head, call: Call) {
         let (head, body) = head.take_request(call.body()).expect("it is valid").into_parts();
         tokio::spawn(async move {
@@ -201,7 +197,6 @@ async fn a_mistake_about_the_connection_ends_it() {
         (Code::FlowControl, vec![update(0, NUMBER_MAX)]),
         (Code::FlowControl, vec![setting(INITIAL_WINDOW_SIZE, u32::MAX)]),
         (Code::FlowControl, vec![open(1), update(1, 1), setting(INITIAL_WINDOW_SIZE, NUMBER_MAX)]),
-        (Code::FlowControl, vec![open(1), open(3), open(5), data(1, 4), data(3, 4), data(5, 3)]),
     ];
     for (number, (code, frames)) in cases.into_iter().enumerate() {
         let mut raw = Raw::new().await;

@@ -35,11 +35,6 @@ impl Window {
             self.open += std::mem::take(&mut self.freed);
         }
     }
-
-    /// Whether unread data takes more than three quarters of a window of this size.
-    pub(super) fn is_nearly_full(&self, size: u32) -> bool {
-        self.open + self.freed < size / 4
-    }
 }
 
 /// Measures how many bytes arrive in one round trip.

@@ -213,10 +213,10 @@ async fn status(
 
 async fn authenticate(
     auth: &AuthService,
-    _: Caller,
+    caller: Caller,
     request: api::AuthenticateRequest,
 ) -> Result<api::AuthenticateResponse, Error> {
-    let token = auth.authenticate(&request.name, request.password).await?;
+    let token = auth.authenticate(&caller, &request.name, request.password).await?;
     Ok(api::AuthenticateResponse { header: Some(auth.status.header()), token })
 }
 

@@ -94,6 +94,8 @@ impl Election for ElectionApi {
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let open = |caller: Caller, request: LeaderRequest| async move {
+            // Its reads pause while its client reads nothing, so they must hold no turn.
+            let caller = Caller { permit: Default::default(), ..caller };
             self.service.observe(&caller, &request.name).await.map_err(to_status)
         };
         self.observe.received(request.get_ref().encoded_len());

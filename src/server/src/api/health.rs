@@ -1,11 +1,12 @@
 //! The gRPC health service: whether this server accepts requests.
 
-use crate::api::interceptor::{Interceptor, counted};
+use crate::api::interceptor::{Interceptor, counted, permit};
 use crate::member::{Calls, Lifecycle};
 use crate::metrics::Call;
 use detcd_proto::health::health_check_response::ServingStatus;
 use detcd_proto::health::health_server::Health;
 use detcd_proto::health::{HealthCheckRequest, HealthCheckResponse};
+use detcd_state::auth::Identity;
 use futures::stream::{self, BoxStream, StreamExt};
 use prost::Message;
 use std::sync::Arc;
@@ -65,6 +66,7 @@ impl Health for HealthApi {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let call = self.watch.begin(self.interceptor.clock.now());
         self.watch.received(request.get_ref().encoded_len());
+        self.interceptor.identify(&permit(request.extensions()), &Identity::Anonymous)?;
         let lifecycle = self.interceptor.lifecycle.clone();
         if !is_known(request.get_ref()) {
             let unknown = stream::iter([Ok(to_response(ServingStatus::ServiceUnknown))]);

@@ -1,5 +1,6 @@
 //! The common first part of all calls: reads their metadata and counts them.
 
+use crate::admission::Permit;
 use crate::api::audit::subject::Audited;
 use crate::api::audit::{Audit, Origin, Record};
 use crate::api::metadata::Metadata;
@@ -46,6 +47,7 @@ pub struct Begun {
     asked_bytes: usize,
     record: Option<Box<Record>>,
     credentials: Credentials,
+    permit: Permit,
     /// Whether the caller requires a leader, or why the call is refused.
     require_leader: Result<bool, Status>,
 }
@@ -95,15 +97,24 @@ impl Interceptor {
 
     /// Reads the caller's metadata, and finds out who they are. If the caller requires a leader and
     /// there is none, any call is refused.
-    pub async fn admit(
+    async fn admit(
         &self,
         kind: &str,
         metadata: &MetadataMap,
         credentials: &Credentials,
+        permit: Permit,
     ) -> Result<Caller, Status> {
         let require_leader = self.count(kind, &Metadata::of(metadata))?;
         self.auth.await_token(credentials).await;
-        Ok(Caller { who: self.auth.identify(credentials), require_leader })
+        let who = self.auth.identify(credentials);
+        self.identify(&permit, &who)?;
+        Ok(Caller { who, require_leader, permit })
+    }
+
+    /// Tells the admission control who calls.
+    pub(crate) fn identify(&self, permit: &Permit, who: &Identity) -> Result<(), Status> {
+        let user = if let Identity::User(user) = who { Some(&user.name) } else { None };
+        permit.identify(user, || !self.auth.state.read().auth.is_enabled())
     }
 
     /// Opens a stream with `open`, and records who has asked for it and whether it is refused.
@@ -115,8 +126,9 @@ impl Interceptor {
     ) -> Result<(S, OpenCall), Status> {
         let mut counted = call.begin(self.clock.now());
         let mut record = self.record(call, request.get_ref(), || Origin::of(&request));
-        let (credentials, (metadata, _, message)) = (credentials(&request), request.into_parts());
-        let admitted = self.admit("stream", &metadata, &credentials).await;
+        let (credentials, (metadata, extensions, message)) =
+            (credentials(&request), request.into_parts());
+        let admitted = self.admit("stream", &metadata, &credentials, permit(&extensions)).await;
         if let (Some(record), Ok(caller)) = (&mut record, &admitted) {
             record.complete(&caller.who).await;
         }
@@ -174,7 +186,8 @@ impl Interceptor {
         F: Future<Output = Result<R, Status>>,
     {
         let (metadata, extensions, message) = request.into_parts();
-        let mut begun = self.begin(call, &Metadata::of(&metadata), &extensions, &message);
+        let mut begun =
+            self.begin(call, &Metadata::of(&metadata), &extensions, &message, permit(&extensions));
         drop((metadata, extensions));
         let reply = match self.caller(&mut begun).await {
             Ok(caller) => work(caller, message).await,
@@ -189,12 +202,13 @@ impl Interceptor {
     }
 
     /// The first step of a unary call: counts it, and reads its metadata.
-    pub fn begin(
+    pub(crate) fn begin(
         &self,
         call: &Call,
         metadata: &Metadata<'_>,
         extensions: &Extensions,
         message: &(impl Message + Audited),
+        permit: Permit,
     ) -> Begun {
         let (open, asked_bytes) = (call.begin(self.clock.now()), message.encoded_len());
         call.received(asked_bytes);
@@ -203,6 +217,7 @@ impl Interceptor {
             asked_bytes,
             record: self.record(call, message, || Origin::new(extensions)),
             credentials: metadata.credentials(extensions),
+            permit,
             require_leader: self.count("unary", metadata),
         }
     }
@@ -215,7 +230,9 @@ impl Interceptor {
         if let Some(record) = &mut begun.record {
             Box::pin(record.complete(&who)).await;
         }
-        Ok(Caller { who, require_leader })
+        let permit = std::mem::take(&mut begun.permit);
+        self.identify(&permit, &who)?;
+        Ok(Caller { who, require_leader, permit })
     }
 
     /// The last step: records and counts the response. Returns its encoded length.
@@ -262,6 +279,11 @@ pub(crate) fn counted<M: Message + 'static>(
         std::task::Poll::Ready(next)
     });
     Response::new(counted.boxed())
+}
+
+/// The permit of a call. One that did not come through a port has no limits.
+pub(crate) fn permit(extensions: &Extensions) -> Permit {
+    extensions.get().cloned().unwrap_or_default()
 }
 
 /// What a request shows to prove who its caller is.

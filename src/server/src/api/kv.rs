@@ -101,6 +101,7 @@ impl KvApi {
 /// The request of a frequent call, which can be served without the gRPC library (`http/unary.rs`).
 pub(crate) trait Frequent: Message + Default + Audited {
     type Response: Message + 'static;
+    const IS_TXN: bool = false;
 
     fn counters(kv: &KvApi) -> &Call;
     fn serve(
@@ -141,6 +142,7 @@ impl Frequent for PutRequest {
 
 impl Frequent for TxnRequest {
     type Response = TxnResponse;
+    const IS_TXN: bool = true;
 
     fn counters(kv: &KvApi) -> &Call {
         &kv.txn
@@ -185,8 +187,6 @@ impl Chunks {
             return None;
         }
         loop {
-            // Other tasks run before the state is locked again.
-            detcd_env::yield_now().await;
             let bytes = self.service.settings.limits.max_request_bytes;
             let (caller, cursor) = (&self.caller, &mut self.cursor);
             let chunk = self.service.next_chunk(caller, &self.request, cursor, self.keys, bytes);

@@ -23,6 +23,8 @@ use tonic::{Request, Response, Status, Streaming};
 /// The most keep-alives of one stream that are processed at once. The responses are in the order of
 /// the requests.
 const ALIVES_UNDER_WAY: Threshold = Threshold::new("lease/alives-under-way", 256, 1);
+/// The memory of each of them.
+const ALIVE_BYTES: usize = 1 << 10;
 
 /// The gRPC adapter of [`LeaseService`].
 pub struct LeaseApi {
@@ -149,10 +151,14 @@ async fn keep_alive(
     request: Result<LeaseKeepAliveRequest, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let request = request?;
+    // The renewals that are under way at once take memory beside that of the stream.
+    stream.caller.permit.keep(Arc::strong_count(&stream) * ALIVE_BYTES).map_err(to_status)?;
     let (id, header) = (request.id, Some(stream.interceptor.status.header()));
     // The stream may be older than the newest permissions.
-    let caller =
-        Caller { who: stream.interceptor.auth.identify(&stream.credentials), ..stream.caller };
+    let caller = Caller {
+        who: stream.interceptor.auth.identify(&stream.credentials),
+        ..stream.caller.clone()
+    };
     let renewed = stream.service.renew(&caller, id).await.map_err(to_status);
     // Renewals are too frequent to be recorded, unless they fail.
     if let Err(refusal) = &renewed

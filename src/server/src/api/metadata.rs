@@ -6,7 +6,7 @@ use tonic::metadata::MetadataMap;
 
 /// The first value of each header that matters.
 #[derive(Default)]
-pub struct Metadata<'a> {
+pub(crate) struct Metadata<'a> {
     version: Option<&'a [u8]>,
     hasleader: Option<&'a [u8]>,
     token: Option<&'a [u8]>,
@@ -15,7 +15,7 @@ pub struct Metadata<'a> {
 
 impl<'a> Metadata<'a> {
     /// Looks through the names and values of all headers.
-    pub fn new(headers: impl Iterator<Item = (&'a str, &'a [u8])>) -> Metadata<'a> {
+    pub(crate) fn new(headers: impl Iterator<Item = (&'a str, &'a [u8])>) -> Metadata<'a> {
         let mut metadata = Metadata::default();
         for (name, value) in headers {
             let field = match name {
@@ -30,7 +30,7 @@ impl<'a> Metadata<'a> {
         metadata
     }
 
-    pub fn of(map: &'a MetadataMap) -> Metadata<'a> {
+    pub(crate) fn of(map: &'a MetadataMap) -> Metadata<'a> {
         Metadata::new(map.as_ref().iter().map(|(name, value)| (name.as_str(), value.as_bytes())))
     }
 
@@ -41,10 +41,10 @@ impl<'a> Metadata<'a> {
 
     /// The client's version of the API as a metric label; `None` if it is no text. Labels stay in
     /// memory, so a text that does not look like version 3.x becomes `unknown`.
-    pub fn version(&self) -> Option<&'a str> {
+    pub(crate) fn version(&self) -> Option<&'a str> {
         let version = ascii(self.version.unwrap_or_default())?;
         let minor = version.strip_prefix("3.").unwrap_or("");
-        let is_number = (1..=2).contains(&minor.len()) && minor.bytes().all(|b| b.is_ascii_digit());
+        let is_number = minor.len() == 1 && minor.bytes().all(|b| b.is_ascii_digit());
         Some(if is_number { version } else { "unknown" })
     }
 
@@ -74,7 +74,7 @@ mod tests {
     fn labels_are_versions_or_one_word() {
         assert_eq!(metadata(&[("client-api-version", "3.6")]).version(), Some("3.6"));
         assert_eq!(metadata(&[("client-api-version", "3.\u{e9}")]).version(), None);
-        for strange in ["", "3", "3.", "3.6.5", "x.y", "33.1", "3.6\n"] {
+        for strange in ["", "3", "3.", "3.6.5", "x.y", "33.1", "3.42", "3.6\n"] {
             let headers = [("client-api-version", strange)];
             assert_eq!(metadata(&headers).version(), Some("unknown"), "{strange:?}");
         }

@@ -1,22 +1,33 @@
 //! The Watch service: a stream of requests in, and a stream of responses out.
 
+use crate::admission::{Permit, Pool, Work};
 use crate::api::audit::Origin;
 use crate::api::interceptor::{Interceptor, credentials, split};
 use crate::handle::Handle;
 use crate::metrics::{Call, OpenCall};
 use crate::service::{Caller, WatchService, WatchSession};
+use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::watch_server::Watch;
-use detcd_proto::etcdserverpb::{WatchRequest, WatchResponse};
-use detcd_proto::to_status;
+use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use detcd_proto::{Error, to_status};
 use detcd_state::auth::Credentials;
-use futures::Stream;
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream};
 use prometheus::IntCounter;
 use prost::Message;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::{Request, Response, Status, Streaming};
+
+/// The memory of a watcher without its keys, and how often those are kept.
+const WATCHER_BYTES: usize = 1 << 10;
+const KEY_COPIES: usize = 2;
+/// A stream takes so many requests before other tasks run.
+const REQUESTS_AT_ONCE: Threshold = Threshold::new("watch/requests-at-once", 128, 1);
+/// While other clients are active, a stream waits for a turn after so many responses.
+const RESPONSES_IN_TURN: Threshold = Threshold::new("watch/responses-in-turn", 8, 1);
 
 pub(crate) struct WatchApi {
     interceptor: Arc<Interceptor>,
@@ -43,9 +54,10 @@ impl Watch for WatchApi {
             (self.interceptor.clone(), credentials(&request), Origin::of(&request));
         let (head, requests) = split(request);
         let open = |caller: Caller, ()| async move {
-            self.service.open(caller.require_leader).map_err(to_status)
+            Ok((self.service.open(caller.require_leader).map_err(to_status)?, caller.permit))
         };
-        let (session, open) = self.interceptor.open_stream(&self.watch, head, open).await?;
+        let ((session, permit), open) =
+            self.interceptor.open_stream(&self.watch, head, open).await?;
         let requests = Some(requests);
         let failures = &self.interceptor.metrics.server_stream_failures_total;
         let failures = failures.with_label_values(&["receive", "watch"]);
@@ -54,6 +66,10 @@ impl Watch for WatchApi {
             credentials,
             origin,
             session,
+            permit,
+            taken: 0,
+            sent: 0,
+            turn: None,
             requests,
             open,
             failures,
@@ -69,6 +85,11 @@ pub(crate) struct Responses {
     credentials: Credentials,
     origin: Origin,
     session: WatchSession,
+    permit: Permit,
+    /// Requests since this task last let others run.
+    taken: usize,
+    sent: usize,
+    turn: Option<BoxFuture<'static, ()>>,
     /// `None` once the client has closed its sending side.
     requests: Option<Streaming<WatchRequest>>,
     open: OpenCall,
@@ -80,11 +101,14 @@ impl Responses {
     /// Takes the requests that have arrived.
     fn read_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         while let Some(requests) = &mut self.requests {
-            if self.session.is_congested() {
+            if self.session.is_congested() || self.taken >= REQUESTS_AT_ONCE.get() {
                 return Ok(());
             }
             match Pin::new(requests).poll_next(cx) {
-                Poll::Pending => return Ok(()),
+                Poll::Pending => {
+                    self.taken = 0;
+                    return Ok(());
+                }
                 Poll::Ready(None) => self.requests = None,
                 Poll::Ready(Some(request)) => self.take(request?),
             }
@@ -92,14 +116,33 @@ impl Responses {
         Ok(())
     }
 
+    fn admit(&self, create: &WatchCreateRequest) -> Result<(), Error> {
+        let (watchers, bytes) = self.count_watchers();
+        self.permit.may_watch()?;
+        let bytes = bytes + create.key.len() + create.range_end.len();
+        self.permit.keep((watchers + 1) * WATCHER_BYTES + KEY_COPIES * bytes)
+    }
+
+    fn count_watchers(&self) -> (usize, usize) {
+        let watchers = self.session.watchers();
+        self.permit.set(Pool::Watchers, watchers.0);
+        watchers
+    }
+
     fn take(&mut self, request: WatchRequest) {
+        self.taken += 1;
         self.open.call.received(request.encoded_len());
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let record =
                     self.interceptor.record(&self.open.call, &create, || self.origin.clone());
                 let who = self.interceptor.auth.identify(&self.credentials);
-                let refusal = self.session.create(&who, &create).map(to_status);
+                let refusal = match self.admit(&create) {
+                    Ok(()) => self.session.create(&who, &create),
+                    Err(error) => Some(error).inspect(|error| self.session.refuse(error)),
+                };
+                let refusal = refusal.map(to_status);
+                self.count_watchers();
                 if let Some(mut record) = record {
                     record.by(&who);
                     record.end(refusal.as_ref());
@@ -118,7 +161,19 @@ impl Stream for Responses {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
+        if let Some(turn) = &mut this.turn {
+            ready!(turn.poll_unpin(cx));
+            this.turn = None;
+        }
+        if this.taken >= REQUESTS_AT_ONCE.get() {
+            this.taken = 0;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let refused = this.read_requests(cx).err();
+        if this.taken >= REQUESTS_AT_ONCE.get() {
+            cx.waker().wake_by_ref();
+        }
         let response = match refused {
             Some(status) => {
                 this.failures.inc();
@@ -127,7 +182,14 @@ impl Stream for Responses {
             None => ready!(this.session.poll_next(cx)).map(|response| response.map_err(to_status)),
         };
         this.open.count(&response);
-        if let Some(Ok(WatchResponse { events, .. })) = &response {
+        this.sent += 1;
+        if this.sent.is_multiple_of(RESPONSES_IN_TURN.get()) && !this.permit.is_alone() {
+            this.turn = Some(this.permit.pace(Work::Events));
+        }
+        if let Some(Ok(WatchResponse { events, canceled, .. })) = &response {
+            if *canceled {
+                this.count_watchers();
+            }
             // etcd reads each previous value from its store.
             let reads = events.iter().filter(|event| event.prev_kv.is_some()).count();
             this.interceptor.metrics.mvcc_range_total.inc_by(reads as u64);

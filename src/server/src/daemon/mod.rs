@@ -253,6 +253,7 @@ fn log_settings(config: &Config, version: &str) {
         "snapshot-count" = config.snapshot_count,
         "snapshot-catchup-entries" = config.snapshot_catchup_entries,
         "quota-backend-bytes" = config.quota_backend_bytes,
+        "memory-limit-bytes" = config.memory_limit_bytes,
         "max-request-bytes" = config.max_request_bytes,
         "max-txn-ops" = config.max_txn_ops,
         "auto-compaction" = ?config.auto_compaction,
@@ -479,21 +480,8 @@ pub fn server_config(config: &Config) -> ServerConfig {
         reserve_bytes: config.disk_reserve_bytes,
         reserve_bytes_min: config.disk_reserve_bytes_min,
         first_segment_bytes: FIRST_SEGMENT_BYTES,
-        limits: Limits {
-            max_txn_ops: config.max_txn_ops,
-            max_request_bytes: config.max_request_bytes,
-            slow_request: config.warning_request_duration,
-            slow_apply: config.warning_apply_duration,
-            peer_read_timeout: config.raft_read_timeout,
-            ..Limits::default()
-        },
-        checkpoints: CheckpointOptions {
-            entries: config.snapshot_count,
-            keep_entries: config.snapshot_catchup_entries,
-            resident_bytes: config.resident_bytes,
-            scrub_bytes_per_second: config.scrub_bytes_per_second,
-            ..CheckpointOptions::default()
-        },
+        limits: limits(config),
+        checkpoints: checkpoint_options(config),
         membership: MembershipOptions {
             strict: config.strict_reconfig_check,
             max_learners: config.max_learners,
@@ -505,6 +493,36 @@ pub fn server_config(config: &Config) -> ServerConfig {
         token_ttl: config.auth_token_ttl,
         bcrypt_cost: config.bcrypt_cost,
         ..ServerConfig::default()
+    }
+}
+
+fn limits(config: &Config) -> Limits {
+    let usual = Limits::default();
+    let memory_bytes = config.memory_limit_bytes.unwrap_or(usual.memory_bytes);
+    Limits {
+        max_txn_ops: config.max_txn_ops,
+        max_request_bytes: config.max_request_bytes,
+        slow_request: config.warning_request_duration,
+        slow_apply: config.warning_apply_duration,
+        peer_read_timeout: config.raft_read_timeout,
+        users: config.user_limits.clone(),
+        memory_bytes,
+        max_response_bytes: usual.max_response_bytes.min(memory_bytes / 4),
+        max_pending_bytes: usual.max_pending_bytes.min(memory_bytes / 4),
+        ..usual
+    }
+}
+
+fn checkpoint_options(config: &Config) -> CheckpointOptions {
+    let (usual, memory_bytes) = (CheckpointOptions::default(), limits(config).memory_bytes as u64);
+    CheckpointOptions {
+        entries: config.snapshot_count,
+        keep_entries: config.snapshot_catchup_entries,
+        resident_bytes: config.resident_bytes,
+        scrub_bytes_per_second: config.scrub_bytes_per_second,
+        log_bytes: usual.log_bytes.min(memory_bytes / 16),
+        keep_bytes: usual.keep_bytes.min(memory_bytes / 32),
+        ..usual
     }
 }
 

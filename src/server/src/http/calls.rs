@@ -1,32 +1,32 @@
 //! Responds to the requests of one connection. In HTTP/2 each call is a task.
 
+use crate::admission::{Kind, Permit, Pool, Turn, Work};
 use crate::api::kv::Frequent;
 use crate::http::deadline;
-use crate::http::handshake::shown;
-use crate::http::listener::{HttpListener, Role, is_grpc, is_grpc_type};
+use crate::http::listener::{HttpListener, Role, counted, is_grpc, is_grpc_type};
 use crate::http::unary::{self, Rest};
-use crate::member::Share;
-use detcd_env::Threshold;
 use detcd_env::{Clock, Mono, Signal, wakes};
-use detcd_net::http2::{Call, Calls, Head};
+use detcd_net::http2::{Call, Calls, Head, Session};
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
 use hyper::body::Body as _;
 use hyper::header::{CONTENT_LENGTH, DATE, HeaderValue};
 use hyper::http::Extensions;
 use hyper::{Method, Request, Response, StatusCode};
 use std::mem::take;
-use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, UNIX_EPOCH};
 use tonic::Status;
 use tonic::body::Body;
 
-/// So many calls of a connection do not count against `Limits::max_open_call_bytes`. So a client
-/// that uses up that limit does not lock out the others.
-const FREE_CALLS: Threshold = Threshold::new("calls/free-calls", 32, 1);
-/// The memory of an open call without its headers. It was measured for a watch stream.
-const CALL_BYTES: usize = 14 << 10;
+/// The memory of an open call without its headers. It was measured for a watch stream. A call that
+/// takes the short way needs half of it.
+pub(crate) const CALL_BYTES: usize = 14 << 10;
+/// The buffers of a connection are counted in such steps, so most turns take no lock.
+const BUFFER_STEP_BYTES: usize = 64 << 10;
+/// The outcome of an evicted call is unknown.
+const EVICTED: &str = "detcd: the call was ended because its client uses more than its share";
 /// Short headers take this many times their length in memory.
 const HEAD_FACTOR: usize = 4;
 /// A shorter timeout is over before the call can start. Clients send `1n` for one that has passed.
@@ -35,8 +35,7 @@ const TIMEOUT_MIN: Duration = Duration::from_micros(1);
 /// The other end of one connection.
 pub(crate) struct Client {
     pub(crate) listener: Arc<HttpListener>,
-    /// The client's address. A unix socket has none.
-    pub(crate) from: Option<IpAddr>,
+    pub(crate) permit: Permit,
     /// The client's certificate and address. Each request gets a copy.
     pub(crate) extensions: Extensions,
     pub(crate) is_secure: bool,
@@ -46,50 +45,40 @@ pub(crate) struct Client {
 
 impl Client {
     /// Responds to any request.
-    pub(crate) async fn respond(&self, mut request: Request<Body>) -> Response<Body> {
+    pub(crate) async fn respond(
+        &self,
+        mut request: Request<Body>,
+        permit: &Permit,
+    ) -> Response<Body> {
         *request.extensions_mut() = self.extensions.clone();
+        request.extensions_mut().insert(permit.clone());
         self.listener.respond(request, self.is_secure).await
     }
 
-    /// Refuses a call because too many are open.
-    fn refuse(&self, call: Call) {
-        self.listener.metrics.refused_calls_total.inc();
-        if let Some(others) = self.listener.refusals.allows(self.listener.clock.now()) {
-            tracing::warn!(
-                remote_addr = shown(self.from),
-                calls_on_connection = call.open_calls(),
-                others,
-                "refused a call because too many are open; look for a client that does not close \
-                 its watches or other streams"
-            );
-        }
-        call.refuse();
-    }
-
     /// Serves a frequent call the short way, as far as that is possible.
-    async fn serve_frequent<T: Frequent>(&self, head: &mut Head, call: &Call) {
+    async fn serve_frequent<T: Frequent>(&self, head: &mut Head, call: &Call, permit: &Permit) {
         let rest = match &self.listener.role {
-            Role::Clients(services, _) if !self.listener.budgets.responses.is_full() => {
-                unary::respond::<T>(services.kv_methods(), &self.extensions, head, call).await
+            Role::Clients(services, _) => {
+                unary::respond::<T>(services, &self.extensions, head, call, permit).await
             }
             _ => Rest::Request(Body::new(call.body())),
         };
         if !matches!(rest, Rest::Nothing) {
             // The box keeps the task of a short call small.
-            Box::pin(self.serve_rest(head, call, rest)).await;
+            Box::pin(self.serve_rest(head, call, permit, rest)).await;
         }
     }
 
-    async fn serve_rest(&self, head: &mut Head, call: &Call, rest: Rest) {
+    async fn serve_rest(&self, head: &mut Head, call: &Call, permit: &Permit, rest: Rest) {
         if !call.is_open() {
             return;
         }
         let response = match rest {
             Rest::Nothing => return,
-            Rest::Response(response) => self.listener.counted(*response),
+            Rest::Response(response) => counted(*response, permit.clone()),
             Rest::Request(body) => match head.take_request(body) {
-                Some(request) if is_grpc(request.headers()) => self.respond(request).await,
-                Some(request) => self.serve_page(request).await,
+                Some(request) if is_grpc(request.headers()) => self.respond(request, permit).await,
+                Some(request) => self.serve_page(request, permit).await,
                 None => {
                     let mut refusal = Response::new(Body::empty());
                     *refusal.status_mut() = StatusCode::BAD_REQUEST;
@@ -101,9 +90,9 @@ impl Client {
     }
 
     /// Responds to a request that is no gRPC call, and adds what the library adds in HTTP/1.
-    async fn serve_page(&self, request: Request<Body>) -> Response<Body> {
+    async fn serve_page(&self, request: Request<Body>, permit: &Permit) -> Response<Body> {
         let wants_body = request.method() != Method::HEAD;
-        let (mut head, body) = self.respond(request).await.into_parts();
+        let (mut head, body) = self.respond(request, permit).await.into_parts();
         let now = httpdate::fmt_http_date(UNIX_EPOCH + self.listener.clock.wall());
         head.headers.insert(DATE, HeaderValue::try_from(now).expect("a date is ASCII"));
         if let Some(bytes) = body.size_hint().exact().filter(|bytes| *bytes > 0) {
@@ -116,13 +105,15 @@ impl Client {
 /// Starts the calls of one connection.
 pub(crate) struct ClientCalls {
     client: Arc<Client>,
-    /// The bytes by which the window of the connection has grown.
-    grown: Vec<Share>,
+    /// What is counted of the unread bytes, and of the output.
+    buffered: [usize; 2],
+    /// A connection that sends much takes turns with those of other clients.
+    turn: Option<Turn>,
 }
 
 impl ClientCalls {
     pub(crate) fn new(client: Arc<Client>) -> ClientCalls {
-        ClientCalls { client, grown: Vec::new() }
+        ClientCalls { client, buffered: [0; 2], turn: None }
     }
 }
 
@@ -131,29 +122,47 @@ impl Calls for ClientCalls {
         self.client.heard.set(self.client.listener.clock.now());
     }
 
-    fn reserve(&mut self, bytes: usize) -> bool {
-        let listener = &self.client.listener;
-        let budget = match listener.role {
-            Role::Clients(..) => &listener.budgets.client_windows,
-            Role::Peers(_) => &listener.budgets.peer_windows,
-            Role::Probes => return false,
-        };
-        let has_space = !budget.is_full();
-        self.grown.extend(has_space.then(|| budget.take(bytes)));
-        has_space
+    fn poll_turn(&mut self, was_busy: bool, cx: &mut Context<'_>) -> Poll<()> {
+        if self.turn.as_ref().is_none_or(Turn::has_begun) {
+            self.turn = None;
+            self.turn = was_busy.then(|| self.client.permit.queue(Work::Input, 1));
+        }
+        self.turn.as_mut().map_or(Poll::Ready(()), |turn| pin!(turn.begun()).poll(cx))
+    }
+
+    fn end_turn(&mut self, session: &mut Session, is_busy: bool, cx: &Context<'_>) {
+        // A busy connection keeps its turn until the other tasks have run.
+        if self.turn.take_if(|turn| turn.has_begun() && !is_busy).is_none()
+            && self.turn.as_ref().is_some_and(Turn::has_begun)
+        {
+            cx.waker().wake_by_ref();
+        }
+        let (unread, output) = session.buffered();
+        let now = [(Pool::Unread, unread), (Pool::Data, output)];
+        for (counted, (pool, bytes)) in self.buffered.iter_mut().zip(now) {
+            let bytes = bytes - bytes % BUFFER_STEP_BYTES;
+            if std::mem::replace(counted, bytes) != bytes && self.client.permit.buffer(pool, bytes)
+            {
+                session.narrow();
+            }
+        }
     }
 
     fn start(&mut self, head: &mut Head, call: Call) {
-        let (budget, mut share) = (&self.client.listener.budgets.open_calls, None);
-        if call.open_calls() > FREE_CALLS.get()
-            && !matches!(self.client.listener.role, Role::Peers(_))
-        {
-            if budget.is_full() {
-                return self.client.refuse(call);
-            }
-            share = Some(budget.take(CALL_BYTES + HEAD_FACTOR * head.bytes()));
-        }
         let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
+        let short = |start| (start, Kind::default(), CALL_BYTES / 2);
+        let (start, kind, bytes): (fn(Started, Head), _, _) = match head.path() {
+            b"/etcdserverpb.KV/Range" if is_grpc => {
+                short(start_frequent::<RangeRequest> as fn(_, _))
+            }
+            b"/etcdserverpb.KV/Put" if is_grpc => short(start_frequent::<PutRequest>),
+            b"/etcdserverpb.KV/Txn" if is_grpc => short(start_frequent::<TxnRequest>),
+            path => (start_other, self.client.listener.kind(path), CALL_BYTES),
+        };
+        let bytes = bytes + HEAD_FACTOR * head.bytes();
+        let Some(permit) = self.client.permit.call(kind, bytes, false) else {
+            return call.refuse();
+        };
         let deadline =
             if is_grpc { deadline_of(head, &*self.client.listener.clock) } else { Ok(None) };
         let deadline = match deadline {
@@ -164,13 +173,7 @@ impl Calls for ClientCalls {
                 return call.abort(refusal);
             }
         };
-        let start = match head.path() {
-            b"/etcdserverpb.KV/Range" if is_grpc => start_frequent::<RangeRequest>,
-            b"/etcdserverpb.KV/Put" if is_grpc => start_frequent::<PutRequest>,
-            b"/etcdserverpb.KV/Txn" if is_grpc => start_frequent::<TxnRequest>,
-            _ => start_other,
-        };
-        start(Started { client: self.client.clone(), call, deadline, _share: share }, take(head));
+        start(Started { client: self.client.clone(), call, deadline, permit, is_grpc }, take(head));
     }
 }
 
@@ -195,17 +198,25 @@ struct Started {
     client: Arc<Client>,
     call: Call,
     deadline: Option<Mono>,
-    _share: Option<Share>,
+    permit: Permit,
+    is_grpc: bool,
 }
 
 impl Started {
-    /// Gives the work up when the client cancels its call, or the deadline passes. Work that need
-    /// not wait sets no timer.
+    /// Gives the work up when the call is cancelled or evicted, or the deadline passes. Work that
+    /// need not wait sets no timer.
     async fn until_ended(&self, work: Pin<&mut impl Future<Output = ()>>) {
         tokio::select! {
             biased;
             () = work => {}
             () = self.call.ended() => {}
+            () = self.permit.evicted() => {
+                let mut response = Status::unavailable(EVICTED).into_http();
+                if !self.is_grpc {
+                    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+                }
+                self.call.abort(response);
+            }
             () = deadline::passed(&*self.client.listener.clock, self.deadline) => {
                 self.call.abort(deadline::exceeded().into_http());
             }
@@ -215,15 +226,15 @@ impl Started {
 
 fn start_frequent<T: Frequent + 'static>(started: Started, mut head: Head) {
     tokio::spawn(wakes::batched(Box::pin(async move {
-        let Started { client, call, .. } = &started;
-        started.until_ended(pin!(client.serve_frequent::<T>(&mut head, call))).await;
+        let Started { client, call, permit, .. } = &started;
+        started.until_ended(pin!(client.serve_frequent::<T>(&mut head, call, permit))).await;
     })));
 }
 
 fn start_other(started: Started, mut head: Head) {
     tokio::spawn(wakes::batched(Box::pin(async move {
-        let Started { client, call, .. } = &started;
+        let Started { client, call, permit, .. } = &started;
         let rest = Rest::Request(Body::new(call.body()));
-        started.until_ended(pin!(client.serve_rest(&mut head, call, rest))).await;
+        started.until_ended(pin!(client.serve_rest(&mut head, call, permit, rest))).await;
     })));
 }

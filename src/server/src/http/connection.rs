@@ -1,15 +1,16 @@
 //! Serves one connection from its first byte to its end.
 
+use crate::admission::{BUFFERED_CONNECTION_BYTES, CONNECTION_BYTES, ClientId, Permit, Pool};
 use crate::api::audit::Address;
-use crate::http::calls::{Client, ClientCalls};
-use crate::http::gateway::paths::behind_prefix;
-use crate::http::listener::{HttpListener, is_grpc};
-use crate::http::permits::ConnectionPermit;
+use crate::http::calls::{CALL_BYTES, Client, ClientCalls};
+use crate::http::gateway::{self, paths::behind_prefix};
+use crate::http::listener::{HttpListener, Role, is_grpc};
 use crate::http::settings;
 use crate::member::Calls;
 use detcd_env::{Clock, Mono, Signal};
 use detcd_net::http2::{Driver, PREFACE, Session, lock};
 use detcd_net::{Accepted, Opened, Socket, SubjectNames};
+use detcd_proto::{Error, to_status};
 use detcd_state::auth::CertificateName;
 use futures::task::AtomicWaker;
 use hyper::Request;
@@ -17,7 +18,6 @@ use hyper::body::Incoming;
 use hyper::http::Extensions;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use std::convert::Infallible;
 use std::future::pending;
 use std::io;
 use std::pin::{Pin, pin};
@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-
+use tokio::task::JoinHandle;
 use tonic::body::Body;
 
 /// How long the last responses may take to leave after the server has stopped, and how long a
@@ -34,8 +34,6 @@ use tonic::body::Body;
 pub(crate) const DRAIN: Duration = Duration::from_secs(1);
 /// The time for the first request. An idle client can connect again when it needs to.
 const FIRST_REQUEST: Duration = Duration::from_secs(60);
-/// The time for the one request on a connection beyond the limit.
-const LATE: Duration = Duration::from_secs(5);
 
 /// The first bytes of a TLS handshake.
 const TLS_RECORD: [u8; 2] = [22, 3];
@@ -45,17 +43,28 @@ pub(crate) async fn serve(
     accepted: Accepted,
     listener: Arc<HttpListener>,
     stopped: Arc<Signal<bool>>,
-    _permit: ConnectionPermit,
+    permit: &Permit,
 ) {
     let from = accepted.from;
     let address = from.map(Address).filter(|_| listener.options.audit.is_some());
     let prefers_http2 = listener.calls() == Calls::Served;
+    if accepted.may_have_tls {
+        permit.set(Pool::Calls, BUFFERED_CONNECTION_BYTES);
+    }
     let opened = tokio::select! {
         biased;
         opened = Box::pin(listener.acceptor.open(accepted, prefers_http2)) => opened,
         () = until_stopped(&stopped) => None,
     };
     let Some(Opened { socket: mut stream, is_secure, names }) = opened else { return };
+    permit.set(Pool::Calls, CONNECTION_BYTES);
+    match (&listener.role, &names) {
+        (Role::Peers(_), Some(_)) => permit.prove(ClientId::Member),
+        (Role::Clients(..), Some(names)) if !names.common_name.is_empty() => {
+            permit.prove(ClientId::Certificate(names.common_name[..].into()));
+        }
+        _ => {}
+    }
     let clock = listener.clock.clone();
     let first_by = clock.now() + FIRST_REQUEST;
     let first = tokio::select! {
@@ -73,7 +82,8 @@ pub(crate) async fn serve(
         listener.acceptor.count_failure(from, "the client speaks TLS on a port without it");
     }
     let heard = Signal::new(clock.now());
-    let client = Arc::new(Client { listener, from, extensions, is_secure, heard });
+    let client =
+        Arc::new(Client { listener, permit: permit.clone(), extensions, is_secure, heard });
     let ending = Ending { clock: &*clock, stopped, first_by };
     if first == PREFACE {
         let admitted = tokio::select! {
@@ -87,6 +97,7 @@ pub(crate) async fn serve(
         }
         return;
     }
+    permit.set(Pool::Calls, BUFFERED_CONNECTION_BYTES);
     let (reading, writing) = tokio::io::split(stream);
     Box::pin(serve_http1((first.as_slice().chain(reading), writing), &client, &ending)).await;
 }
@@ -120,7 +131,11 @@ async fn serve_http1(
                 true => Some(client.listener.admit().await.ok_or("this member serves no clients")?),
                 false => None,
             };
-            let response = client.respond(request.map(Body::new)).await;
+            let kind = client.listener.kind(request.uri().path().as_bytes());
+            let response = match client.permit.call(kind, CALL_BYTES, true) {
+                Some(permit) => client.respond(request.map(Body::new), &permit).await,
+                None => gateway::refusal_of(&to_status(Error::OverLimit)),
+            };
             page.set(false);
             Ok::<_, &str>(response)
         })
@@ -174,8 +189,8 @@ impl AsyncRead for &OpenPage {
 /// The driver is a task of its own, so that its turns do not poll the timers of this one.
 async fn serve_http2(stream: Box<dyn Socket>, client: Arc<Client>, ending: &Ending<'_>) {
     let session = Arc::new(Mutex::new(Session::new(settings::http2(&client.listener))));
-    let mut driver =
-        tokio::spawn(Driver::new(stream, session.clone(), ClientCalls::new(client.clone())).run());
+    let driver = Driver::new(stream, session.clone(), ClientCalls::new(client.clone()));
+    let mut driver = Aborted(tokio::spawn(driver.run()));
     let (clock, was_asked) = (ending.clock, || lock(&session).was_asked());
     let close = async {
         ending.is_due(was_asked).await;
@@ -184,7 +199,7 @@ async fn serve_http2(stream: Box<dyn Socket>, client: Arc<Client>, ending: &Endi
     };
     tokio::select! {
         biased;
-        ended = &mut driver => {
+        ended = &mut driver.0 => {
             if let Ok(Err(error)) = ended {
                 tracing::debug!(%error, "a connection ended badly");
             }
@@ -193,7 +208,15 @@ async fn serve_http2(stream: Box<dyn Socket>, client: Arc<Client>, ending: &Endi
         () = drain(&client.listener, &session, clock) => {}
         () = ignores_ping(&client, &session, clock) => tracing::debug!("a ping got no response"),
     }
-    driver.abort();
+}
+
+/// A task that ends with its owner.
+struct Aborted<T>(JoinHandle<T>);
+
+impl<T> Drop for Aborted<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 /// Tells the client to go away once the member goes out of service. Completes if the client keeps
@@ -251,32 +274,6 @@ impl Ending<'_> {
     /// Completes if no request was on its way either. Such a request still gets a response.
     async fn stays_silent(&self, was_asked: impl Fn() -> bool) {
         silence(self.clock, self.clock.now() + DRAIN, was_asked).await;
-    }
-}
-
-/// Responds to one plain HTTP request on a connection beyond the limit, such as `/metrics`, and
-/// closes it.
-pub(crate) async fn serve_late(
-    accepted: Accepted,
-    listener: Arc<HttpListener>,
-    _permit: ConnectionPermit,
-) {
-    let opened = listener.acceptor.open(accepted, false).await;
-    let Some(Opened { socket: stream, is_secure, .. }) = opened else { return };
-    let service = service_fn(|request: Request<Incoming>| {
-        let (listener, request) = (listener.clone(), request.map(Body::new));
-        async move { Ok::<_, Infallible>(listener.serve_page(None, request, is_secure).await) }
-    });
-    let mut builder = settings::http1(&listener.clock);
-    let responded = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service);
-    tokio::select! {
-        biased;
-        ended = responded => {
-            if let Err(error) = ended {
-                tracing::debug!(%error, "a connection beyond the limit asked for nothing plain");
-            }
-        }
-        () = listener.clock.sleep(LATE) => {}
     }
 }
 

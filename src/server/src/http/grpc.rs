@@ -5,7 +5,7 @@ use crate::api::auth::AuthApi;
 use crate::api::cluster::ClusterApi;
 use crate::api::election::ElectionApi;
 use crate::api::health::HealthApi;
-use crate::api::interceptor::Interceptor;
+use crate::api::interceptor::{Interceptor, permit};
 use crate::api::kv::KvApi;
 use crate::api::lease::LeaseApi;
 use crate::api::lock::LockApi;
@@ -14,8 +14,7 @@ use crate::api::max_message_bytes;
 use crate::api::watch::WatchApi;
 use crate::handle::Handle;
 use crate::http::offload;
-use crate::member::Budget;
-use detcd_env::Clock;
+use crate::http::request_body::{self, Bounds};
 use detcd_proto::etcdserverpb::auth_server::AuthServer;
 use detcd_proto::etcdserverpb::cluster_server::ClusterServer;
 use detcd_proto::etcdserverpb::kv_server::KvServer;
@@ -28,7 +27,6 @@ use detcd_proto::v3lockpb::lock_server::LockServer;
 use detcd_proto::{Error, HttpService, to_status};
 use hyper::{Request, Response};
 use std::sync::Arc;
-use std::time::Duration;
 use tonic::body::Body;
 
 use tonic::{Code, Status};
@@ -48,19 +46,15 @@ pub struct Services {
     lock: HttpService,
     election: HttpService,
     health: HttpService,
-    /// The longest message of a request.
-    pub(crate) message_bytes_max: usize,
-    responses: Arc<Budget>,
-    clock: Arc<dyn Clock>,
+    pub(crate) bounds: Bounds,
 }
-
-/// How long a call waits while unread responses use up the memory for responses.
-const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Services {
     /// The services of this server. With `audit`, their calls are recorded.
     pub fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Services {
         let bytes = max_message_bytes(handle);
+        // Twice what validation accepts, so that it words the refusal of an honest mistake.
+        let operations_max = handle.settings.limits.max_txn_ops.max(128).saturating_mul(8);
         let interceptor = Interceptor::new(handle, audit);
         let kv_methods = Arc::new(KvApi::new(interceptor.clone(), handle));
         let kv = KvServer::from_arc(kv_methods.clone());
@@ -83,9 +77,7 @@ impl Services {
             lock: HttpService::new(lock.max_decoding_message_size(bytes), bytes),
             election: HttpService::new(election.max_decoding_message_size(bytes), bytes),
             health: HttpService::new(health.max_decoding_message_size(bytes), bytes),
-            message_bytes_max: bytes,
-            responses: handle.budgets.responses.clone(),
-            clock: handle.clock.clone(),
+            bounds: Bounds { bytes_max: bytes, operations_max },
         }
     }
 
@@ -97,13 +89,11 @@ impl Services {
 
 /// Responds to one gRPC request, from the network or from the JSON gateway.
 pub async fn respond(services: &Services, request: Request<Body>) -> Response<Body> {
-    if services.responses.is_full()
-        && let Err(refusal) = wait_for_budget(services, request.uri().path()).await
-    {
-        return refusal.into_http();
-    }
     // Cloning is cheap, because the parts of a URI share one buffer.
     let uri = request.uri().clone();
+    let permit = permit(request.extensions());
+    let request = request
+        .map(|body| request_body::admitted(body, uri.path(), permit.clone(), services.bounds));
     let response = match service_of(uri.path()) {
         "etcdserverpb.KV" => services.kv.call(request).await,
         "etcdserverpb.Cluster" => services.cluster.call(request).await,
@@ -120,22 +110,7 @@ pub async fn respond(services: &Services, request: Request<Body>) -> Response<Bo
         }
     };
     let Ok(response) = response;
-    offload::encode(reword(uri.path(), response)).await
-}
-
-/// Waits while unread responses use up the memory for responses, if the response to this call may
-/// be long.
-async fn wait_for_budget(services: &Services, path: &str) -> Result<(), Status> {
-    let method = path.rsplit('/').next().unwrap_or("");
-    let may_be_long = ["Range", "RangeStream", "Txn", "DeleteRange"].contains(&method);
-    if !may_be_long {
-        return Ok(());
-    }
-    tokio::select! {
-        biased;
-        () = services.responses.has_space() => Ok(()),
-        () = services.clock.sleep(BUDGET_TIMEOUT) => Err(to_status(Error::TooManyRequests)),
-    }
+    offload::encode(reword(uri.path(), response), &permit).await
 }
 
 /// The service in `/package.Service/Method`.

@@ -2,47 +2,42 @@
 //!
 //! The gRPC library could do this, but in one step and before anybody has counted the result. Here
 //! the length at the end of a gzip file (RFC 1952) is checked first. Then the message expands in
-//! short steps, each of which is counted by `request_body`, and other tasks run in between.
+//! short steps, once `request_body` has memory for it, and other tasks run in between.
 
+use crate::admission::Permit;
 use crate::http::framing::{self, PREFIX_BYTES};
-use crate::http::request_body::{FREE_BYTES, RequestBody};
-use crate::member::Budget;
+use crate::http::request_body::{self, Bounds};
 use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::yield_now;
-use detcd_proto::{Error, to_status};
 use flate2::write::GzDecoder;
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::Request;
 use hyper::body::Frame;
 use std::io::{self, Write};
-use std::sync::Arc;
 use tonic::Status;
 use tonic::body::Body;
 
 pub(crate) const HEADER: &str = "grpc-encoding";
 /// The input of one step. The library limits its output to 32 KiB.
 const STEP_BYTES: usize = 1 << 10;
-/// While memory is scarce, a long message may expand to only this many times its length. So a few
-/// kilobytes can't use up the budget of all clients.
-const RATIO_MAX: usize = 16;
 
-/// The same request without compression. A message may have `bytes_max` before and after.
+/// The same request without compression. The bounds hold before and after.
 ///
 /// # Errors
 /// When the encoding is unknown. All texts are those of grpc-go.
 pub(crate) fn expanded(
     mut request: Request<Body>,
-    budget: &Arc<Budget>,
-    bytes_max: usize,
+    permit: &Permit,
+    bounds: Bounds,
 ) -> Result<Request<Body>, Status> {
     let Some(encoding) = request.headers_mut().remove(HEADER) else { return Ok(request) };
     match encoding.as_bytes() {
         b"" | b"identity" => Ok(request),
         b"gzip" => Ok(request.map(|body| {
-            let body = RequestBody::new(body, budget.clone());
-            let (input, budget) = (BytesMut::new(), budget.clone());
-            let messages = Messages { body, budget, input, bytes_max, expanding: None };
+            let body = request_body::admitted(body, "", permit.clone(), bounds);
+            let (input, bytes_max) = (BytesMut::new(), bounds.bytes_max);
+            let messages = Messages { body, input, bytes_max, expanding: None };
             Body::new(StreamBody::new(stream::try_unfold(messages, Messages::next)))
         })),
         other => Err(Status::unimplemented(format!(
@@ -54,8 +49,7 @@ pub(crate) fn expanded(
 
 /// The messages of a request, of which each may be compressed or not.
 struct Messages {
-    body: RequestBody,
-    budget: Arc<Budget>,
+    body: Body,
     input: BytesMut,
     bytes_max: usize,
     expanding: Option<Box<Expanding>>,
@@ -66,9 +60,6 @@ impl Messages {
         loop {
             if let Some(expanding) = &mut self.expanding {
                 yield_now().await;
-                if expanding.is_costly && self.budget.is_scarce() {
-                    return Err(to_status(Error::TooManyRequests));
-                }
                 let output = expanding.step().map_err(corrupt)?;
                 self.expanding.take_if(|expanding| expanding.missing == 0);
                 return Ok(Some((Frame::data(output), self)));
@@ -107,7 +98,6 @@ struct Expanding {
     decoder: GzDecoder<Vec<u8>>,
     /// The bytes that were not passed on yet, with those of the prefix.
     missing: usize,
-    is_costly: bool,
 }
 
 impl Expanding {
@@ -121,8 +111,7 @@ impl Expanding {
             Status::resource_exhausted(format!("{text} {bytes_max}"))
         })?;
         let decoder = GzDecoder::new(prefix.to_vec());
-        let is_costly = length > FREE_BYTES.get().max(RATIO_MAX * input.len());
-        Ok(Expanding { input, decoder, missing: PREFIX_BYTES + length, is_costly })
+        Ok(Expanding { input, decoder, missing: PREFIX_BYTES + length })
     }
 
     /// The next bytes of the message, which may be none.
@@ -172,15 +161,12 @@ mod tests {
 
     /// The bytes that are passed on, and the code of the end.
     fn expand(body: &[u8], frame_bytes: usize) -> (Vec<u8>, Code) {
-        expand_within(&Budget::new(1 << 20), body, frame_bytes)
-    }
-
-    fn expand_within(budget: &Arc<Budget>, body: &[u8], frame_bytes: usize) -> (Vec<u8>, Code) {
         let frame = |data| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(data)));
         let frames: Vec<_> = body.chunks(frame_bytes).map(frame).collect();
         let body = Body::new(StreamBody::new(stream::iter(frames)));
         let request = Request::builder().header(HEADER, "gzip").body(body).expect("it is valid");
-        let request = expanded(request, budget, BYTES_MAX).expect("it is known");
+        let bounds = Bounds { bytes_max: BYTES_MAX, operations_max: 0 };
+        let request = expanded(request, &Permit::default(), bounds).expect("it is known");
         let (mut body, mut output) = (request.into_body(), Vec::new());
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         while let Some(frame) = runtime.block_on(body.frame()) {
@@ -190,17 +176,6 @@ mod tests {
             }
         }
         (output, Code::Ok)
-    }
-
-    #[test]
-    fn while_memory_is_scarce_only_long_messages_that_expand_much_are_refused() {
-        let budget = Budget::new(1 << 20);
-        let code = |data: &[u8]| expand_within(&budget, &message(1, &gzip(data)), 1000).1;
-        assert_eq!(code(&[0; 100_000]), Code::Ok);
-        let _others = budget.take(1 << 19);
-        let numbers: Vec<u8> = (0..25_000_u32).flat_map(u32::to_be_bytes).collect();
-        assert_eq!((code(&[0; 10_000]), code(&numbers)), (Code::Ok, Code::Ok));
-        assert_eq!(code(&[0; 100_000]), to_status(Error::TooManyRequests).code());
     }
 
     proptest! {

@@ -1,11 +1,10 @@
 //! Opens new connections: makes their TLS handshakes, within bounds.
 //!
 //! Each handshake runs in the task of its connection, so a slow one delays no others. It counts as
-//! a connection from the beginning, and its time is limited. Failures are counted, and some are
+//! a stranger's connection, and its time is limited. Failures are counted, and some are
 //! logged.
 
 use crate::handle::{Handle, wire};
-use crate::http::permits;
 use crate::metrics::Metrics;
 use crate::transport::peer_log::LOG_INTERVAL;
 use detcd_env::{Clock, RateLimiter};
@@ -18,8 +17,6 @@ use tokio::io::AsyncReadExt;
 
 /// The time for a handshake, as in etcd.
 const TIME: Duration = Duration::from_secs(10);
-/// The time while many are under way. Honest clients need a fraction of it.
-const TIME_IF_BUSY: Duration = Duration::from_secs(2);
 /// How long a refused client may take to close its connection.
 const HOLD: Duration = Duration::from_secs(2);
 
@@ -30,14 +27,11 @@ pub(crate) struct TlsAcceptor {
     port: &'static str,
     /// The log message about a failure. It is etcd's.
     refusal: &'static str,
-    /// Handshakes that may be under way at once. On the ports of members and probes, half of the
-    /// connections are left for those that have proved who they are.
-    most: i64,
     logged: RateLimiter,
 }
 
 impl TlsAcceptor {
-    pub(crate) fn new(handle: &Handle, port: &'static str, most: i64) -> TlsAcceptor {
+    pub(crate) fn new(handle: &Handle, port: &'static str) -> TlsAcceptor {
         let refusal = match port {
             "members" => "rejected connection on peer endpoint",
             _ => "rejected connection on client endpoint",
@@ -47,8 +41,7 @@ impl TlsAcceptor {
             "members" => RateLimiter::every(LOG_INTERVAL),
             _ => RateLimiter::default(),
         };
-        wire!(TlsAcceptor from handle: clock, metrics; port, refusal, most,
-            logged)
+        wire!(TlsAcceptor from handle: clock, metrics; port, refusal, logged)
     }
 
     /// Makes a connection ready for requests; `None` if it must be closed. Without
@@ -58,18 +51,12 @@ impl TlsAcceptor {
             let gone = |refusal: &Refusal| tracing::debug!(refusal.reason, "the client is gone");
             return (accepted.open)(prefers_http2).await.inspect_err(gone).ok();
         }
-        let metrics = &self.metrics;
-        let Some((_permit, is_busy)) = permits::handshake(metrics, self.port, self.most) else {
-            metrics.refused_connections_total.with_label_values(&[self.port]).inc();
-            return None;
-        };
-        let time = if is_busy { TIME_IF_BUSY } else { TIME };
         let from = accepted.from;
         let opened = tokio::select! {
             biased;
             opened = (accepted.open)(prefers_http2) => opened,
-            () = self.clock.sleep(time) => {
-                Err(format!("it took longer than {time:?}").into())
+            () = self.clock.sleep(TIME) => {
+                Err(format!("it took longer than {TIME:?}").into())
             }
         };
         match opened {
@@ -106,7 +93,7 @@ impl TlsAcceptor {
 }
 
 /// The address of a client, for the log.
-pub(crate) fn shown(from: Option<IpAddr>) -> String {
+fn shown(from: Option<IpAddr>) -> String {
     from.map_or("a unix socket".to_string(), |from| from.to_string())
 }
 

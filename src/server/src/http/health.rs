@@ -1,7 +1,8 @@
 //! The health checks. Their names are those of etcd's probes.
 
+use crate::admission::Admission;
 use crate::handle::Internals;
-use crate::member::{Budgets, Calls, Lifecycle, MemberState, RaftStatus, Settings, State};
+use crate::member::{Calls, Lifecycle, MemberState, RaftStatus, Settings, State};
 use crate::metrics::Metrics;
 use crate::service::{Caller, KvService};
 use detcd_env::Clock;
@@ -17,7 +18,7 @@ pub(crate) struct Pages {
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) budgets: Arc<Budgets>,
+    pub(crate) admission: Arc<Admission>,
     pub(crate) kv: Arc<KvService>,
     pub(crate) internals: Arc<Internals>,
     pub(crate) observes_process: bool,

@@ -1,6 +1,8 @@
 //! What each port serves, and the settings of its connections.
 
+use crate::admission::{Admission, Kind, Permit, Port};
 use crate::api::audit::{Audit, Origin};
+use crate::api::interceptor::permit;
 use crate::data_files::table::DataFileTable;
 use crate::handle::{Handle, wire};
 use crate::http::gateway::Gateway;
@@ -10,30 +12,23 @@ use crate::http::handshake::TlsAcceptor;
 use crate::http::health::Pages;
 use crate::http::host_policy::HostPolicy;
 use crate::http::peer_call_body::PeerCallBody;
-use crate::http::permits::{self, ConnectionPermit};
+use crate::http::permits;
 use crate::http::plain;
-use crate::http::request_body::RequestBody;
 use crate::http::response_body::ResponseBody;
 use crate::http::threads::Threads;
-use crate::member::{Budgets, Calls, Lifecycle, Settings, State};
+use crate::member::{Calls, Lifecycle, Settings, State};
 use crate::metrics::Metrics;
 
-use detcd_env::{Clock, Mono, RateLimiter, Signal};
+use detcd_env::{Clock, Mono, Signal};
 use detcd_proto::HttpService;
 use detcd_state::auth::CertificateName;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, ORIGIN};
 use hyper::{Request, Response, Version};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
 use tonic::body::Body;
-
-/// The ports in metrics and in the log.
-const CLIENTS: &str = "clients";
-const MEMBERS: &str = "members";
-const PROBES: &str = "probes";
-/// TLS handshakes of clients under way. Each takes some kilobytes.
-const CLIENT_HANDSHAKES_MAX: i64 = 4096;
 
 /// How much longer than the request timeout a stopping member waits for its calls.
 const DRAIN_MARGIN: Duration = Duration::from_secs(2);
@@ -71,14 +66,12 @@ pub struct HttpListener {
     pub(crate) state: Arc<State>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) files: Arc<DataFileTable>,
-    pub(crate) budgets: Arc<Budgets>,
+    admission: Arc<Admission>,
     pages: Pages,
     pub(crate) role: Role,
     pub(crate) options: Options,
     /// Opens the connections of this port.
     pub(crate) acceptor: TlsAcceptor,
-    /// Keeps the log short while many calls are refused.
-    pub(crate) refusals: RateLimiter,
     /// The gRPC connections and JSON calls of clients that a stopping member waits for.
     busy: Signal<usize>,
 }
@@ -99,19 +92,24 @@ pub(crate) enum Role {
     Probes,
 }
 
+impl Role {
+    fn port(&self) -> Port {
+        match self {
+            Role::Clients(..) => Port::Clients,
+            Role::Peers(_) => Port::Members,
+            Role::Probes => Port::Probes,
+        }
+    }
+}
+
 impl HttpListener {
-    fn new(
-        handle: &Handle,
-        role: Role,
-        options: Options,
-        acceptor: TlsAcceptor,
-    ) -> Arc<HttpListener> {
-        let (refusals, busy) = (RateLimiter::default(), Signal::new(0));
+    fn new(handle: &Handle, role: Role, options: Options) -> Arc<HttpListener> {
+        let (acceptor, busy) = (TlsAcceptor::new(handle, role.port().name()), Signal::new(0));
         let pages = wire!(Pages from handle: clock, settings, metrics, state, status, lifecycle,
-            budgets, kv, internals; observes_process: options.observes_process);
+            admission, kv, internals; observes_process: options.observes_process);
         let files = handle.internals.files.clone();
         Arc::new(wire!(HttpListener from handle: clock, settings, metrics, state, lifecycle,
-            budgets; files, pages, role, options, acceptor, refusals, busy))
+            admission; files, pages, role, options, acceptor, busy))
     }
 
     /// A port of `--listen-client-urls`.
@@ -119,20 +117,17 @@ impl HttpListener {
         let gateway = options.gateway.then(|| Gateway::new(handle));
         let services = Services::new(handle, options.audit.clone());
         let role = Role::Clients(Box::new(services), gateway);
-        let acceptor = TlsAcceptor::new(handle, CLIENTS, CLIENT_HANDSHAKES_MAX);
-        HttpListener::new(handle, role, options, acceptor)
+        HttpListener::new(handle, role, options)
     }
 
     /// A port of `--listen-peer-urls`.
     pub fn peers(handle: &Handle, service: HttpService, options: Options) -> Arc<HttpListener> {
-        let acceptor = TlsAcceptor::new(handle, MEMBERS, permits::MEMBERS_MAX / 2);
-        HttpListener::new(handle, Role::Peers(service), options, acceptor)
+        HttpListener::new(handle, Role::Peers(service), options)
     }
 
     /// A port of `--listen-metrics-urls`.
     pub fn probes(handle: &Handle, options: Options) -> Arc<HttpListener> {
-        let acceptor = TlsAcceptor::new(handle, PROBES, permits::PROBES_MAX / 2);
-        HttpListener::new(handle, Role::Probes, options, acceptor)
+        HttpListener::new(handle, Role::Probes, options)
     }
 
     /// What the member does with calls on this port. Members and probes are served in every state.
@@ -178,24 +173,29 @@ impl HttpListener {
         }
     }
 
-    /// Counts a new connection; `None` if there are too many.
-    pub(crate) fn permit(&self) -> Option<ConnectionPermit> {
-        let (port, most) = match &self.role {
-            Role::Clients(..) => {
-                let files = self.files.open_count();
-                (CLIENTS, permits::clients_max(self.options.descriptors, files))
-            }
-            Role::Peers(_) => (MEMBERS, permits::MEMBERS_MAX),
-            Role::Probes => (PROBES, permits::PROBES_MAX),
-        };
-        permits::connection(&self.metrics, port, most)
+    /// Admits a new connection, unless all others are proven. Also says whether the port was full.
+    pub(crate) fn permit(&self, from: Option<IpAddr>) -> (Option<Permit>, bool) {
+        let port = self.role.port();
+        let most =
+            permits::connections_max(port, self.options.descriptors, self.files.open_count());
+        let was_full = self.admission.is_full(port, most);
+        if was_full {
+            self.metrics.refused_connections_total.with_label_values(&[port.name()]).inc();
+        }
+        (Permit::connect(&self.admission, port, from, most), was_full)
     }
 
-    /// Counts a connection beyond the limit, if this port allows some.
-    pub(crate) fn late_permit(&self) -> Option<ConnectionPermit> {
+    /// The kind of the call with this path, in gRPC or in JSON.
+    pub(crate) fn kind(&self, path: &[u8]) -> Kind {
+        let path = str::from_utf8(path).unwrap_or_default().split('?').next().unwrap_or_default();
         match &self.role {
-            Role::Clients(..) => permits::late(&self.metrics),
-            Role::Peers(_) | Role::Probes => None,
+            Role::Clients(_, Some(gateway)) if let Some(call) = gateway.call_at(path) => {
+                Kind::of(&call)
+            }
+            // A probe or a scrape may share the connection of a busy client.
+            Role::Clients(..) if !path.contains('.') => Kind { is_urgent: true, ..Kind::default() },
+            Role::Clients(..) => Kind::of(path.trim_start_matches('/')),
+            Role::Peers(_) | Role::Probes => Kind::default(),
         }
     }
 
@@ -204,17 +204,19 @@ impl HttpListener {
     pub async fn respond(&self, request: Request<Body>, is_secure: bool) -> Response<Body> {
         // A web page can send any content type in HTTP/1, but no HTTP/2 without TLS.
         let is_call = is_grpc(request.headers()) && request.version() == Version::HTTP_2;
-        match &self.role {
+        let permit = permit(request.extensions());
+        let response = match &self.role {
             Role::Clients(services, _) if is_call => {
-                let budget = self.budgets.arriving_requests.clone();
-                let request = match gzip::expanded(request, &budget, services.message_bytes_max) {
-                    Ok(request) => request,
-                    Err(refusal) => return refusal.into_http(),
-                };
-                let request = request.map(|body| Body::new(RequestBody::new(body, budget)));
-                self.counted(grpc::respond(services, request).await)
+                match gzip::expanded(request, &permit, services.bounds) {
+                    Ok(request) => grpc::respond(services, request).await,
+                    Err(refusal) => refusal.into_http(),
+                }
             }
-            Role::Peers(service) if is_call => Box::pin(self.serve_member(service, request)).await,
+            Role::Peers(service) if is_call => {
+                let request = request.map(|body| Body::new(PeerCallBody::new(body, permit)));
+                let Ok(response) = service.call(request).await;
+                return response;
+            }
             Role::Peers(_) | Role::Probes
                 if !is_secure && let Some(text) = self.options.policy.refusal_of_name(&request) =>
             {
@@ -226,22 +228,13 @@ impl HttpListener {
                 Box::pin(self.serve_page(calls, request, is_secure)).await
             }
             Role::Probes => Box::pin(plain::respond(&self.pages, &request.map(drop))).await,
-        }
-    }
-
-    async fn serve_member(&self, service: &HttpService, request: Request<Body>) -> Response<Body> {
-        let Some(permit) = permits::peer_call(&self.metrics) else {
-            return Status::resource_exhausted("too many calls of unidentified peers").into_http();
         };
-        let clock = &*self.clock;
-        let request = request.map(|body| Body::new(PeerCallBody::new(body, clock, permit)));
-        let Ok(response) = service.call(request).await;
-        response
+        counted(response, permit)
     }
 
     /// Responds to a request that may come from a web page: a JSON call if `calls` is given, or a
     /// plain HTTP request.
-    pub(crate) async fn serve_page(
+    async fn serve_page(
         &self,
         calls: Option<(&Services, &Gateway)>,
         request: Request<Body>,
@@ -272,7 +265,7 @@ impl HttpListener {
             None => Err(request),
         };
         let mut response = match called {
-            Ok(response) => self.counted(response),
+            Ok(response) => response,
             Err(request) => plain::respond(&self.pages, &request.map(drop)).await,
         };
         policy.allow(origin.as_ref(), response.headers_mut());
@@ -290,12 +283,11 @@ impl HttpListener {
             && !request.headers().contains_key(AUTHORIZATION)
             && self.state.read().auth.is_enabled()
     }
+}
 
-    /// Counts the bytes of a response until its client has read it.
-    pub(crate) fn counted(&self, response: Response<Body>) -> Response<Body> {
-        let (responses, clock) = (self.budgets.responses.clone(), self.clock.clone());
-        response.map(|body| Body::new(ResponseBody::new(body, responses, clock)))
-    }
+/// Counts the bytes of a response until its client has read it.
+pub(crate) fn counted(response: Response<Body>, permit: Permit) -> Response<Body> {
+    response.map(|body| Body::new(ResponseBody::new(body, permit)))
 }
 
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {

@@ -68,11 +68,17 @@ pub async fn serve(
         };
         match accepted {
             Ok(accepted) => {
-                if let Some(permit) = port.permit() {
+                // Without a permit it is closed at once, so that its client can try another member.
+                let (permit, was_full) = port.permit(accepted.from);
+                if let Some(permit) = permit {
                     let (listener, stopped, open) = (port.clone(), stopped.clone(), open.clone());
                     let begin = move || {
                         drop(tokio::spawn(async move {
-                            connection::serve(accepted, listener, stopped, permit).await;
+                            tokio::select! {
+                                biased;
+                                () = permit.evicted() => {}
+                                () = connection::serve(accepted, listener, stopped, &permit) => {}
+                            }
                             drop(open);
                         }))
                     };
@@ -80,11 +86,11 @@ pub async fn serve(
                         Some(threads) => threads.run(begin),
                         None => begin(),
                     }
-                } else if let Some(permit) = port.late_permit() {
-                    tokio::spawn(connection::serve_late(accepted, port.clone(), permit));
                 }
-                // Any other connection is closed at once, so that its client can try another
-                // member.
+                if was_full {
+                    // Those that made room give back their descriptors, and newcomers get a turn.
+                    detcd_env::yield_now().await;
+                }
             }
             // Its client has given up already.
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionAborted => {}

@@ -1,6 +1,7 @@
 //! Encodes long responses on a separate thread. A million keys take a tenth of a second or more,
 //! and the current thread must send heartbeats meanwhile.
 
+use crate::admission::{Permit, Work};
 use crate::api::interceptor::LargeResponse;
 use crate::http::resumed::resumed;
 use futures::FutureExt;
@@ -10,12 +11,14 @@ use hyper::Response;
 use tonic::body::Body;
 
 /// Encodes a response that is marked as long. All others are encoded when they are sent.
-pub(crate) async fn encode(response: Response<Body>) -> Response<Body> {
+pub(crate) async fn encode(response: Response<Body>, permit: &Permit) -> Response<Body> {
     if response.extensions().get::<LargeResponse>().is_none() {
         return response;
     }
     let (parts, mut rest) = response.into_parts();
+    let turn = permit.turn(Work::Read).await;
     let encoded = detcd_env::spawn_blocking(move || {
+        let _turn = turn;
         // The message is complete, so this never waits.
         let first = rest.frame().now_or_never();
         resumed([first.flatten(), None], rest)

@@ -1,27 +1,21 @@
 //! Limits the start of a call from another member.
 //!
 //! Anyone can reach the peer port, and a batch of entries may be long. So the first message of a
-//! call, which identifies the caller, must be short and must arrive soon. The number of calls
-//! without a first message is limited too. The rest is read only after the service has checked that
-//! the caller is a member.
+//! call, which identifies the caller, must be short. Until then the call and its connection are a
+//! stranger's. The rest is read only after the service has checked that the caller is a member.
 
+use crate::admission::{ClientId, Permit, Pool};
 use crate::http::framing::Unfinished;
-use crate::http::permits::ConnectionPermit;
 use bytes::Bytes;
-use detcd_env::Clock;
-use futures::future::{BoxFuture, FutureExt};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::StdError;
 
 /// The longest first message: a header and a few thousand numbers, such as lease ids.
 const FIRST_BYTES_MAX: usize = 64 << 10;
-/// The time for the first message.
-const FIRST_TIME: Duration = Duration::from_secs(10);
 
 /// The body of a call from another member.
 pub(crate) struct PeerCallBody {
@@ -32,14 +26,12 @@ pub(crate) struct PeerCallBody {
 
 struct First {
     message: Unfinished,
-    timeout: BoxFuture<'static, ()>,
-    _permit: ConnectionPermit,
+    permit: Permit,
 }
 
 impl PeerCallBody {
-    pub(crate) fn new(body: Body, clock: &dyn Clock, permit: ConnectionPermit) -> PeerCallBody {
-        let timeout = clock.sleep(FIRST_TIME);
-        let first = First { message: Unfinished::default(), timeout, _permit: permit };
+    pub(crate) fn new(body: Body, permit: Permit) -> PeerCallBody {
+        let first = First { message: Unfinished::default(), permit };
         PeerCallBody { body, first: Some(first) }
     }
 }
@@ -53,6 +45,7 @@ impl First {
                 "the first message of a member has {length} bytes, and may have {FIRST_BYTES_MAX}"
             )));
         }
+        self.permit.set(Pool::Data, self.message.bytes());
         Ok(self.message.bytes() == 0)
     }
 }
@@ -66,17 +59,12 @@ impl HttpBody for PeerCallBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
         let this = &mut *self;
-        if let Some(first) = &mut this.first
-            && first.timeout.poll_unpin(cx).is_ready()
-        {
-            let text = format!("no first message within {FIRST_TIME:?}");
-            return Poll::Ready(Some(Err(Status::deadline_exceeded(text).into())));
-        }
         let frame = ready!(Pin::new(&mut this.body).poll_frame(cx));
         if let (Some(first), Some(Ok(frame))) = (&mut this.first, &frame)
             && let Some(data) = frame.data_ref()
             && first.push(data)?
         {
+            first.permit.prove(ClientId::Member);
             this.first = None;
         }
         Poll::Ready(frame.map(|frame| frame.map_err(StdError::from)))

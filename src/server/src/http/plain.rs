@@ -279,15 +279,9 @@ fn observe(pages: &Pages) {
     metrics.version.with_label_values(&[ETCD_VERSION]).set(1);
     let pins = i64::try_from(pages.internals.removal.pins()).unwrap_or(i64::MAX);
     metrics.mvcc_db_open_read_transactions.set(pins);
-    for (gauge, budget) in [
-        (&metrics.unsent_answer_bytes, &pages.budgets.responses),
-        (&metrics.gateway_request_bytes, &pages.budgets.json_requests),
-        (&metrics.arriving_request_bytes, &pages.budgets.arriving_requests),
-        (&metrics.grown_window_bytes, &pages.budgets.client_windows),
-        (&metrics.open_call_bytes, &pages.budgets.open_calls),
-    ] {
-        gauge.set(i64::try_from(budget.held()).unwrap_or(i64::MAX));
-    }
+    pages.admission.observe(metrics);
+    let limit = pages.settings.limits.memory_bytes;
+    metrics.memory_limit_bytes.set(i64::try_from(limit).unwrap_or(i64::MAX));
     metrics.is_learner.set(i64::from(pages.status.view().is_learner));
 }
 

@@ -1,103 +1,136 @@
-//! Limits the memory for long requests that are still arriving, over all calls.
-//!
-//! The gRPC library collects each message in a buffer, and keeps that buffer until the request
-//! ends. Without a limit, a client could fill the memory with messages that lack their last byte.
+//! Lets each message of a gRPC request in only when there is memory for what it decodes to.
 
-use crate::http::framing::Unfinished;
-use crate::member::{Budget, Share};
-use bytes::Bytes;
-use detcd_env::Threshold;
+use crate::admission::Permit;
+use crate::http::framing::{PREFIX_BYTES, Unfinished};
+use bytes::{Buf, Bytes};
+use detcd_proto::etcdserverpb::RequestOp;
 use detcd_proto::{Error, to_status};
-use hyper::body::{Body as HttpBody, Frame};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use futures::stream;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
 use tonic::body::Body;
 
-/// A buffer up to this length is not counted, so short requests are never refused.
-pub(super) const FREE_BYTES: Threshold = Threshold::new("request-body/free-bytes", 16 << 10, 16);
+/// A request is in memory as it arrived, and as an entry of the log on its way to the disk.
+const COPIES: usize = 3;
+/// The same for a list of URLs, in which two bytes make a `String`.
+const URL_COPIES: usize = 32;
+/// The decoder refuses deeper messages. Each transaction is two levels.
+const TXN_DEPTH_MAX: usize = 51;
 
-/// The body of a client's gRPC request.
-pub(crate) struct RequestBody {
+/// What bounds the memory of one request.
+#[derive(Clone, Copy)]
+pub(crate) struct Bounds {
+    /// The longest message. The library refuses a longer one.
+    pub(crate) bytes_max: usize,
+    /// A transaction with more operations is not even decoded.
+    pub(crate) operations_max: usize,
+}
+
+/// The body of a request to `path`. While it waits for memory, its client must wait too.
+pub(crate) fn admitted(body: Body, path: &str, permit: Permit, bounds: Bounds) -> Body {
+    let copies = if path.starts_with("/etcdserverpb.Cluster/") { URL_COPIES } else { COPIES };
+    let txn = (path == "/etcdserverpb.KV/Txn").then(Vec::new);
+    let request =
+        Request { body, permit, bounds, copies, txn, message: Unfinished::default(), held: 0 };
+    Body::new(StreamBody::new(stream::try_unfold(request, Request::next)))
+}
+
+struct Request {
     body: Body,
-    budget: Arc<Budget>,
+    permit: Permit,
+    bounds: Bounds,
+    copies: usize,
     message: Unfinished,
-    /// The most bytes that the library's buffer has held, but at least `FREE_BYTES`.
-    longest: usize,
-    /// The part of `longest` that is not free.
-    share: Option<Share>,
+    /// The unfinished message, if the request is a transaction.
+    txn: Option<Vec<u8>>,
+    held: usize,
 }
 
-impl RequestBody {
-    pub(crate) fn new(body: Body, budget: Arc<Budget>) -> RequestBody {
-        RequestBody {
-            body,
-            budget,
-            message: Unfinished::default(),
-            longest: FREE_BYTES.get(),
-            share: None,
-        }
-    }
-
-    fn count(&mut self, mut data: &[u8]) -> Result<(), Status> {
-        let more = (self.message.bytes() + data.len()).saturating_sub(self.longest);
-        while !data.is_empty() {
-            self.message.take(&mut data);
-        }
-        if more > 0 {
-            if self.budget.is_full() {
-                return Err(to_status(Error::TooManyRequests));
+impl Request {
+    async fn next(mut self) -> Result<Option<(Frame<Bytes>, Request)>, Status> {
+        let Some(frame) = self.body.frame().await.transpose()? else { return Ok(None) };
+        let mut rest = frame.data_ref().map_or(&[][..], |data| data);
+        self.permit.moved();
+        while !rest.is_empty() {
+            let before = rest;
+            let length = self.message.take(&mut rest).filter(|n| *n <= self.bounds.bytes_max);
+            let mut bytes = length.unwrap_or(0) * self.copies;
+            if let Some(txn) = &mut self.txn {
+                txn.extend_from_slice(&before[..before.len() - rest.len()]);
+                if self.message.bytes() == 0 {
+                    let count = operations(&std::mem::take(txn)[PREFIX_BYTES..]);
+                    if count > self.bounds.operations_max {
+                        return Err(to_status(Error::TooManyOps));
+                    }
+                    bytes += count * size_of::<RequestOp>();
+                }
             }
-            self.longest += more;
-            self.share.get_or_insert_with(|| self.budget.take(0)).grow(more);
+            if bytes > self.held {
+                self.held = bytes;
+                hold(&self.permit, bytes).await?;
+            }
         }
-        Ok(())
+        Ok(Some((frame, self)))
     }
 }
 
-impl HttpBody for RequestBody {
-    type Data = Bytes;
-    type Error = Status;
+/// Gets memory for a request. The library keeps its buffer until the request ends.
+pub(crate) async fn hold(permit: &Permit, bytes: usize) -> Result<(), Status> {
+    let held = if permit.kind().is_long { permit.keep(bytes) } else { permit.reserve(bytes).await };
+    held.map_err(to_status)
+}
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx)?);
-        if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
-            self.count(data)?;
+/// At least the number of compares and operations that decoding this transaction would make. Each
+/// may be two bytes on the wire, and hundreds in memory.
+pub(crate) fn operations(mut txn: &[u8]) -> usize {
+    let mut count = 0;
+    // The decoder stops at the same mistake.
+    let _malformed = walk(&mut txn, 0, 0, &mut count);
+    count
+}
+
+/// Reads a transaction (at an even `level`) or an operation, until `left` bytes remain. Like the
+/// decoder, it lets a field run past the end of its message.
+fn walk(data: &mut &[u8], left: usize, level: usize, count: &mut usize) -> Option<()> {
+    while data.remaining() > left {
+        let (field, wire) = decode_key(data).ok()?;
+        let is_txn = level.is_multiple_of(2);
+        *count += usize::from(is_txn && field <= 3);
+        let is_nested = if is_txn { field == 2 || field == 3 } else { field == 4 };
+        if is_nested && wire == WireType::LengthDelimited && level < 2 * TXN_DEPTH_MAX {
+            let length = usize::try_from(decode_varint(data).ok()?).ok()?;
+            walk(data, data.remaining().checked_sub(length)?, level + 1, count)?;
+        } else {
+            skip_field(wire, field, data, DecodeContext::default()).ok()?;
         }
-        Poll::Ready(frame.map(Ok))
     }
+    Some(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::framing::PREFIX_BYTES;
-    use proptest::prelude::*;
+    use detcd_proto::etcdserverpb::request_op::Request;
+    use detcd_proto::etcdserverpb::{Compare, PutRequest, TxnRequest};
+    use prost::Message;
 
-    fn message(length: usize) -> Vec<u8> {
-        [&[1][..], &(length as u32).to_be_bytes(), &vec![0xff; length]].concat()
-    }
-
-    proptest! {
-        #[test]
-        fn only_the_longest_message_counts_wherever_the_frames_end(
-            lengths in prop::collection::vec(prop_oneof![0..3_usize, 0..70_000_usize], 1..12),
-            frame_bytes in prop_oneof![1..9_usize, 9..5000_usize],
-        ) {
-            let budget = Budget::new(1 << 20);
-            let mut request = RequestBody::new(Body::empty(), budget.clone());
-            let bytes: Vec<u8> = lengths.iter().flat_map(|length| message(*length)).collect();
-            bytes.chunks(frame_bytes).try_for_each(|frame| request.count(frame))?;
-            let longest = PREFIX_BYTES + lengths.iter().max().expect("there is one");
-            let counted = |bytes: usize| bytes.saturating_sub(FREE_BYTES.get());
-            let expected = counted(longest)..=counted(longest + frame_bytes - 1);
-            prop_assert!(expected.contains(&budget.held()), "{} bytes", budget.held());
-            drop(request);
-            prop_assert_eq!(budget.held(), 0);
-        }
+    #[test]
+    fn operations_are_counted_at_any_depth_and_values_are_not_looked_into() {
+        let op = |request| RequestOp { request: Some(request) };
+        let put = PutRequest { value: b"\x12\0".repeat(50).into(), ..Default::default() };
+        let inner = TxnRequest {
+            compare: vec![Compare::default(); 3],
+            success: vec![RequestOp::default(); 1000],
+            failure: vec![op(Request::RequestPut(put))],
+        };
+        let outer =
+            TxnRequest { failure: vec![op(Request::RequestTxn(inner))], ..Default::default() };
+        let mut encoded = outer.encode_to_vec();
+        assert_eq!(operations(&encoded), 1005);
+        // The outer operation claims to be three bytes long. The decoder notices that too late.
+        encoded.splice(1..3, [3]);
+        assert_eq!(operations(&encoded), 1005);
     }
 }

@@ -3,16 +3,16 @@
 use crate::http::gateway::paths::behind_prefix;
 
 use crate::http::host_policy::HostPolicy;
-use crate::http::permits::PROBES_MAX;
 use crate::http::{plain, settings};
 use detcd_env::Clock;
 use detcd_net::{Accepted, Listen, Opened};
 use futures::StreamExt;
-use futures::future::join_all;
+use futures::future::{AbortHandle, abortable, join_all};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use std::collections::VecDeque;
 use std::future::{pending, ready};
 use std::sync::Arc;
 
@@ -22,6 +22,8 @@ use std::time::Duration;
 const DELAY: Duration = Duration::from_secs(1);
 /// The time for the handshake and the one request of a connection.
 const TIME: Duration = Duration::from_secs(2);
+/// A connection is closed when so many have come after it. So silent ones delay no probe.
+const CONNECTIONS_MAX: usize = 128;
 
 /// Responds to plain HTTP/1 requests for the member `name`, and closes the connections of all
 /// calls. It never completes; the caller drops it when the server has started.
@@ -59,9 +61,7 @@ async fn serve_ports<'a>(
     policy: &HostPolicy,
     clock: &Arc<dyn Clock>,
 ) {
-    let serve_one = |accepted: std::io::Result<Accepted>, port| async move {
-        // Accepting fails while no file descriptor is free.
-        let Ok(accepted) = accepted else { return clock.sleep(TIME).await };
+    let serve_one = |accepted: Accepted, port| async move {
         tokio::select! {
             biased;
             () = respond(accepted, name, policy, port, clock) => {}
@@ -69,11 +69,22 @@ async fn serve_ports<'a>(
         }
     };
     let serve_all = |listener: &'a dyn Listen, port| {
-        let accept =
-            |listener: &'a dyn Listen| async move { Some((listener.accept().await, listener)) };
-        let most = usize::try_from(PROBES_MAX).ok();
-        futures::stream::unfold(listener, accept)
-            .for_each_concurrent(most, move |accepted| serve_one(accepted, port))
+        let accept = move |listener: &'a dyn Listen| async move {
+            loop {
+                match listener.accept().await {
+                    Ok(accepted) => return Some((accepted, listener)),
+                    // Accepting fails while no file descriptor is free.
+                    Err(_) => clock.sleep(TIME / 20).await,
+                }
+            }
+        };
+        let mut open = VecDeque::<AbortHandle>::new();
+        futures::stream::unfold(listener, accept).for_each_concurrent(None, move |accepted| {
+            let (served, handle) = abortable(serve_one(accepted, port));
+            open.push_back(handle);
+            open.drain(..open.len().saturating_sub(CONNECTIONS_MAX)).for_each(|old| old.abort());
+            async { served.await.unwrap_or_default() }
+        })
     };
     let mut all = Vec::new();
     for (listeners, port) in ports.iter().copied() {

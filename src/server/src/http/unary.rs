@@ -4,12 +4,14 @@
 //! more than the read or write itself. Every request that is unusual in any way still goes to the
 //! library, so the library alone decides what is an error.
 
+use crate::admission::{FREE_BYTES, Permit, Work};
 use crate::api::interceptor::LARGE_RESPONSE_BYTES;
-use crate::api::kv::{Frequent, KvApi};
+use crate::api::kv::Frequent;
 use crate::api::metadata::Metadata;
 use crate::http::framing::{self, PREFIX_BYTES};
+use crate::http::grpc::Services;
 use crate::http::gzip;
-use crate::http::response_body::COUNTED_BYTES_MIN;
+use crate::http::request_body::operations;
 use crate::http::resumed::{Next, resumed};
 use bytes::Bytes;
 use detcd_env::Threshold;
@@ -28,6 +30,8 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 
 /// No limit on the size of requests is as low as this.
 const REQUEST_BYTES_MAX: Threshold = Threshold::new("unary/request-bytes-max", 16 << 10, 16);
+/// A transaction with more operations takes more memory than a short call is counted with.
+const OPERATIONS_MAX: usize = 128;
 /// `:status: 200` and `content-type: application/grpc`, in HPACK.
 const HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
 /// `grpc-status: 0`, in HPACK.
@@ -44,10 +48,11 @@ pub(crate) enum Rest {
 
 /// Responds to a call whose request is a `T`. `from` says who the client is.
 pub(crate) async fn respond<T: Frequent>(
-    kv: &KvApi,
+    services: &Services,
     from: &Extensions,
     head: &mut Head,
     call: &Call,
+    permit: &Permit,
 ) -> Rest {
     if head.header(gzip::HEADER).is_some_and(|name| name != b"identity") {
         return Rest::Request(Body::new(call.body()));
@@ -56,8 +61,10 @@ pub(crate) async fn respond<T: Frequent>(
         Ok(message) => message,
         Err(body) => return Rest::Request(body),
     };
+    let kv = services.kv_methods();
     let (interceptor, counters) = (&kv.interceptor, T::counters(kv));
-    let mut begun = interceptor.begin(counters, &Metadata::new(head.headers()), from, &message);
+    let mut begun =
+        interceptor.begin(counters, &Metadata::new(head.headers()), from, &message, permit.clone());
     // A call that waits holds as little memory as possible.
     *head = Head::default();
     let reply = match interceptor.caller(&mut begun).await {
@@ -67,13 +74,17 @@ pub(crate) async fn respond<T: Frequent>(
     let bytes = interceptor.end(counters, begun, reply.as_ref());
     let encoded = match reply {
         Ok(long) if bytes > LARGE_RESPONSE_BYTES.get() => {
-            Box::pin(spawn_blocking(move || encode(&long, bytes))).await
+            Box::pin(async {
+                let turn = permit.turn(Work::Read).await;
+                spawn_blocking(move || (encode(&long, bytes), drop(turn)).0).await
+            })
+            .await
         }
         Ok(short) => encode(&short, bytes),
         Err(status) => Err(status),
     };
     let data = match encoded {
-        Ok(data) if data.len() < COUNTED_BYTES_MIN.get() => data,
+        Ok(data) if data.len() < FREE_BYTES.get() => data,
         Ok(data) => return Rest::Response(Box::new(response(data))),
         Err(status) => return Rest::Response(Box::new(status.into_http())),
     };
@@ -82,7 +93,7 @@ pub(crate) async fn respond<T: Frequent>(
 }
 
 /// Takes the message out of a body that has nothing else. Returns any other body whole.
-async fn only_message<T: Message + Default>(
+async fn only_message<T: Frequent>(
     mut body: impl HttpBody<Data = Bytes, Error = Status> + Unpin + Send + 'static,
 ) -> Result<T, Body> {
     // An error is never followed by more data, and the body repeats it.
@@ -97,9 +108,12 @@ async fn only_message<T: Message + Default>(
     Err(resumed([first.map(|data| Ok(Frame::data(data))), second], Body::new(body)))
 }
 
-fn decode<T: Message + Default>(data: &Bytes) -> Option<T> {
+fn decode<T: Frequent>(data: &Bytes) -> Option<T> {
     let length = data.len().checked_sub(PREFIX_BYTES)?;
     if length > REQUEST_BYTES_MAX.get() || !data.starts_with(&framing::prefix(length)?) {
+        return None;
+    }
+    if T::IS_TXN && operations(&data[PREFIX_BYTES..]) > OPERATIONS_MAX {
         return None;
     }
     T::decode(data.slice(PREFIX_BYTES..)).ok()

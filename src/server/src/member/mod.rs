@@ -2,7 +2,6 @@
 //! task only those that it uses.
 
 mod authenticator;
-mod budget;
 mod checkpointing;
 mod event;
 mod halt_file;
@@ -24,7 +23,6 @@ mod tokens;
 mod watchers;
 
 pub(crate) use authenticator::Authenticator;
-pub(crate) use budget::{Budget, Budgets, Share};
 pub use checkpointing::CheckpointOptions;
 pub(crate) use checkpointing::Checkpointing;
 pub(crate) use event::Event;

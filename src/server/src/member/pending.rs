@@ -37,6 +37,8 @@ struct Waiting {
     sent: Option<Sent>,
     bytes: usize,
     reply: oneshot::Sender<Result<Response>>,
+    /// A request counts for its client until it is applied, even if the caller has given up.
+    _turn: Option<Box<dyn Send>>,
 }
 
 /// A request that was sent to a leader.
@@ -72,6 +74,7 @@ impl Pending {
         &mut self,
         bytes: usize,
         deadline: Mono,
+        _turn: Option<Box<dyn Send>>,
     ) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
         let first = self.waiting.is_empty();
         if self.waiting.len() >= self.count_max || (!first && self.bytes + bytes > self.bytes_max) {
@@ -81,7 +84,7 @@ impl Pending {
         self.next_id += 1;
         let (reply, response) = oneshot::channel();
         self.bytes += bytes;
-        self.waiting.insert(id, Waiting { deadline, sent: None, bytes, reply });
+        self.waiting.insert(id, Waiting { deadline, sent: None, bytes, reply, _turn });
         Ok((id, response))
     }
 
@@ -186,8 +189,8 @@ mod tests {
     #[test]
     fn a_request_that_was_never_sent_is_refused_and_one_that_was_is_unknown() {
         let mut pending = Pending::new(7, 10, 1000);
-        let (first, mut first_response) = pending.enter(1, at(5)).expect("space");
-        let (_, mut second_response) = pending.enter(1, at(6)).expect("space");
+        let (first, mut first_response) = pending.enter(1, at(5), None).expect("space");
+        let (_, mut second_response) = pending.enter(1, at(6), None).expect("space");
         pending.sent(first, 1, None);
         pending.expire(at(4));
         assert_eq!(pending.len(), 2);
@@ -202,7 +205,7 @@ mod tests {
     fn a_request_is_lost_once_a_later_term_has_an_entry() {
         let mut pending = Pending::new(1, 10, 1000);
         let request = || Some(Bytes::from_static(b"request"));
-        let enter = |pending: &mut Pending| pending.enter(1, at(5)).expect("space");
+        let enter = |pending: &mut Pending| pending.enter(1, at(5), None).expect("space");
         let [(first, _a), (second, mut b), (third, _c), (gone, d)] =
             [(); 4].map(|()| enter(&mut pending));
         drop(d);
@@ -222,12 +225,12 @@ mod tests {
     #[test]
     fn too_many_callers_and_too_many_bytes_are_refused() {
         let mut pending = Pending::new(1, 2, 100);
-        let (id, _first) = pending.enter(90, at(1)).expect("space");
-        assert_eq!(pending.enter(20, at(1)).err(), Some(Error::TooManyRequests));
-        let _second = pending.enter(10, at(1)).expect("space");
-        assert_eq!(pending.enter(0, at(1)).err(), Some(Error::TooManyRequests));
+        let (id, _first) = pending.enter(90, at(1), None).expect("space");
+        assert_eq!(pending.enter(20, at(1), None).err(), Some(Error::TooManyRequests));
+        let _second = pending.enter(10, at(1), None).expect("space");
+        assert_eq!(pending.enter(0, at(1), None).err(), Some(Error::TooManyRequests));
         pending.respond(id, Ok(Response::Done));
         assert_eq!(pending.len(), 1);
-        assert!(pending.enter(20, at(1)).is_ok());
+        assert!(pending.enter(20, at(1), None).is_ok());
     }
 }

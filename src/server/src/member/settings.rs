@@ -1,5 +1,6 @@
 //! The settings of a running member. They never change.
 
+use detcd_config::user_limits::UserLimits;
 use detcd_raft::NodeId;
 use detcd_state::membership::Members;
 use std::time::Duration;
@@ -55,16 +56,12 @@ pub struct Limits {
     pub apply_step_keys: usize,
     /// The most bytes of keys and values in one response.
     pub max_response_bytes: usize,
-    /// The most bytes of responses that clients have not read yet, over all calls.
-    pub max_unsent_bytes: usize,
-    /// The most bytes of JSON requests that are being read or served, over all clients.
-    pub max_json_bytes: usize,
-    /// The most bytes of long gRPC requests that are still arriving, over all calls.
-    pub max_arriving_bytes: usize,
-    /// The most bytes for open calls. The first few of each connection do not count.
-    pub max_open_call_bytes: usize,
-    /// The most bytes by which the flow-control windows of all clients, or of all peers, grow.
-    pub max_window_bytes: usize,
+    /// The memory that the process may use.
+    pub memory_bytes: usize,
+    /// The cores that it may use.
+    pub cores: usize,
+    /// What single users may use.
+    pub users: UserLimits,
     /// The most revisions queued in a watch stream, beside a few for each of its watchers.
     pub watch_queue_items: usize,
     /// Changes read from history in one step, for watchers that lag behind.
@@ -81,6 +78,13 @@ pub struct Limits {
     pub peer_read_timeout: Duration,
 }
 
+impl Limits {
+    /// The memory for the open calls of clients. Their requests and responses get as much again.
+    pub fn pool_bytes(&self) -> usize {
+        self.memory_bytes / 5
+    }
+}
+
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
@@ -94,11 +98,9 @@ impl Default for Limits {
             // The longest message that etcd sends and that its clients accept.
             max_response_bytes: i32::MAX as usize,
             max_apply_lag: 50_000,
-            max_unsent_bytes: 512 << 20,
-            max_json_bytes: 64 << 20,
-            max_arriving_bytes: 512 << 20,
-            max_open_call_bytes: 1 << 30,
-            max_window_bytes: 256 << 20,
+            memory_bytes: 4 << 30,
+            cores: 2,
+            users: UserLimits::default(),
             watch_queue_items: 1_024,
             catch_up_changes: 250,
             backup_chunk_records: 128,

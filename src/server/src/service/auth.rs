@@ -3,8 +3,9 @@
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
+use crate::admission::Work;
 use crate::member::{Authenticator, RaftStatus, State};
-use detcd_env::{Clock, PASSWORD_BYTES_MAX, Secrets};
+use detcd_env::{Clock, PASSWORD_BYTES_MAX, RateLimiter, Secrets};
 use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::raftpb::AuthToken;
 use detcd_proto::{Error, Result};
@@ -32,6 +33,8 @@ pub struct AuthService {
     pub(crate) permissions: Arc<Permissions>,
     /// Public for the simulator, which proposes changes of users without the checks of a call.
     pub proposer: Arc<Proposer>,
+    /// Keeps the log short while passwords are guessed.
+    pub(crate) refusals: RateLimiter,
 }
 
 impl AuthService {
@@ -86,7 +89,12 @@ impl AuthService {
     ///
     /// # Errors
     /// When the password is wrong, or authentication is off.
-    pub async fn authenticate(&self, name: &str, password: String) -> Result<String> {
+    pub async fn authenticate(
+        &self,
+        caller: &Caller,
+        name: &str,
+        password: String,
+    ) -> Result<String> {
         self.consensus.linearizable_barrier().await?;
         // Counted from here, so that the time for bcrypt does not tell whether the user exists.
         let refuse_at = self.clock.now() + WRONG_PASSWORD_PAUSE;
@@ -101,9 +109,14 @@ impl AuthService {
                 Err(Error::AuthFailed | Error::NoPasswordUser) => &[],
                 Err(error) => return Err(error.clone()),
             };
-            if !self.authenticator.passwords.is_right(password.clone(), compared).await {
+            let turn = caller.permit.turn(Work::Login).await;
+            let is_right = self.authenticator.passwords.is_right(password.clone(), compared).await;
+            drop(turn);
+            if !is_right {
                 let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
-                tracing::warn!(user, "a wrong password was given");
+                if let Some(others) = self.refusals.allows(self.clock.now()) {
+                    tracing::warn!(user, others, "a wrong password was given");
+                }
                 self.clock.sleep_until(refuse_at).await;
                 return Err(hash.err().unwrap_or(Error::AuthFailed));
             }

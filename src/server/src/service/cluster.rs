@@ -154,7 +154,7 @@ impl ClusterService {
     /// `NotLeader` when nothing was proposed because this member is not the leader; the reason of a
     /// refusal; `Timeout` when the outcome is unknown.
     async fn change_here(&self, mut change: ConfChange, who: Identity) -> Result<Vec<Member>> {
-        let (id, response) = self.proposer.enter(prost::Message::encoded_len(&change))?;
+        let (id, response) = self.proposer.enter(prost::Message::encoded_len(&change), None)?;
         change.id = id;
         self.consensus
             .send(Event::ProposeConfChange(Box::new(MemberChange { change, who })))

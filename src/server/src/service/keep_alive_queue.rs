@@ -1,8 +1,10 @@
 //! The lease keep-alives that wait on this member.
 
+use crate::admission::Turn;
 use detcd_env::Threshold;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::{Error, Result};
+use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
 /// The most keep-alives that may wait on one member. Further ones are refused.
@@ -17,7 +19,7 @@ type Waiting = (i64, oneshot::Sender<Result<i64>>);
 /// The lease keep-alives that wait on one member.
 pub(crate) struct KeepAlives {
     /// `None` once the server has stopped.
-    waiting: Mutex<Option<Vec<Waiting>>>,
+    waiting: Mutex<Option<Vec<(Waiting, Turn)>>>,
     /// Wakes the task that renews them.
     pub(crate) wake: Notify,
 }
@@ -30,19 +32,39 @@ impl Default for KeepAlives {
 }
 
 impl KeepAlives {
-    fn waiting(&self) -> MutexGuard<'_, Option<Vec<Waiting>>> {
+    fn waiting(&self) -> MutexGuard<'_, Option<Vec<(Waiting, Turn)>>> {
         self.waiting.lock().expect("no holder of keep-alives panics")
     }
 
-    pub(crate) fn enter(&self, id: i64) -> Result<oneshot::Receiver<Result<i64>>> {
+    /// Queues a keep-alive at its turn. The receiver fails if the server stops.
+    pub(crate) fn enter(
+        self: &Arc<Self>,
+        id: i64,
+        mut turn: Turn,
+    ) -> oneshot::Receiver<Result<i64>> {
         let (reply, response) = oneshot::channel();
+        if turn.has_begun() {
+            self.push((id, reply), turn);
+        } else {
+            // The caller is not polled while its client reads nothing, and must not keep the turn.
+            let queue = self.clone();
+            tokio::spawn(async move {
+                turn.begun().await;
+                queue.push((id, reply), turn);
+            });
+        }
+        response
+    }
+
+    fn push(&self, keep_alive: Waiting, turn: Turn) {
         match &mut *self.waiting() {
-            None => return Err(Error::Stopped),
-            Some(waiting) if waiting.len() >= WAITING_MAX => return Err(Error::TooManyRequests),
-            Some(waiting) => waiting.push((id, reply)),
+            None => {}
+            Some(waiting) if waiting.len() >= WAITING_MAX => {
+                let _gone = keep_alive.1.send(Err(Error::TooManyRequests));
+            }
+            Some(waiting) => waiting.push((keep_alive, turn)),
         }
         self.wake.notify_one();
-        Ok(response)
     }
 
     /// The number of waiting keep-alives.
@@ -54,7 +76,7 @@ impl KeepAlives {
         let mut waiting = self.waiting();
         let Some(waiting) = &mut *waiting else { return Vec::new() };
         let count = waiting.len().min(BATCH_MAX.get());
-        waiting.drain(..count).collect()
+        waiting.drain(..count).map(|(keep_alive, _turn)| keep_alive).collect()
     }
 
     /// Refuses all that wait, and all that come later, because the server stops.

@@ -3,8 +3,9 @@
 use super::consensus::Consensus;
 use super::permissions::{Caller, next_step};
 use super::proposer::Proposer;
+use crate::admission::{Turn, Work};
 use crate::data_files::table::DataFileTable;
-use crate::member::{Budgets, Lifecycle, RaftStatus, Removal, Settings, State};
+use crate::member::{Lifecycle, RaftStatus, Removal, Settings, State};
 use crate::metrics::Metrics;
 use detcd_env::Clock;
 use detcd_env::Threshold;
@@ -13,12 +14,13 @@ use detcd_proto::{Error, Result, etcdserverpb as api, mvccpb};
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
 use detcd_state::apply::{Response, StateMachine, admission};
-use detcd_state::auth::Identity;
 use detcd_state::mvcc::{PendingResponse, RangeCursor};
 use std::sync::Arc;
 
 /// The most keys that a read takes in one step, while the state is locked.
 const CHUNK_KEYS: Threshold = Threshold::new("kv/chunk-keys", 512, 1);
+/// About the most memory that one step adds to a response.
+const STEP_BYTES: Threshold = Threshold::new("kv/step-bytes", 2 << 20, 1 << 10);
 
 /// Reads and writes keys.
 pub struct KvService {
@@ -30,7 +32,6 @@ pub struct KvService {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) removal: Arc<Removal>,
     pub(crate) files: Arc<DataFileTable>,
-    pub(crate) budgets: Arc<Budgets>,
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) proposer: Arc<Proposer>,
 }
@@ -65,7 +66,7 @@ impl KvService {
             state.check_readable()?;
             PendingResponse::to_range(&state.store, request.clone())
         };
-        match self.read(&caller.who, open, latest).await? {
+        match self.read(caller, open, latest).await? {
             (revision, response_op::Response::ResponseRange(mut response)) => {
                 response.header = Some(self.status.header_at(revision));
                 Ok(response)
@@ -78,68 +79,97 @@ impl KvService {
     /// again at a later one. `open` authorizes the caller before it looks at anything else.
     async fn read(
         &self,
-        who: &Identity,
+        caller: &Caller,
         open: impl Fn(&StateMachine) -> Result<PendingResponse>,
         latest: bool,
     ) -> Result<(i64, response_op::Response)> {
+        let (permit, mut turn) = (&caller.permit, None);
         loop {
-            let (revision, response) = {
+            let (revision, response, read) = {
                 let state = self.state.read();
                 self.lifecycle.check_trusted()?;
                 let mut response = open(&state)?;
-                let revision = state.store.revision();
-                match response.read_on(&state.store, &mut CHUNK_KEYS.get()) {
-                    Ok(true) => return Ok((revision, self.finish(response, true))),
+                let read = response.read_on(&state.store, &mut CHUNK_KEYS.get());
+                match read {
+                    Ok(true) => {}
                     Ok(false) | Err(Error::Unreadable) => response.pin(&state.store),
                     Err(error) => return Err(error),
                 }
-                (revision, response)
+                (state.store.revision(), response, read)
             };
-            // Most reads end above. Without the box, they would all carry the memory for this.
-            match Box::pin(self.read_on(response, Some(who))).await {
-                // A snapshot was installed meanwhile, and its history starts after this revision.
-                Err(Error::Compacted) if latest => {}
-                response => return response.map(|response| (revision, response)),
+            // A read that must wait holds nothing meanwhile, and starts again.
+            let bytes = response.memory_bytes();
+            if read == Ok(false)
+                && let turn = turn.get_or_insert_with(|| permit.queue(Work::Read, 1))
+                && !turn.has_begun()
+            {
+                drop(response);
+                turn.begun().await;
+            } else if !permit.try_reserve(bytes) {
+                drop((response, turn.take()));
+                Box::pin(permit.reserve(bytes)).await?;
+            } else if read == Ok(true) {
+                return Ok((revision, self.finish(response, true)));
+            } else {
+                // Most reads end above. Without the box, they would all carry the memory for this.
+                match Box::pin(self.read_on(response, caller, true, turn.take())).await {
+                    // A snapshot was installed meanwhile, and its history starts after this
+                    // revision.
+                    Err(Error::Compacted) if latest => {}
+                    response => return response.map(|response| (revision, response)),
+                }
             }
         }
     }
 
-    /// Reads the rest of a response, in steps between which other tasks run. A reader is refused
-    /// once permissions have changed.
+    /// Reads the rest of a response, in steps between which other tasks run. A read is refused once
+    /// permissions have changed.
     ///
-    /// The response to a write has no `reader`. It is cut when it gets too long, never refused:
-    /// after an error the client would believe that its write was not applied.
+    /// The response to a write is cut when it gets too long, never refused: after an error the
+    /// client would believe that its write was not applied.
     async fn read_on(
         &self,
         mut response: PendingResponse,
-        reader: Option<&Identity>,
+        caller: &Caller,
+        is_read: bool,
+        mut turn: Option<Turn>,
     ) -> Result<response_op::Response> {
-        let mut share = self.budgets.responses.take(0);
-        let mut counted = 0;
+        let (permit, mut is_first) = (&caller.permit, true);
         loop {
             detcd_env::yield_now().await;
+            let mut bytes = response.memory_bytes() + STEP_BYTES.get();
             let step = |state: &StateMachine| {
                 self.lifecycle.check_trusted()?;
-                reader.map_or(Ok(()), |who| state.auth.is_unchanged(who))?;
-                response.read_on(&state.store, &mut CHUNK_KEYS.get())
+                if is_read {
+                    state.auth.is_unchanged(&caller.who)?;
+                }
+                // Under pressure, a step that may be long gets its memory beforehand.
+                if !std::mem::take(&mut is_first)
+                    && permit.is_scarce()
+                    && !permit.try_reserve(bytes)
+                {
+                    return Ok(None);
+                }
+                response.read_on(&state.store, &mut CHUNK_KEYS.get()).map(Some)
             };
             let is_done = self.when_readable(step).await?;
             self.state.cache_queues(response.take_creations());
-            if is_done {
-                return Ok(self.finish(response, reader.is_some()));
+            bytes = is_done.map_or(bytes, |_| response.memory_bytes());
+            if !permit.try_reserve(bytes) {
+                // Whoever has the memory may need this turn to get done.
+                turn = None;
+                if is_read { permit.reserve(bytes).await? } else { permit.wait_for(bytes).await }
             }
-            let bytes = response.bytes();
-            share.grow(bytes - std::mem::replace(&mut counted, bytes));
-            let too_much = match () {
-                () if bytes > self.settings.limits.max_response_bytes => Error::ResponseTooLarge,
-                // A single response may take the whole memory budget for responses.
-                () if self.budgets.responses.is_full_beside(&share) => Error::TooManyRequests,
-                () => continue,
-            };
-            if reader.is_some() {
-                return Err(too_much);
+            if is_done == Some(true) {
+                return Ok(self.finish(response, is_read));
             }
-            response.cut();
+            if response.bytes() > self.settings.limits.max_response_bytes {
+                if is_read {
+                    return Err(Error::ResponseTooLarge);
+                }
+                response.cut();
+            }
+            turn.get_or_insert_with(|| permit.queue(Work::Read, 1)).begun().await;
         }
     }
 
@@ -187,6 +217,8 @@ impl KvService {
         max_keys: usize,
         max_bytes: usize,
     ) -> Result<Option<Vec<mvccpb::KeyValue>>> {
+        // Other tasks run before the state is locked again.
+        caller.permit.pace(Work::Read).await;
         self.when_readable(|state| {
             self.lifecycle.check_trusted()?;
             state.auth.may_read(&caller.who.for_long(), &request.key, &request.range_end)?;
@@ -284,7 +316,7 @@ impl KvService {
                     self.proposer.check_compares(state, &request)?;
                     Ok(PendingResponse::to_txn(&state.store, request.clone()))
                 };
-                let response = self.read(&caller.who, open, latest).await;
+                let response = self.read(caller, open, latest).await;
                 self.proposer.observe("ReadonlyTxn", begun, response.is_ok());
                 response?.1
             }
@@ -307,7 +339,7 @@ impl KvService {
         if response.is_complete() {
             return Ok(self.finish(*response, false));
         }
-        Box::pin(self.read_on(*response, None)).await.map_err(|error| match error {
+        Box::pin(self.read_on(*response, caller, false, None)).await.map_err(|error| match error {
             // The write is applied, but this member can't read its result.
             Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,
             error => error,

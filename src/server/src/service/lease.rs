@@ -9,6 +9,7 @@ use super::keep_alive_queue::KeepAlives;
 use super::lease_driver::{EXPIRING, LeaseDriver};
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
+use crate::admission::Work;
 use crate::member::{Lifecycle, RaftStatus, Settings, SharedRng, State};
 use crate::transport::streams::Peers;
 use detcd_env::{Clock, Mono};
@@ -97,7 +98,7 @@ impl LeaseService {
         loop {
             self.lifecycle.check_running()?;
             self.lifecycle.check_trusted()?;
-            let response = self.keep_alives.enter(id)?;
+            let response = self.keep_alives.enter(id, caller.permit.queue(Work::Renewal, 1));
             match response.await.map_err(|_| Error::Stopped)? {
                 // A member that lags behind can't tell whether the lease was revoked or is not
                 // granted here yet, so it catches up first.

@@ -1,6 +1,7 @@
 //! The caller of a request, and the checks of its permissions before anything is proposed.
 
 use super::consensus::Consensus;
+use crate::admission::Permit;
 use crate::member::{Authenticator, RaftStatus, State};
 use detcd_env::Clock;
 use detcd_proto::{Error, Result};
@@ -16,22 +17,23 @@ pub struct Caller {
     pub who: Identity,
     /// The client wants an error at once when there is no leader (`hasleader` metadata).
     pub require_leader: bool,
+    pub(crate) permit: Permit,
 }
 
 impl Caller {
     /// This member itself.
     pub fn server() -> Caller {
-        Caller { who: Identity::Server, require_leader: false }
+        Caller { who: Identity::Server, require_leader: false, permit: Permit::default() }
     }
 
     /// The same caller in a long call; see `Identity::for_long`.
     pub(crate) fn for_long(&self) -> Caller {
-        Caller { who: self.who.for_long(), ..*self }
+        Caller { who: self.who.for_long(), ..self.clone() }
     }
 
     /// Somebody who does not say who they are.
     pub fn anonymous() -> Caller {
-        Caller { who: Identity::Anonymous, require_leader: false }
+        Caller { who: Identity::Anonymous, require_leader: false, permit: Permit::default() }
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions, next_step};
+use crate::admission::{Turn, WRITE_COST_MIN, Work};
 use crate::member::{Event, Lifecycle, PendingTable, RaftStatus, Settings, Space, State};
 use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
@@ -73,25 +74,44 @@ impl Proposer {
             if is_of_keys { authorizer.check(&Needs::User) } else { Ok(()) }
         };
         self.permissions.check(caller, is_permitted).await?;
+        let mut turn = caller.permit.queue(Work::Write, op.encoded_len().max(WRITE_COST_MIN));
+        if !turn.has_begun() {
+            Box::pin(self.await_turn(&mut turn)).await?;
+        }
         next_step(&*self.clock, &caller.who).await;
         if let Op::Txn(request) = &op {
             self.check_compares(&self.state.read(), request)?;
         }
         let live_bytes = self.state.read().store.live_bytes();
         self.space.admit(live_bytes, operation.cost.bytes())?;
-        self.propose_checked(&caller.who, op).await
+        self.propose_checked(&caller.who, op, Some(turn)).await
+    }
+
+    /// Waits for the turn of a write, for as long as there is a leader.
+    async fn await_turn(&self, turn: &mut Turn) -> Result<()> {
+        while self.clock.within(self.settings.request_timeout(), turn.begun()).await.is_none() {
+            if !self.status.has_leader() {
+                return Err(Error::NoLeader);
+            }
+        }
+        Ok(())
     }
 
     /// Proposes a request of this member itself, without the checks of `propose` for learners,
     /// overload, corrupt state, the quota and permissions.
     pub(crate) async fn propose_own(&self, op: Op) -> Result<Response> {
         admission::admit(&op, self.settings.limits.max_txn_ops)?;
-        self.propose_checked(&Identity::Server, op).await
+        self.propose_checked(&Identity::Server, op, None).await
     }
 
-    async fn propose_checked(&self, who: &Identity, op: Op) -> Result<Response> {
+    async fn propose_checked(
+        &self,
+        who: &Identity,
+        op: Op,
+        turn: Option<Turn>,
+    ) -> Result<Response> {
         let (kind, begun) = (operations::of(&op).name, self.clock.now());
-        let response = self.propose_once(who, op).await;
+        let response = self.propose_once(who, op, turn).await;
         // As in etcd, a request that apply refuses is a success here.
         use Error::{NoLeader, RequestTooLarge, Stopped, Timeout, TooManyRequests};
         let has_failed = matches!(
@@ -102,7 +122,7 @@ impl Proposer {
         response
     }
 
-    async fn propose_once(&self, who: &Identity, op: Op) -> Result<Response> {
+    async fn propose_once(&self, who: &Identity, op: Op, turn: Option<Turn>) -> Result<Response> {
         self.lifecycle.check_running()?;
         let feature_version = operations::of(&op).feature_version;
         // Every version knows the operations of feature version 1.
@@ -114,7 +134,7 @@ impl Proposer {
         if bytes > self.settings.limits.max_request_bytes {
             return Err(Error::RequestTooLarge);
         }
-        let (id, response) = self.enter(bytes)?;
+        let (id, response) = self.enter(bytes, turn)?;
         next_step(&*self.clock, who).await;
         // A member does not repeat its own requests: what it decided as the leader of one term may
         // be wrong in the next.
@@ -157,14 +177,18 @@ impl Proposer {
         if is_bounded { Ok(()) } else { Err(Error::TooManyOps) }
     }
 
-    pub(crate) fn enter(&self, bytes: usize) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
+    pub(crate) fn enter(
+        &self,
+        bytes: usize,
+        turn: Option<Turn>,
+    ) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
         let mut pending = self.pending.lock();
         // A server that stops responds to everybody in this table once, so nobody may enter it
         // later.
         self.lifecycle.check_running()?;
         // Read under the lock, so that a later request never has an earlier deadline.
         let deadline = self.clock.now() + self.settings.request_timeout();
-        pending.enter(bytes, deadline)
+        pending.enter(bytes, deadline, turn.map(|turn| Box::new(turn) as _))
     }
 
     /// Counts how long a request has taken.
@@ -200,7 +224,7 @@ impl Proposer {
         }
         // The version of the cluster stays as it is.
         let raise = Op::ClusterVersion(ClusterVersion { version: String::new(), feature_version });
-        Box::pin(self.propose_checked(&Identity::Server, raise)).await.map(|_| ())
+        Box::pin(self.propose_checked(&Identity::Server, raise, None)).await.map(|_| ())
     }
 
     /// The highest feature version that every member knows; 0 if one of them does not respond.

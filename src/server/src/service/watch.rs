@@ -196,6 +196,18 @@ impl WatchSession {
         refused
     }
 
+    /// Replies that a watcher is not created.
+    pub(crate) fn refuse(&self, error: &Error) {
+        if let Some(mut hub) = self.hub() {
+            hub.refuse(self.stream, refusal(error));
+        }
+    }
+
+    /// The number of its watchers, and the bytes of their ranges.
+    pub(crate) fn watchers(&self) -> (usize, usize) {
+        self.hub().map_or((0, 0), |hub| hub.watchers_of(self.stream))
+    }
+
     /// Ends one watcher. The stream confirms that.
     pub fn cancel(&self, watch_id: i64) {
         let Some(mut hub) = self.hub() else { return };

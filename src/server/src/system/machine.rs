@@ -1,5 +1,6 @@
-//! What the settings take from the process and its machine: encodings, an address, and modes.
+//! What the settings take from the process and its machine: encodings, address, memory, modes.
 
+use super::cgroup;
 use detcd_config::flags::{FLAGS, variable};
 use detcd_config::settings::Config;
 use std::net::{IpAddr, UdpSocket};
@@ -16,11 +17,13 @@ pub(super) fn check_encoding() -> Result<(), String> {
     }
 }
 
-/// Completes the settings with the address of this machine, and with warnings about its files.
+/// Completes the settings with this machine's address and memory, and warnings about its files.
 pub(super) fn complete(mut config: Config) -> Config {
     if let Some(host) = default_host() {
         config.advertise_host(host);
     }
+    let found = || cgroup::memory_bytes(|path| std::fs::read_to_string(path).ok());
+    config.memory_limit_bytes = config.memory_limit_bytes.or_else(found);
     for dir in [&config.data_dir, &config.wal_dir] {
         let Ok(found) = std::fs::metadata(dir) else { continue };
         let mode = found.permissions().mode() & 0o777;

@@ -1,6 +1,7 @@
 //! The real machine of the daemon: its sockets with TLS, its files, signals, threads and allocator.
 //! This is the part of the server that the simulator replaces.
 
+mod cgroup;
 mod directories;
 mod kubernetes;
 mod local_cluster;
@@ -11,6 +12,7 @@ mod signals;
 
 use crate::daemon::{self, Host, Logs, Ports};
 use crate::http::Threads;
+use crate::member::Limits;
 use crate::server::{Server, peer_http_service};
 use crate::startup::server_config::ServerConfig;
 use crate::startup::statefulset::StatefulSet;
@@ -161,7 +163,8 @@ impl Host for System {
             StatefulSet::new(&server.name, &server.advertise_peer_urls, api)
         });
         let (signer, statefulset) = (signer(config)?, statefulset.transpose()?);
-        Ok(directories::fit_to_volume(ServerConfig { signer, statefulset, ..server }))
+        let limits = Limits { cores: Threads::cores(), ..server.limits };
+        Ok(directories::fit_to_volume(ServerConfig { signer, statefulset, limits, ..server }))
     }
 
     fn started(&self, server: &Server) -> HttpService {

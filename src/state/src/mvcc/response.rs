@@ -30,6 +30,8 @@ const OPEN_KEYS: Threshold = Threshold::new("response/open-keys", 256, 1);
 const CHUNK_BYTES: Threshold = Threshold::new("response/chunk-bytes", 1 << 20, 64);
 /// The approximate size of a key in a response, apart from its name and its value.
 const KEY_OVERHEAD_BYTES: usize = 32;
+/// So many bytes cost a step as much as a key does.
+const BYTES_PER_KEY: usize = 2 << 10;
 
 /// One part of a response, in the order in which the request was executed.
 #[derive(Debug)]
@@ -130,6 +132,7 @@ pub struct PendingResponse {
     pin: Option<Pin>,
     creations: Vec<Creations>,
     bytes: usize,
+    keys: usize,
     is_cut: bool,
     finished: Option<Response>,
 }
@@ -153,6 +156,7 @@ impl PendingResponse {
             pin: None,
             creations: Vec::new(),
             bytes: 0,
+            keys: 0,
             is_cut: false,
             finished: None,
         }
@@ -242,6 +246,11 @@ impl PendingResponse {
         self.bytes
     }
 
+    /// The memory for what was read so far, once as messages and once encoded.
+    pub fn memory_bytes(&self) -> usize {
+        2 * self.bytes + self.keys * size_of::<KeyValue>()
+    }
+
     /// The order of keys that the ranges found, for `Store::keep_queue`.
     pub fn take_creations(&mut self) -> Vec<Creations> {
         std::mem::take(&mut self.creations)
@@ -310,7 +319,7 @@ impl PendingResponse {
                 Ok(None)
             }
             Part::Put { revision, change, prev_kv } => {
-                let prev_kv = if prev_kv { self.prev(store, change)? } else { None };
+                let prev_kv = if prev_kv { self.prev(store, change, budget)? } else { None };
                 let header = header(revision);
                 Ok(Some(Response::ResponsePut(PutResponse { header, prev_kv })))
             }
@@ -322,13 +331,13 @@ impl PendingResponse {
                         return Ok(None);
                     }
                     let change = changes.start + self.prev_kvs.len();
-                    let prev = self.prev(store, change).inspect_err(|_| {
+                    let prev = self.prev(store, change, budget).inspect_err(|_| {
                         // Request all the values that must be fetched from disk together.
                         let ahead = self.changes[change..changes.end].iter().take(*budget);
                         ahead.for_each(|change| drop(store.read_prev(change)));
                     })?;
                     self.prev_kvs.push(prev.expect("a deletion ends a version"));
-                    *budget -= 1;
+                    *budget = budget.saturating_sub(1);
                 }
                 let (header, prev_kvs) = (header(revision), std::mem::take(&mut self.prev_kvs));
                 let response = DeleteRangeResponse { header, deleted, prev_kvs };
@@ -339,10 +348,15 @@ impl PendingResponse {
     }
 
     /// The version that a change ended, with its value.
-    fn prev(&mut self, store: &Store, change: usize) -> Result<Option<KeyValue>> {
+    fn prev(
+        &mut self,
+        store: &Store,
+        change: usize,
+        budget: &mut usize,
+    ) -> Result<Option<KeyValue>> {
         let change = &self.changes[change];
         let prev = if change.prev_is_cold { store.read_prev(change)? } else { change.prev.clone() };
-        self.bytes += prev.as_ref().map_or(0, size_bytes);
+        count((&mut self.keys, &mut self.bytes), prev.as_slice(), budget);
         Ok(prev)
     }
 
@@ -356,7 +370,7 @@ impl PendingResponse {
         };
         if request.range_end.is_empty() {
             let found = store.range_one(request, *point)?;
-            self.bytes += found.kvs.iter().map(size_bytes).sum::<usize>();
+            count((&mut self.keys, &mut self.bytes), &found.kvs, budget);
             return response(found.kvs, found.more, found.count);
         }
         let reading = self.reading.get_or_insert_with(|| {
@@ -380,7 +394,7 @@ impl PendingResponse {
                 return response(kvs, more, count);
             };
             *budget = budget.saturating_sub(cursor.visited - visited + chunk.len());
-            self.bytes += chunk.iter().map(size_bytes).sum::<usize>();
+            count((&mut self.keys, &mut self.bytes), &chunk, budget);
             if kvs.is_empty() { *kvs = chunk } else { kvs.append(&mut chunk) }
         }
         Ok(None)
@@ -391,6 +405,9 @@ fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
-fn size_bytes(kv: &KeyValue) -> usize {
-    kv.key.len() + kv.value.len() + KEY_OVERHEAD_BYTES
+/// Adds keys to the totals of a response, and takes long values from the budget of the step.
+fn count((keys, bytes): (&mut usize, &mut usize), kvs: &[KeyValue], budget: &mut usize) {
+    let more: usize = kvs.iter().map(|kv| kv.key.len() + kv.value.len() + KEY_OVERHEAD_BYTES).sum();
+    (*keys, *bytes) = (*keys + kvs.len(), *bytes + more);
+    *budget = budget.saturating_sub((more / BYTES_PER_KEY).saturating_sub(kvs.len()));
 }

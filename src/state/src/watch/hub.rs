@@ -191,6 +191,12 @@ impl Hub {
         self.stream_count -= 1;
     }
 
+    /// The number of watchers of a stream, and the bytes of the keys that bound their ranges.
+    pub fn watchers_of(&self, id: StreamId) -> (usize, usize) {
+        let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");
+        (stream.ids.len(), stream.range_bytes)
+    }
+
     /// Whether too many replies wait, so that no further request should be read.
     pub fn is_congested(&self, id: StreamId) -> bool {
         self.streams[id.0 as usize].as_ref().expect("the stream is open").replies
@@ -230,6 +236,7 @@ impl Hub {
         let mut watcher = Watcher::new(self.serial, id.0, watch_id, range, request);
         watcher.owner = owner;
         self.index.insert(&watcher.range, slot);
+        self.stream(id.0).range_bytes += watcher.range.bytes();
         if watcher.start == 0 {
             watcher.next = self.revision + 1;
         } else if watcher.start <= self.revision {
@@ -607,6 +614,7 @@ impl Hub {
         stream.queued -= watcher.pending.len();
         stream.queued_bytes -= watcher.pending.iter().map(|item| item.size_bytes).sum::<usize>();
         stream.ids.remove(&watcher.id);
+        stream.range_bytes -= watcher.range.bytes();
         stream.progress_watchers -= usize::from(watcher.progress_notify);
         match watcher.state {
             State::Synced | State::Compacted { .. } => {}

@@ -37,6 +37,7 @@ pub fn refusal(error: &Error) -> String {
     let (code, text) = match error {
         Error::InvalidAuthToken => ("Unauthenticated", "invalid auth token"),
         Error::AuthOldRevision => ("InvalidArgument", "revision of auth store is old"),
+        Error::OverLimit => ("ResourceExhausted", "too many requests"),
         Error::UserEmpty => ("InvalidArgument", "user name is empty"),
         _ => ("PermissionDenied", "permission denied"),
     };

@@ -33,16 +33,22 @@ impl KeyRange {
     /// An authorization check for watches must read the two fields in the same way as this
     /// function: only here does a single key differ from all keys from there on.
     pub(crate) fn of_request(key: &Bytes, range_end: &Bytes) -> Option<KeyRange> {
-        let start = if key.is_empty() { Bytes::from_static(&[0]) } else { key.clone() };
+        // Copies, because a slice would keep the whole buffer of the request in memory.
+        let start = Bytes::copy_from_slice(if key.is_empty() { &[0] } else { key });
         let end = match range_end.as_ref() {
             [] => End::Single,
             [0] => End::Open,
-            _ => End::Before(range_end.clone()),
+            _ => End::Before(Bytes::copy_from_slice(range_end)),
         };
         if matches!(&end, End::Before(end) if *end <= start) {
             return None;
         }
         Some(KeyRange { start, end })
+    }
+
+    /// The length of both ends.
+    pub(crate) fn bytes(&self) -> usize {
+        self.start.len() + if let End::Before(end) = &self.end { end.len() } else { 0 }
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {

@@ -37,6 +37,8 @@ pub(crate) enum Turn {
 pub(crate) struct Stream {
     /// The watchers by their ids.
     pub(crate) ids: BTreeMap<i64, Slot>,
+    /// The length of their ranges.
+    pub(crate) range_bytes: usize,
     pub(crate) next_id: i64,
     pub(crate) line: VecDeque<Turn>,
     /// The rest of a response that was split into fragments. It is sent before anything else.
@@ -60,6 +62,7 @@ impl Stream {
     pub(crate) fn new(progress_interval: Duration) -> Stream {
         Stream {
             ids: BTreeMap::new(),
+            range_bytes: 0,
             next_id: 0,
             line: VecDeque::new(),
             fragments: VecDeque::new(),

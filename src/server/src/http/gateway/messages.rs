@@ -1,8 +1,9 @@
 //! Converts messages between JSON, as protobuf defines it, and gRPC frames.
 
+use crate::admission::Permit;
 use crate::http::deadline;
 use crate::http::framing::{self, PREFIX_BYTES};
-use crate::member::{Budget, Share};
+use crate::http::request_body::{Bounds, hold};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use detcd_env::Threshold;
 use detcd_proto::{Error, to_status};
@@ -20,6 +21,9 @@ use tonic::{Code, Status};
 /// Longer messages are converted on a separate thread. A million keys take seconds, and the current
 /// thread must send heartbeats meanwhile.
 const HERE_BYTES_MAX: Threshold = Threshold::new("messages/here-bytes-max", 64 << 10, 16);
+
+/// The most fields and elements of one operation of a transaction.
+const VALUES_PER_OPERATION: usize = 16;
 
 /// Converts long messages one at a time, because a conversion takes some thirty times the length of
 /// the message in memory.
@@ -156,8 +160,9 @@ pub(crate) struct Values<B> {
     objects: Objects,
     /// The most bytes of one object.
     bytes_max: usize,
-    budget: Arc<Budget>,
-    share: Share,
+    /// The most values of one object. Each takes hundreds of bytes while it is converted.
+    values_max: usize,
+    permit: Permit,
 }
 
 impl<B> Values<B>
@@ -165,20 +170,17 @@ where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
 {
-    /// Objects of up to `bytes_max` bytes each. They count towards the budget until this is
-    /// dropped.
-    pub(crate) fn new(body: B, bytes_max: usize, budget: Arc<Budget>) -> Values<B> {
-        let share = budget.take(0);
-        Values { body, objects: Objects::default(), bytes_max, budget, share }
+    /// Objects of up to `bytes_max` bytes each.
+    pub(crate) fn new(body: B, bytes_max: usize, bounds: Bounds, permit: Permit) -> Values<B> {
+        let values_max = bounds.operations_max.saturating_mul(VALUES_PER_OPERATION);
+        Values { body, objects: Objects::default(), bytes_max, values_max, permit }
     }
 
     /// The next object; `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(value) = self.objects.next()? {
-                // In a long stream, only the last object counts towards the budget.
-                self.share = self.budget.take(value.len() + self.objects.text.len());
-                return Ok(Some(value));
+                return self.checked(value).map(Some);
             }
             if self.read().await? {
                 continue;
@@ -193,18 +195,26 @@ where
     /// Everything that is left, as one text.
     pub(crate) async fn rest(&mut self) -> Result<Bytes, Status> {
         while self.read().await? {}
-        Ok(std::mem::take(&mut self.objects.text).freeze())
+        let text = std::mem::take(&mut self.objects.text).freeze();
+        self.checked(text)
+    }
+
+    fn checked(&self, text: Bytes) -> Result<Bytes, Status> {
+        let values = text.iter().filter(|byte| **byte == b',').count();
+        if values > self.values_max { Err(to_status(Error::TooManyOps)) } else { Ok(text) }
     }
 
     /// Reads the next piece; false at the end.
     async fn read(&mut self) -> Result<bool, Status> {
-        let Some(piece) = self.body.frame().await else { return Ok(false) };
-        let piece = piece.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let refused = |error: B::Error| Status::invalid_argument(error.to_string());
+        let piece = self.body.frame().await.transpose().map_err(refused)?;
+        let Some(piece) = piece else { return Ok(false) };
         if let Ok(data) = piece.into_data() {
-            if self.budget.is_full() {
-                return Err(to_status(Error::TooManyRequests));
-            }
-            self.share.grow(data.len());
+            // With a declared length, the first piece gets the memory for all.
+            let rest = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
+            let bytes = (self.objects.text.len() + data.len()).saturating_add(rest);
+            hold(&self.permit, 2 * bytes.min(self.bytes_max)).await?;
+            self.permit.moved();
             self.objects.push(&data);
         }
         let (found, most) = (self.objects.text.len(), self.bytes_max);

@@ -13,18 +13,20 @@ mod messages;
 pub(crate) mod paths;
 
 use crate::api::audit::Origin;
+use crate::api::interceptor::permit;
 use crate::api::max_message_bytes;
 use crate::handle::Handle;
 use crate::http::deadline;
 use crate::http::grpc::{self, Services};
-use crate::member::Budget;
 use bytes::Bytes;
 use detcd_env::Clock;
 use detcd_proto as pb;
 use futures::{StreamExt, stream};
 use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
+use hyper::header::{
+    AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER, TE,
+};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode};
 use messages::{Kind, Responses, Translator, Values};
@@ -32,7 +34,6 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -41,19 +42,17 @@ const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 /// The prefix of headers that become gRPC metadata: `Grpc-Metadata-Hasleader: true` becomes
 /// `hasleader`.
 const METADATA_PREFIX: &str = "grpc-metadata-";
-/// The time for a client to send its request, or the first request of a stream.
-const REQUEST_TIME: Duration = Duration::from_secs(60);
 /// The longest JSON request, as a multiple of the longest message. Base64 and field names make JSON
 /// longer.
 const JSON_PER_BYTE: usize = 2;
+/// The memory for a response while it becomes JSON, as a multiple of its length.
+const RESPONSE_COPIES: usize = 6;
 
 /// The calls that can be made in JSON.
 pub(crate) struct Gateway {
     methods: BTreeMap<&'static str, MethodDescriptor>,
     /// The most bytes of one request.
     bytes_max: usize,
-    /// The memory budget for all JSON requests together.
-    budget: Arc<Budget>,
     clock: Arc<dyn Clock>,
     translator: Translator,
 }
@@ -69,7 +68,6 @@ impl Gateway {
         Gateway {
             methods: methods.collect(),
             bytes_max: JSON_PER_BYTE * max_message_bytes(handle),
-            budget: handle.budgets.json_requests.clone(),
             clock: handle.clock.clone(),
             translator: Translator::default(),
         }
@@ -99,9 +97,9 @@ impl Gateway {
             return Ok(refusal(StatusCode::NOT_IMPLEMENTED, &status));
         }
         let (head, body) = request.into_parts();
-        let values = Values::new(body, self.bytes_max, self.budget.clone());
+        let values = Values::new(body, self.bytes_max, services.bounds, permit(&head.extensions));
         let responded = self.call(services, method, &head, values).await;
-        Ok(responded.unwrap_or_else(|status| refusal(status_code(status.code()), &status)))
+        Ok(responded.unwrap_or_else(|status| refusal_of(&status)))
     }
 
     async fn call(
@@ -118,15 +116,12 @@ impl Gateway {
         let (input, output) = (method.input(), method.output());
         let into = Kind { message: input, translator: self.translator.clone() };
         let from = Kind { message: output, translator: self.translator.clone() };
-        // The bytes of the request count towards the budget until the call gets a response.
-        let mut read = None;
+        let permit = permit(&head.extensions);
         let body = if method.is_client_streaming() {
-            let first =
-                into.to_frame(self.in_time(values.next()).await?.unwrap_or_default()).await?;
+            let first = into.to_frame(values.next().await?.unwrap_or_default()).await?;
             Body::new(StreamBody::new(stream::unfold(Requests::First(first, values, into), next)))
         } else {
-            let message = into.to_frame(self.in_time(values.rest()).await?).await?;
-            read = Some(values);
+            let message = into.to_frame(values.rest().await?).await?;
             Body::new(Full::new(message))
         };
         // A timer is never ready at once.
@@ -139,6 +134,7 @@ impl Gateway {
         *request.method_mut() = Method::POST;
         *request.headers_mut() = metadata(&head.headers);
         request.extensions_mut().insert(Origin::new(&head.extensions));
+        request.extensions_mut().insert(permit.clone());
         let response = tokio::select! {
             biased;
             () = &mut passed => return Err(deadline::exceeded()),
@@ -151,20 +147,9 @@ impl Gateway {
         let message = responses.next().await?.unwrap_or_default();
         // The status follows the message.
         while responses.next().await?.is_some() {}
+        permit.wait_for(RESPONSE_COPIES * message.len()).await;
         let text = from.to_json(message).await?;
-        drop(read);
         Ok(respond(StatusCode::OK, Body::new(Full::new(text.into()))))
-    }
-
-    /// Reads a request, or fails if the client takes too long to send it.
-    async fn in_time<T>(&self, read: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        tokio::select! {
-            biased;
-            read = read => read,
-            () = self.clock.sleep(REQUEST_TIME) => {
-                Err(Status::deadline_exceeded("the request did not come in time"))
-            }
-        }
     }
 }
 
@@ -238,6 +223,16 @@ fn respond(code: StatusCode, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, JSON);
+    response
+}
+
+/// The response to a call that has failed. A hint when to try again becomes `Retry-After`.
+pub(crate) fn refusal_of(status: &Status) -> Response<Body> {
+    let mut response = refusal(status_code(status.code()), status);
+    let retry = status.metadata().get(pb::RETRY_HEADER);
+    if let Some(ms) = retry.and_then(|ms| ms.to_str().ok()?.parse::<u64>().ok()) {
+        response.headers_mut().insert(RETRY_AFTER, ms.div_ceil(1000).into());
+    }
     response
 }
 

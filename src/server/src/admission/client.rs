@@ -1,0 +1,117 @@
+//! Who counts as one client, and what kind of call it makes.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The most bytes of a name in the log and in metrics.
+const SHOWN_BYTES_MAX: usize = 64;
+
+/// A client. One on a Unix socket has no address.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ClientId {
+    /// It has not proved who it is.
+    Stranger(Option<IpAddr>),
+    Address(Option<IpAddr>),
+    Certificate(Arc<str>),
+    User(Arc<str>),
+    /// Another member. Nothing limits it.
+    Member,
+    /// The owner of what was evicted and is not freed yet.
+    Evicted,
+}
+
+impl ClientId {
+    pub(super) fn is_proven(&self) -> bool {
+        matches!(self, ClientId::Address(_) | ClientId::Certificate(_) | ClientId::User(_))
+    }
+
+    pub(super) fn is_stranger(&self) -> bool {
+        matches!(self, ClientId::Stranger(_))
+    }
+
+    /// The name that `--user-limits` knows.
+    pub(super) fn name(&self) -> Option<&Arc<str>> {
+        if let ClientId::Certificate(name) | ClientId::User(name) = self {
+            Some(name)
+        } else {
+            None
+        }
+    }
+}
+
+impl fmt::Display for ClientId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let at = |from: &Option<IpAddr>| from.map_or("unix".into(), |from| from.to_string());
+        let cut = |name: &str| {
+            let name = &name[..name.floor_char_boundary(SHOWN_BYTES_MAX)];
+            name.replace(|c: char| c.is_control() || "\"\\".contains(c), "?")
+        };
+        match self {
+            ClientId::Stranger(from) => write!(f, "stranger:{}", at(from)),
+            ClientId::Address(from) => write!(f, "address:{}", at(from)),
+            ClientId::Certificate(name) => write!(f, "certificate:{}", cut(name)),
+            ClientId::User(name) => write!(f, "user:{}", cut(name)),
+            ClientId::Member => f.write_str("member"),
+            ClientId::Evicted => f.write_str("evicted"),
+        }
+    }
+}
+
+/// What has a share. The urgent calls of a client have one of their own, so they do not wait for
+/// its other calls, and still have a bound.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Flow {
+    pub(super) client: ClientId,
+    pub(super) is_urgent: bool,
+}
+
+impl Flow {
+    pub(super) fn of(client: ClientId) -> Flow {
+        Flow { client, is_urgent: false }
+    }
+}
+
+/// What admission knows of a call from its path.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Kind {
+    /// It renews leases, asks for health, or repairs the cluster.
+    pub(crate) is_urgent: bool,
+    /// It may keep its request for hours, so nobody may wait for that memory.
+    pub(crate) is_long: bool,
+    /// It makes long responses whenever the last one has been read.
+    pub(crate) is_stream: bool,
+}
+
+impl Kind {
+    /// The kind of the gRPC call `package.Service/Method`.
+    pub(crate) fn of(call: &str) -> Kind {
+        let (service, method) = call.split_once('/').unwrap_or_default();
+        let is_urgent = match service {
+            "grpc.health.v1.Health" | "etcdserverpb.Cluster" => true,
+            "etcdserverpb.Maintenance" => !method.starts_with("Hash"),
+            "etcdserverpb.Auth" => method != "Authenticate",
+            _ => matches!(method, "LeaseKeepAlive" | "Compact"),
+        };
+        Kind {
+            is_urgent,
+            is_long: matches!(method, "Watch" | "LeaseKeepAlive" | "Lock" | "Campaign" | "Observe"),
+            is_stream: !is_urgent && matches!(method, "Watch" | "RangeStream" | "Observe"),
+        }
+    }
+}
+
+/// A group of listening sockets with one limit on connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    Clients,
+    Members,
+    Probes,
+}
+
+impl Port {
+    /// Its name in metrics and in the log.
+    pub(crate) fn name(self) -> &'static str {
+        ["clients", "members", "probes"][self as usize]
+    }
+}

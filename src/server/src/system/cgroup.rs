@@ -1,0 +1,54 @@
+//! Finds out how much memory this process may use (cgroups(7), versions 1 and 2).
+
+use detcd_config::settings::MEMORY_BYTES_MIN;
+use std::path::Path;
+
+/// The lowest of the machine's memory and the limits of this process's cgroup and those above it.
+/// `read` returns the text of a file.
+pub(super) fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
+    let machine = read(Path::new("/proc/meminfo")).and_then(|text| {
+        let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+        total.trim().strip_suffix(" kB")?.parse::<usize>().ok()?.checked_mul(1024)
+    });
+    let mut limits = Vec::from_iter(machine);
+    for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
+        let (root, files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..], group),
+            [_, "memory", group] => {
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], group)
+            }
+            _ => continue,
+        };
+        // In a container, the root may be the group itself.
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            let limit =
+                |file| read(&Path::new(root).join(group).join(file))?.trim().parse::<usize>().ok();
+            limits.extend(files.iter().filter_map(limit));
+        }
+    }
+    limits.into_iter().min().map(|bytes| bytes.max(MEMORY_BYTES_MIN))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_counts_wherever_it_is_set() {
+        let found = |groups: &str, file: &str| {
+            let files = [
+                ("/proc/meminfo", "MemTotal:        1048576 kB\nMemFree: 1 kB\n"),
+                ("/proc/self/cgroup", groups),
+                (file, "536870912\n"),
+                ("/sys/fs/cgroup/a/b/memory.max", "max\n"),
+            ];
+            let read = |path: &Path| files.iter().find(|(name, _)| path == Path::new(name));
+            memory_bytes(|path| read(path).map(|(_, text)| text.to_string()))
+        };
+        assert_eq!(found("0::/a/b\n", "/sys/fs/cgroup/c/memory.max"), Some(1 << 30));
+        assert_eq!(found("0::/a/b\n", "/sys/fs/cgroup/a/memory.max"), Some(1 << 29));
+        assert_eq!(found("0::/\n", "/sys/fs/cgroup/memory.max"), Some(1 << 29));
+        let of_version_1 = "/sys/fs/cgroup/memory/memory.limit_in_bytes";
+        assert_eq!(found("5:cpu:/\n4:memory:/docker/a\n0::/\n", of_version_1), Some(1 << 29));
+    }
+}

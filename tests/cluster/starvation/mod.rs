@@ -1,0 +1,378 @@
+//! Tests that no client starves another (`docs/limits.md`): each is a flood, with a quiet client
+//! beside it. `DETCD_FLOOD=full` gives the floods their full size.
+
+mod flood;
+
+use crate::audit::{SECRET, enable};
+use crate::binary;
+use crate::client::{bounded, channel, get_request, kv, leader, page, put_request, status};
+use detcd_proto::etcdserverpb::auth_client::AuthClient;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use flood::{AGAIN, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, WINDOW_UPDATE};
+use flood::{connect, data, frame, head, http2, message, send, size};
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use process::certificates::Certificates;
+use process::{Cluster, free_ports, usage};
+use std::io::Write;
+use std::time::{Duration, Instant};
+use tokio::io::AsyncWriteExt;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Request};
+
+const LIMIT: Duration = Duration::from_secs(60);
+const MEMORY_MIB: usize = 256;
+
+/// The leader of a cluster, which gets the floods.
+struct Target {
+    cluster: Cluster,
+    member: usize,
+    url: String,
+    probes: String,
+    /// That of root, once authentication is on.
+    token: Option<String>,
+}
+
+impl Target {
+    async fn start(more: &[&str]) -> Target {
+        let memory = format!("--memory-limit-bytes={}", MEMORY_MIB << 20);
+        let count = size(1, 3);
+        let mut cluster =
+            Cluster::prepare(&binary(), count, &[&[&*memory], more].concat()).expect("ports");
+        let ports = free_ports(count).expect("ports are free");
+        let probes = |member: usize| format!("http://127.0.0.1:{}", ports[member]);
+        for member in 0..count {
+            let flag = format!("--listen-metrics-urls={}", probes(member));
+            cluster.spawn_with(member, &[&flag]).expect("it starts");
+        }
+        (0..count).for_each(|member| cluster.wait_ready(member, LIMIT).expect("it serves"));
+        let member = leader(&cluster.endpoints(), LIMIT).await.expect("a leader");
+        let url = cluster.endpoints().remove(member);
+        Target { cluster, member, url, probes: probes(member), token: None }
+    }
+
+    fn signed<T>(&self, message: T) -> Request<T> {
+        signed(self.token.as_deref(), message)
+    }
+
+    /// Everything that a quiet client does, over new connections. Nothing may fail.
+    async fn use_once(&self) {
+        let mut kv = kv(&self.url);
+        for value in ["short".to_string(), "v".repeat(200_000)] {
+            bounded(kv.put(self.signed(put_request("quiet", &value)))).await.expect("a put");
+            bounded(kv.range(self.signed(get_request("quiet", false)))).await.expect("a read");
+        }
+        let mut leases = LeaseClient::new(channel(&self.url));
+        let grant = self.signed(pb::LeaseGrantRequest { ttl: 600, id: 0 });
+        let id = bounded(leases.lease_grant(grant)).await.expect("a lease").id;
+        let renewals = self.signed(stream::iter([pb::LeaseKeepAliveRequest { id }]));
+        let mut renewed = bounded(leases.lease_keep_alive(renewals)).await.expect("a stream");
+        assert_eq!(renewed.message().await.expect("a renewal").map(|it| it.ttl), Some(600));
+        for (url, path) in [(&self.probes, "/livez"), (&self.url, "/readyz")] {
+            assert_eq!(page(url, "GET", path).await.map(|page| page.0), Some(200), "{path}");
+        }
+        let json = page(&self.url, "POST", "/v3/auth/status").await.expect("a response");
+        assert!(json.0 == 200 || self.token.is_some(), "{json:?}");
+    }
+
+    /// Runs the quiet client during a flood, and while what it has left behind is still open.
+    async fn withstands<T>(&self, flood: impl Future<Output = T>) -> T {
+        let term = async || {
+            let header = bounded(kv(&self.url).range(self.signed(get_request("k", false)))).await;
+            header.expect("a read").header.map(|header| header.raft_term)
+        };
+        let (before, is_over) = (term().await, std::cell::Cell::new(false));
+        let quiet = async {
+            while !is_over.get() {
+                self.use_once().await;
+                sleep(Duration::from_millis(50)).await;
+            }
+            self.use_once().await;
+        };
+        let (left, ()) = tokio::join!(async { (flood.await, is_over.set(true)).0 }, quiet);
+        assert_eq!(term().await, before, "the leader has changed");
+        let peak = usage::peak_rss_mib(&self.cluster.pids()[self.member..=self.member]);
+        println!("the peak of memory was {peak:.0} MiB");
+        assert!(peak < MEMORY_MIB as f64, "{peak} MiB");
+        left
+    }
+
+    /// Waits until the metrics have this line.
+    async fn shows(&self, line: &str) {
+        let begin = Instant::now();
+        while !page(&self.probes, "GET", "/metrics").await.expect("a page").1.contains(line) {
+            assert!(begin.elapsed() < LIMIT, "the metrics lack {line}");
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+}
+
+fn signed<T>(token: Option<&str>, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    if let Some(token) = token {
+        request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+    }
+    request
+}
+
+#[tokio::test]
+async fn unfinished_requests_hold_up_nobody_else() {
+    let target = Target::start(&[]).await;
+    let json = async |_| {
+        let mut stream = connect(&target.url).await;
+        let head = "POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: 4000001\r\n\r\n";
+        let request = [head.as_bytes(), &vec![b' '; 4_000_000]].concat();
+        // The server does not read most of them.
+        let _unread = timeout(Duration::from_secs(2), stream.write_all(&request)).await;
+        stream
+    };
+    let puts = async |proves| {
+        let body = message(false, &vec![0; 1 << 20]);
+        let put = |id| {
+            [frame(HEADERS, END_HEADERS, id, &head("KV/Put")), data(id, &body[..1 << 20])].concat()
+        };
+        let frames: Vec<u8> = (0..size(70, 600)).flat_map(|n| put(2 * n + 3)).collect();
+        send(http2(&target.url, proves).await, &frames).await
+    };
+    let flood = async {
+        (join_all((0..size(17, 100)).map(json)).await, puts(false).await, puts(true).await)
+    };
+    let _open = target.withstands(flood).await;
+}
+
+#[tokio::test]
+async fn calls_without_a_body_hold_up_nobody_else_and_the_operator_sees_who_sends_them() {
+    let target = Target::start(&[]).await;
+    let mut frames = frame(HEADERS, END_HEADERS, 3, &head("KV/Put"));
+    frames.extend((2..15_000).flat_map(|n| frame(HEADERS, END_HEADERS, 2 * n + 1, AGAIN)));
+    let calls = async |proves| send(http2(&target.url, proves).await, &frames).await;
+    let _open = target.withstands(async { (calls(false).await, calls(true).await) }).await;
+    target.shows("detcd_client_bytes{client=\"address:127.0.0.2\"}").await;
+    target.shows("detcd_client_limited{action=\"evicted\",client=\"stranger:127.0.0.2\"} 1").await;
+    target.shows("detcd_client_limited{action=\"refused\",client=\"address:127.0.0.2\"} 1").await;
+    let log = target.cluster.log(target.member).expect("it has a log");
+    assert!(log.contains("\"client\":\"stranger:127.0.0.2\""), "{log}");
+}
+
+#[tokio::test]
+async fn silent_connections_keep_no_probe_and_no_client_out() {
+    let target = Target::start(&[]).await;
+    let silent = async |url| join_all((0..size(400, 5000)).map(|_| connect(url))).await;
+    let flood = async { (silent(&target.probes).await, silent(&target.url).await) };
+    let _open = target.withstands(flood).await;
+}
+
+#[tokio::test]
+async fn silent_connections_to_the_peer_ports_keep_no_member_out() {
+    let certificates = Certificates::new().expect("certificates");
+    let flags = certificates.peer_flags();
+    let flags: Vec<&str> =
+        flags.iter().map(String::as_str).chain(["--peer-client-cert-auth"]).collect();
+    let mut cluster = Cluster::prepare(&binary(), 3, &flags).expect("ports are free");
+    for member in &mut cluster.members {
+        member.peer_url = member.peer_url.replace("http:", "https:");
+    }
+    let urls = cluster.endpoints();
+    cluster.spawn(0).expect("it starts");
+    cluster.spawn(1).expect("it starts");
+    leader(&urls[..2], LIMIT).await.expect("a leader");
+    // A new connection takes the place of each that is closed.
+    let keep_silent = async |url: String| {
+        loop {
+            flood::until(&mut connect(&url).await, DATA).await;
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let peers = cluster.members[..2].iter().map(|member| member.peer_url.clone());
+    let silent = tokio::spawn(join_all(peers.cycle().take(2 * size(150, 1100)).map(keep_silent)));
+    sleep(Duration::from_millis(500)).await;
+    cluster.spawn(2).expect("it starts");
+    let begin = Instant::now();
+    while crate::client::put(&urls[2], "joined", "").await.is_err() {
+        assert!(begin.elapsed() < LIMIT, "the third member does not join");
+        sleep(Duration::from_millis(100)).await;
+    }
+    assert!(!silent.is_finished() && status(&urls[2]).await.is_ok());
+}
+
+#[tokio::test]
+async fn streams_that_are_reset_take_no_memory() {
+    let target = Target::start(&[]).await;
+    // An update of no bytes makes the server reset the stream. The last flood resets them late.
+    for (kind, payload, lag) in [(RST_STREAM, 8_u32, 0), (WINDOW_UPDATE, 0, 0), (RST_STREAM, 8, 20)]
+    {
+        let mut frames = frame(HEADERS, END_HEADERS, 1, &head("KV/Put"));
+        for id in (3..5000).step_by(2) {
+            frames.extend(frame(HEADERS, END_HEADERS, id, AGAIN));
+            if id > lag {
+                frames.extend(frame(kind, 0, id - lag, &payload.to_be_bytes()));
+            }
+        }
+        let resets = async |_| send(http2(&target.url, false).await, &frames).await;
+        target.withstands(join_all((0..size(10, 800)).map(resets))).await;
+    }
+}
+
+#[tokio::test]
+async fn pages_that_are_never_read_and_invented_versions_cost_little() {
+    let target = Target::start(&[]).await;
+    let get = |n| frame(HEADERS, END_HEADERS | END_STREAM, 2 * n + 1, b"\x82\x86\x04\x08/metrics");
+    let frames: Vec<u8> = (0..size(1200, 12_000)).flat_map(get).collect();
+    let flood = async {
+        let mut kv = KvClient::new(flood::channel(&target.url));
+        for minor in 0..100 {
+            let mut request = Request::new(get_request("k", true));
+            let version = format!("3.{minor}").parse().expect("ASCII");
+            request.metadata_mut().insert("client-api-version", version);
+            bounded(kv.range(request)).await.expect("any version is served");
+        }
+        let pages = async |url| send(http2(url, false).await, &frames).await;
+        (pages(&target.probes).await, pages(&target.url).await)
+    };
+    let _open = target.withstands(flood).await;
+    let metrics = page(&target.probes, "GET", "/metrics").await.expect("a page").1;
+    assert!(metrics.matches("client_api_version=").count() <= 22, "{metrics}");
+}
+
+#[tokio::test]
+async fn transactions_of_empty_operations_are_not_decoded() {
+    let target = Target::start(&[]).await;
+    let txn = b"\x12\0".repeat(1_000_000);
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
+    gzip.write_all(&txn).expect("it is in memory");
+    let bodies = [message(false, &txn), message(true, &gzip.finish().expect("it is in memory"))];
+    let call = async |body: &Vec<u8>| {
+        let head = [&head("KV/Txn")[..], b"\0\x0dgrpc-encoding\x04gzip"].concat();
+        let frames =
+            [frame(HEADERS, END_HEADERS, 1, &head), data(1, body), frame(DATA, END_STREAM, 1, &[])];
+        let mut stream = http2(&target.url, false).await;
+        stream.write_all(&frames.concat()).await.expect("it reads");
+        let response = flood::until(&mut stream, HEADERS).await.expect("a response");
+        assert!(String::from_utf8_lossy(&response).contains("too%20many%20operations"));
+    };
+    let json = async |_| {
+        let body = format!("{{\"success\":[{}{{}}]}}", "{},".repeat(1_000_000));
+        let head = format!("POST /v3/kv/txn HTTP/1.0\r\ncontent-length: {}\r\n\r\n", body.len());
+        let (mut stream, mut response) = (connect(&target.url).await, String::new());
+        stream.write_all((head + &body).as_bytes()).await.expect("it reads");
+        tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut response).await.expect("text");
+        assert!(response.contains("too many operations"), "{response}");
+    };
+    let flood = async {
+        join_all(bodies.iter().cycle().take(size(4, 12)).map(call)).await;
+        join_all((0..2).map(json)).await;
+    };
+    target.withstands(flood).await;
+}
+
+#[tokio::test]
+async fn logins_that_are_wrong_or_cancelled_do_not_starve_a_real_one() {
+    let mut target = Target::start(&[]).await;
+    target.token = Some(enable(&target.url).await);
+    let greedy = AuthClient::new(flood::channel(&target.url));
+    let login = |name: String, patience| {
+        let (mut auth, password) = (greedy.clone(), "wrong".to_string());
+        async move {
+            timeout(patience, auth.authenticate(pb::AuthenticateRequest { name, password })).await
+        }
+    };
+    let flood = async {
+        for _ in 0..size(100, 1000) {
+            login("root".into(), Duration::from_millis(5)).await.expect_err("it takes a second");
+        }
+        let threads = usage::threads(&target.cluster.pids()[target.member..=target.member]).len();
+        assert!(
+            threads < 20 + std::thread::available_parallelism().map_or(0, usize::from),
+            "{threads}"
+        );
+        join_all((0..3).map(|_| login("n".repeat(1_500_000), LIMIT))).await;
+        let mut wrong: stream::FuturesUnordered<_> =
+            (0..400).map(|_| login("root".into(), 10 * LIMIT)).collect();
+        wrong.next().await;
+        let (name, password) = ("root".to_string(), SECRET.to_string());
+        let mut auth = AuthClient::new(channel(&target.url));
+        let real = bounded(auth.authenticate(pb::AuthenticateRequest { name, password }));
+        let mut before = std::pin::pin!(wrong.take_until(real));
+        let count = before.as_mut().count().await;
+        assert!(count < 100, "{count} wrong logins came first");
+        assert!(before.is_stopped());
+    };
+    target.withstands(flood).await;
+    let log = target.cluster.log(target.member).expect("it has a log");
+    assert!(log.len() < 100_000, "{} bytes", log.len());
+}
+
+#[tokio::test]
+async fn long_reads_that_are_sent_together_wait_for_each_other_and_all_succeed() {
+    let target = Target::start(&[]).await;
+    let mut greedy =
+        KvClient::new(flood::channel(&target.url)).max_decoding_message_size(usize::MAX);
+    for key in 0..20 {
+        let put = put_request(&format!("long/{key}"), &"v".repeat(1 << 20));
+        bounded(greedy.put(put)).await.expect("a put");
+    }
+    let all = pb::RangeRequest { range_end: "long0".into(), ..get_request("long/", false) };
+    let read =
+        async |_| greedy.clone().range(all.clone()).await.map(|all| all.into_inner().kvs.len());
+    let counts = target.withstands(join_all((0..size(20, 60)).map(read))).await;
+    assert!(counts.iter().all(|count| matches!(count, Ok(20))), "{counts:?}");
+
+    // Now it reads none of its responses. A read beyond the quiet client's share is served too.
+    let body = message(false, &prost::Message::encode_to_vec(&all));
+    let call = |id| {
+        [frame(HEADERS, END_HEADERS, id, &head("KV/Range")), frame(DATA, END_STREAM, id, &body)]
+            .concat()
+    };
+    let frames: Vec<u8> = (0..60).flat_map(|n| call(2 * n + 3)).collect();
+    let flood = async {
+        let open = send(http2(&target.url, true).await, &frames).await;
+        assert_eq!(bounded(kv(&target.url).range(all.clone())).await.expect("a read").count, 20);
+        open
+    };
+    target.withstands(flood).await;
+}
+
+#[tokio::test]
+async fn a_user_over_its_limit_is_told_when_to_try_again_and_others_are_not() {
+    let mut target = Target::start(&["--user-limits=*:requests=5,ann:watches=2"]).await;
+    let mut auth = AuthClient::new(channel(&target.url));
+    let (name, password) = ("ann".to_string(), SECRET.to_string());
+    let add = pb::AuthUserAddRequest {
+        name: name.clone(),
+        password: password.clone(),
+        ..Default::default()
+    };
+    auth.user_add(add).await.expect("a new user");
+    let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: "root".into() };
+    auth.user_grant_role(grant).await.expect("the role of root always exists");
+    target.token = Some(enable(&target.url).await);
+    let token = bounded(auth.authenticate(pb::AuthenticateRequest { name, password })).await;
+    let token = Some(token.expect("the right password").token);
+
+    let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
+    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let creates = signed(token.as_deref(), stream::iter(vec![create; 3]).chain(stream::pending()));
+    let watch = bounded(WatchClient::new(channel(&target.url)).watch(creates)).await;
+    let reasons =
+        watch.expect("a stream").take(3).map(|reply| reply.expect("a reply").cancel_reason);
+    let reasons: Vec<String> = reasons.collect().await;
+    assert!(reasons[..2] == ["", ""] && reasons[2].ends_with("too many requests"), "{reasons:?}");
+
+    let greedy = kv(&target.url);
+    let read =
+        async |_| greedy.clone().range(signed(token.as_deref(), get_request("k", true))).await;
+    let reads = target.withstands(join_all((0..200).map(read))).await;
+    let refusal = reads.iter().find_map(|read| read.as_ref().err()).expect("one is refused");
+    assert_eq!(
+        (refusal.code(), refusal.message()),
+        (Code::ResourceExhausted, "etcdserver: too many requests")
+    );
+    let hint = refusal.metadata().get("grpc-retry-pushback-ms").and_then(|ms| ms.to_str().ok());
+    sleep(Duration::from_millis(hint.and_then(|ms| ms.parse().ok()).expect("a hint"))).await;
+    sleep(Duration::from_millis(200)).await;
+    read(0).await.expect("its time has come");
+    target.shows("detcd_client_limited{action=\"refused\",client=\"user:ann\"} 1").await;
+}
