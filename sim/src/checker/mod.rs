@@ -67,6 +67,8 @@ pub(crate) enum Guarantee {
     BoundedQueues,
     /// No request keeps a member from serving its other clients.
     Responsive,
+    /// A client within its share is served, however much another one takes.
+    NotStarved,
     /// Nobody sees what they may not read at that moment.
     Authorized,
     /// Every response is that of the model of the whole API (`api/`).

@@ -17,8 +17,6 @@ use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 
 const TIMEOUT: Duration = Duration::from_millis(200);
-/// `:method: POST`, `:scheme: http`, the content type of gRPC and the name of `:path`, in HPACK.
-const HEAD: &[u8] = b"\x83\x86\x5f\x10application/grpc\x44";
 /// Calls that change nothing.
 const PATHS: [&str; 4] =
     ["/etcdserverpb.KV/Range", "/etcdserverpb.KV/None", "/none/None", "/detcd.raft.Peer/Info"];
@@ -70,7 +68,7 @@ async fn send_frames(address: SocketAddr, rng: &mut SimRng) -> std::io::Result<u
     let mut stream = 1;
     for _ in 0..rng.between(1, 12) {
         let path = rng.pick(&PATHS);
-        let head = [HEAD, &[path.len() as u8], path.as_bytes()].concat();
+        let head = head(path);
         let (kind, mut flags, mut id, mut payload) = match rng.below(10) {
             0..=2 => {
                 stream += 2;
@@ -102,7 +100,13 @@ async fn send_frames(address: SocketAddr, rng: &mut SimRng) -> std::io::Result<u
     socket.read_to_end(&mut Vec::new()).await
 }
 
-fn frame(bytes: &mut Vec<u8>, (kind, flags, stream): (u8, u8, u32), payload: &[u8]) {
+/// The head of a gRPC call in HPACK. It enters the path and the content type into the table.
+pub(crate) fn head(path: &str) -> Vec<u8> {
+    let length = [path.len() as u8];
+    [b"\x83\x86\x44", &length[..], path.as_bytes(), b"\x5f\x10application/grpc"].concat()
+}
+
+pub(crate) fn frame(bytes: &mut Vec<u8>, (kind, flags, stream): (u8, u8, u32), payload: &[u8]) {
     bytes.put_uint(payload.len() as u64, 3);
     bytes.extend([kind, flags]);
     bytes.put_u32(stream);

@@ -144,6 +144,7 @@ async fn check_more(cluster: &Cluster, core: &[usize], healing: &mut Healing) {
     healing.handover = leader_transfer::check(cluster, &standing).await;
     reconfiguration::check(cluster, &standing).await;
     progress::check_catch_up(cluster, &standing).await;
+    super::greedy::check(cluster, &standing).await;
     balancing::check(cluster, &standing).await;
     healing.departure = leader_exit::check(cluster, &standing).await;
     healing.rolling_stop = rolling_stop::check(cluster, &standing).await;

@@ -2,6 +2,7 @@
 //! and each other file one thing more.
 
 mod balancing;
+mod greedy;
 pub(crate) mod heal;
 pub(crate) mod large_keyspace;
 pub(crate) mod leader_exit;
