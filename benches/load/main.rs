@@ -3,6 +3,7 @@
 mod compare;
 mod distance;
 mod failover;
+mod flood;
 mod greedy;
 mod kubernetes;
 mod operate;
@@ -51,6 +52,7 @@ fn start(cli: Cli, name: &str) -> Result<(), String> {
         Comparison::Compare(it) => runtime(it.threads)?.block_on(compare::run(&it)),
         Comparison::Publish(it) => runtime(it.compare.threads)?.block_on(publish::run(&it)),
         Comparison::Distance(it) => runtime(it.threads)?.block_on(distance::run(&it)),
+        Comparison::Flood(it) => runtime(it.threads)?.block_on(flood::run(&it)),
         Comparison::Operate(it) => runtime(it.threads)?.block_on(operate::run(&it)),
         Comparison::Kubernetes(it) => runtime(it.threads)?.block_on(kubernetes::run(&it)),
     }

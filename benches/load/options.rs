@@ -27,6 +27,9 @@ pub(crate) enum Comparison {
     /// Long puts, a member that catches up, and a backup, over each round trip of --rtt.
     #[command(mut_arg("etcd", |arg| arg.required(true)))]
     Distance(CompareOptions),
+    /// A quiet client alone, and beside floods of lists, puts, watches and logins.
+    #[command(mut_arg("etcd", |arg| arg.required(true)))]
+    Flood(CompareOptions),
     /// One member with many keys (restart, backup, compaction, a new member), and one that
     /// overwrites 10 GiB in a loop.
     Operate(CompareOptions),
@@ -117,7 +120,7 @@ pub(crate) struct CompareOptions {
     /// Members of each cluster.
     #[arg(long, default_value_t = 3)]
     pub(crate) members: usize,
-    /// compare, distance: how often each cluster is started anew.
+    /// compare, distance, flood: how often each cluster is started anew.
     #[arg(long, default_value_t = 3)]
     pub(crate) rounds: usize,
     /// Only these groups; operate has keys, size and loop.

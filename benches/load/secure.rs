@@ -67,7 +67,7 @@ pub(crate) async fn start(
 }
 
 /// Makes the user `root`, and turns the check of permissions on.
-async fn add_root(channel: Channel) -> Result<(), tonic::Status> {
+pub(crate) async fn add_root(channel: Channel) -> Result<(), tonic::Status> {
     let mut auth = AuthClient::new(channel);
     let name = "root".to_string();
     let password = name.clone();
