@@ -14,6 +14,7 @@ const SPACE: &str = "docs/runbooks/space-exceeded.md";
 const CORRUPTION: &str = "docs/runbooks/corruption.md";
 const DIAGNOSE: &str = "docs/diagnose.md";
 const INSTALL: &str = "docs/install.md";
+const LIMITS: &str = "docs/limits.md";
 const MEMBERS: &str = "docs/members.md";
 const UPGRADES: &str = "docs/upgrades.md";
 const TLS: &str = "docs/tls.md";
@@ -24,6 +25,7 @@ const SYNC_SECONDS_MAX: f64 = 0.01;
 const ROUND_TRIP_SECONDS_MAX: f64 = 0.15;
 const QUOTA_SHARE_MAX: f64 = 0.8;
 const FILES_SHARE_MAX: f64 = 0.8;
+const MEMORY_SHARE_MAX: f64 = 0.9;
 const CLOCK_SECONDS_MAX: f64 = 2.0;
 const LAG_ENTRIES_MAX: u64 = 5000;
 const CHANGES_AN_HOUR_MAX: f64 = 3.0;
@@ -206,6 +208,28 @@ fn resources(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
         let remedy = "Find the client that opens so many, or raise the limit (LimitNOFILE).";
         report.add(Warning, INSTALL, what, remedy);
     }
+    let (used, limit) = (value("process_resident_memory_bytes"), value("detcd_memory_limit_bytes"));
+    if limit > 0.0 && used > limit * MEMORY_SHARE_MAX {
+        let what = format!(
+            "{name}: it uses {} of its {} of memory.",
+            size(used as u64),
+            size(limit as u64)
+        );
+        report.add(
+            Warning,
+            LIMITS,
+            what,
+            "Give it more memory, or keep fewer keys and less history.",
+        );
+    }
+    let limited = metrics.limited_clients().map(|(client, action)| format!("{client} ({action})"));
+    let limited = limited.collect::<Vec<_>>().join(", ");
+    if !limited.is_empty() {
+        let what =
+            format!("{name}: clients used more than their share in the last minute: {limited}.");
+        let remedy = "Look at these programs. If they need that much, raise the limits.";
+        report.add(Warning, LIMITS, what, remedy);
+    }
     let end = metrics.lowest("detcd_certificate_end_timestamp_seconds");
     let days = end.map_or(f64::INFINITY, |end| (end - now) / 86_400.0);
     let remedy = "Replace the file. The member reads it again by itself.";
@@ -317,6 +341,10 @@ mod tests {
     use crate::finding::Severity::{self, Unknown};
     use detcd_client::StatusPage;
     use detcd_proto::etcdserverpb::{Member, ResponseHeader, StatusResponse};
+
+    const FULL_MEMORY: &str = "process_resident_memory_bytes 95\ndetcd_memory_limit_bytes 100";
+    const EVICTED: &str = "detcd_client_limited{action=\"evicted\",client=\"user:ci\"} 1\n\
+                           detcd_client_limited{action=\"delayed\",client=\"user:ann\"} 1";
 
     /// A member without a status page, such as one of etcd.
     fn member(id: u64, metrics: &str) -> Seen {
@@ -470,6 +498,8 @@ mod tests {
                 &|seen| seen[1] = member(2, "process_open_fds 90\nprocess_max_fds 100"),
                 "m2: 90 files",
             ),
+            (&|seen| seen[1] = member(2, FULL_MEMORY), "of memory"),
+            (&|seen| seen[1] = member(2, EVICTED), "minute: user:ci (evicted)."),
             (
                 &|seen| {
                     seen[1] = member(2, "detcd_certificate_end_timestamp_seconds{file=\"a\"} 900")

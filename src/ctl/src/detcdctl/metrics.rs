@@ -48,6 +48,25 @@ impl Metrics {
         alarms.any(|(labels, value)| labels.contains(&label) && value > 0.0)
     }
 
+    /// The values of a metric by its label `client`, of the series whose labels contain `with`.
+    pub(crate) fn by_client<'a>(
+        &'a self,
+        name: &'a str,
+        with: &'a str,
+    ) -> impl Iterator<Item = (&'a str, f64)> {
+        self.values(name).filter(move |(labels, _)| labels.contains(with)).filter_map(
+            |(labels, value)| Some((labels.split_once("client=\"")?.1.split('"').next()?, value)),
+        )
+    }
+
+    /// The clients that were refused or evicted in the last minute, each with that word.
+    pub(crate) fn limited_clients(&self) -> impl Iterator<Item = (&str, &'static str)> {
+        let actions = [("action=\"refused\"", "refused"), ("action=\"evicted\"", "evicted")];
+        actions.into_iter().flat_map(|(label, action)| {
+            self.by_client("detcd_client_limited", label).map(move |(client, _)| (client, action))
+        })
+    }
+
     /// The lowest value of a metric that has several.
     pub(crate) fn lowest(&self, name: &str) -> Option<f64> {
         self.values(name).map(|(_, value)| value).reduce(f64::min)

@@ -68,6 +68,7 @@ fn a_pipe_gets_one_plain_screen() {
     let cluster = start(1, &[]);
     let screen = printed(&cluster.endpoints()[0], "top", "");
     assert!(screen.starts_with("1 of 1 members respond, led by m0"), "{screen}");
+    assert!(screen.contains("\nclients  ") && screen.contains(":127.0.0.1 "), "{screen}");
     assert!(screen.is_ascii() && screen.lines().all(|line| line.len() <= 80), "{screen}");
     assert_eq!(run("127.0.0.1:1", &words("top"), "").status.code(), Some(1));
 }

@@ -4,7 +4,7 @@ use super::busiest::{Keys, WINDOW};
 use super::members::Cluster;
 use super::rates::Rates;
 use super::table::Table;
-use super::units::{count, time};
+use super::units::{bytes, count, time};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Rect};
@@ -12,7 +12,7 @@ use ratatui::style::{Color, Stylize};
 use ratatui::symbols::bar::SEVEN_EIGHTHS as BAR;
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{RenderDirection, Sparkline, Widget};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// More intervals than a chart has columns.
 const HISTORY_SIZE: usize = 500;
@@ -126,7 +126,7 @@ impl Screen {
     fn members(&mut self, cluster: &Cluster<'_>, width: u16) -> Vec<Line<'static>> {
         let mut lines = vec![summary(cluster), alarms(cluster)];
         lines.extend(self.table.lines(cluster, width.into()));
-        lines.push(Line::default());
+        lines.extend([clients(cluster), Line::default()]);
         lines
     }
 
@@ -180,6 +180,33 @@ fn alarms(cluster: &Cluster<'_>) -> Line<'static> {
         kinds if kinds.is_empty() => Line::default(),
         kinds => Line::from(format!("alarm {kinds}: detcdctl doctor says what to do")).red().bold(),
     }
+}
+
+/// The clients of all members: first those that were limited, then by calls a second and by memory.
+fn clients(cluster: &Cluster<'_>) -> Line<'static> {
+    let mut clients = BTreeMap::<&str, (Option<&str>, u64, u64)>::new();
+    for metrics in cluster.samples().filter_map(|sample| sample.seen.metrics.as_ref()) {
+        for (client, action) in metrics.limited_clients() {
+            clients.entry(client).or_default().0 = Some(action);
+        }
+        for (client, calls) in metrics.by_client("detcd_client_calls", "") {
+            clients.entry(client).or_default().1 += calls as u64;
+        }
+        for (client, held) in metrics.by_client("detcd_client_bytes", "") {
+            clients.entry(client).or_default().2 += held as u64;
+        }
+    }
+    let mut clients = Vec::from_iter(clients);
+    clients.sort_by_key(|(_, (action, calls, held))| {
+        std::cmp::Reverse((action.is_some(), *calls, *held))
+    });
+    let title = (!clients.is_empty()).then(|| "clients".dim());
+    let shown = clients.into_iter().map(|(client, (action, calls, held))| {
+        let text =
+            format!("  {} {}/s {}", client.escape_debug(), count(calls as f64), bytes(held as f64));
+        action.map_or(Span::from(text.clone()), |action| format!("{text} {action}").yellow())
+    });
+    Line::from_iter(title.into_iter().chain(shown))
 }
 
 fn busiest(keys: &Keys, width: u16, key_count: usize) -> Vec<Line<'static>> {
