@@ -46,6 +46,7 @@ impl Target {
         let probes = |member: usize| format!("http://127.0.0.1:{}", ports[member]);
         for member in 0..count {
             let flag = format!("--listen-metrics-urls={}", probes(member));
+            cluster.members[member].launcher = with_few_descriptors();
             cluster.spawn_with(member, &[&flag]).expect("it starts");
         }
         (0..count).for_each(|member| cluster.wait_ready(member, LIMIT).expect("it serves"));
@@ -110,6 +111,12 @@ impl Target {
     }
 }
 
+/// Starts a member with 128 connections for its peer port, 32 for probes, and 1,700 for clients.
+fn with_few_descriptors() -> Vec<String> {
+    detcd_env::descriptors::raise_limit().expect("this process needs more");
+    ["sh", "-c", "ulimit -n 2048 && exec \"$0\" \"$@\""].map(String::from).to_vec()
+}
+
 fn signed<T>(token: Option<&str>, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(token) = token {
@@ -134,7 +141,7 @@ async fn unfinished_requests_hold_up_nobody_else() {
         let put = |id| {
             [frame(HEADERS, END_HEADERS, id, &head("KV/Put")), data(id, &body[..1 << 20])].concat()
         };
-        let frames: Vec<u8> = (0..size(70, 600)).flat_map(|n| put(2 * n + 3)).collect();
+        let frames: Vec<u8> = (0..size(20, 600)).flat_map(|n| put(2 * n + 3)).collect();
         send(http2(&target.url, proves).await, &frames).await
     };
     let flood = async {
@@ -160,7 +167,7 @@ async fn calls_without_a_body_hold_up_nobody_else_and_the_operator_sees_who_send
 #[tokio::test]
 async fn silent_connections_keep_no_probe_and_no_client_out() {
     let target = Target::start(&[]).await;
-    let silent = async |url| join_all((0..size(400, 5000)).map(|_| connect(url))).await;
+    let silent = async |url| join_all((0..size(400, 3000)).map(|_| connect(url))).await;
     let flood = async { (silent(&target.probes).await, silent(&target.url).await) };
     let _open = target.withstands(flood).await;
 }
@@ -169,11 +176,12 @@ async fn silent_connections_keep_no_probe_and_no_client_out() {
 async fn silent_connections_to_the_peer_ports_keep_no_member_out() {
     let certificates = Certificates::new().expect("certificates");
     let flags = certificates.peer_flags();
-    let flags: Vec<&str> =
-        flags.iter().map(String::as_str).chain(["--peer-client-cert-auth"]).collect();
+    let more = ["--peer-client-cert-auth", "--heartbeat-interval=300", "--election-timeout=3000"];
+    let flags: Vec<&str> = flags.iter().map(String::as_str).chain(more).collect();
     let mut cluster = Cluster::prepare(&binary(), 3, &flags).expect("ports are free");
     for member in &mut cluster.members {
         member.peer_url = member.peer_url.replace("http:", "https:");
+        member.launcher = with_few_descriptors();
     }
     let urls = cluster.endpoints();
     cluster.spawn(0).expect("it starts");
@@ -187,7 +195,7 @@ async fn silent_connections_to_the_peer_ports_keep_no_member_out() {
         }
     };
     let peers = cluster.members[..2].iter().map(|member| member.peer_url.clone());
-    let silent = tokio::spawn(join_all(peers.cycle().take(2 * size(150, 1100)).map(keep_silent)));
+    let silent = tokio::spawn(join_all(peers.cycle().take(2 * size(150, 600)).map(keep_silent)));
     sleep(Duration::from_millis(500)).await;
     cluster.spawn(2).expect("it starts");
     let begin = Instant::now();

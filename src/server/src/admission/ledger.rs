@@ -338,7 +338,7 @@ impl Ledger {
     pub(super) fn makes_room(&mut self, port: Port, most: usize) -> bool {
         if let Some(excess) = self.connections[port as usize].checked_sub(most) {
             let amount = |slot: &Slot| slot.port == Some(port) && slot.flow.client.is_stranger();
-            self.evict_largest(|slot| amount(slot).into(), 0, excess + 1 + most / 128);
+            self.evict_largest(|slot| amount(slot).into(), 0, excess + 1 + most / 32);
         }
         self.connections[port as usize] < most
     }
