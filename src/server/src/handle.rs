@@ -3,8 +3,8 @@
 use crate::admission::Admission;
 use crate::data_files::table::DataFileTable;
 use crate::member::{
-    Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Removal, Repairs, Settings,
-    Space, State, Watchers, Writer,
+    Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Removal, Repairs, Settings, Space,
+    State, Watchers, Writer,
 };
 use crate::metrics::Metrics;
 use crate::service::{

@@ -18,9 +18,9 @@ use crate::checkpoints::scrub::Scrubber;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::data_files::table::DataFileTable;
 use crate::member::{
-    Authenticator, Checkpointing, Event, Everything, Findings, HaltFile, LeaseDeadlines,
-    Lifecycle, PendingTable, Quarantine, RaftStatus, Records, Removal, Repairs, Settings,
-    SharedRng, Space, SpaceParts, State, Throttler, Tokens, Volume, Watchers, Writer,
+    Authenticator, Checkpointing, Event, Everything, Findings, HaltFile, LeaseDeadlines, Lifecycle,
+    PendingTable, Quarantine, RaftStatus, Records, Removal, Repairs, Settings, SharedRng, Space,
+    SpaceParts, State, Throttler, Tokens, Volume, Watchers, Writer,
 };
 use crate::metrics::Metrics;
 use crate::node::applier::Applier;

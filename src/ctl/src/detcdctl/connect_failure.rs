@@ -57,6 +57,12 @@ impl ConnectFailure {
         [Refused, Silence, UnknownHost, NotStarted].contains(&self)
     }
 
+    /// Whether a wrong port, scheme or certificate would look like this.
+    pub(crate) fn is_mistake(self) -> bool {
+        use ConnectFailure::{ClientCertificate, NoTls, Protocol, ServerCertificate};
+        [ClientCertificate, NoTls, Protocol, ServerCertificate].contains(&self)
+    }
+
     /// What to try, and the page of the documentation about it.
     pub(crate) fn advice(self) -> (&'static str, &'static str) {
         let (diagnose, tls, users) = ("docs/diagnose.md", "docs/tls.md", "docs/users.md");

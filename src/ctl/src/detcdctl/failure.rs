@@ -29,6 +29,8 @@ pub(crate) enum Cause {
     Unprinted(String),
     /// These addresses, each with its error.
     Endpoints(Vec<(String, String)>),
+    /// A program that the user has named.
+    Program,
     /// The destination of a mirror.
     Destination(Box<Config>),
     /// Nothing: the output has said what to do, or the user has ended the command.

@@ -22,8 +22,12 @@ const NO_LEADER: &str = "Start the members that have stopped, or repair the netw
                          docs/runbooks/no-leader.md";
 const ENDPOINTS: &str =
     "Write each endpoint as HOST:PORT or https://HOST:PORT, with commas between.";
-/// Parts of the errors of the options that all commands have, with their cures.
-const OF_OPTIONS: [(&str, &str); 10] = [
+/// Parts of errors in the command line that `--help` does not explain, with their cures.
+const OF_OPTIONS: [(&str, &str); 14] = [
+    ("no leader endpoint given", "Name the leader, or all members, with --endpoints."),
+    ("bad member ID", "Use an id from the first column of `detcdctl member list`."),
+    ("bad lease ID", "Use an id as `detcdctl lease grant` or `lease list` prints it."),
+    ("failed to ask password", "Without a terminal, pipe it in and add --interactive=false."),
     ("--cacert: ", "Name a PEM file with the certificate of the CA that has signed the server's."),
     ("--cert: ", "Name a PEM certificate with --cert, and its private key with --key."),
     ("must both be present", "Give --cert and --key together."),
@@ -35,6 +39,7 @@ const OF_OPTIONS: [(&str, &str); 10] = [
     ("cannot ask for the password", "Without a terminal, set ETCDCTL_PASSWORD."),
     ("to one selected node", "Name a single member with --endpoints."),
 ];
+const PROGRAM: &str = "Check that the program is in PATH, and that it works by itself.";
 const DOCTOR: &str = "`detcdctl doctor` examines the cluster. Then run the command again.";
 const SERVES: &str = "It responds now. Try again, with a longer --command-timeout, or see \
                       `detcdctl doctor`. A write that timed out may have been applied.";
@@ -50,6 +55,7 @@ pub(crate) async fn hints(
     let is_misuse = [BAD_ARGUMENTS, BAD_FEATURE, BAD_INPUT].contains(code);
     match (cause, config) {
         (Cause::Explained, _) => Vec::new(),
+        (Cause::Program, _) => vec![PROGRAM.to_string()],
         (Cause::Endpoints(failed), Some(config)) => {
             let asked = failed.iter().map(async |(address, error)| match known(error) {
                 Some(cure) => (address.as_str(), cure.to_string()),
@@ -98,7 +104,7 @@ fn grouped(cures: Vec<(&str, String)>) -> Vec<String> {
 }
 
 /// What is wrong at one endpoint, and what to do.
-async fn examine(address: &str, config: &Config) -> String {
+pub(crate) async fn examine(address: &str, config: &Config) -> String {
     let Ok(connector) = Connector::new(address, config) else {
         return ConnectFailure::UnknownHost.advice().0.to_string();
     };

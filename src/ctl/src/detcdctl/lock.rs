@@ -1,7 +1,7 @@
 //! `lock` and `elect`: only one holder at a time, for as long as this command runs.
 
 use crate::args::{bytes, lossy};
-use crate::failure::{ERROR, Failure, Result};
+use crate::failure::{Cause, ERROR, Failure, Result};
 use crate::keys::print_range;
 use crate::options::Options;
 use crate::output::Output;
@@ -155,7 +155,8 @@ async fn run(program: &[String], key: &Bytes, revision: i64) -> Result<()> {
         .env("ETCD_LOCK_REV", revision.to_string())
         .status()
         .await;
-    let status = status.map_err(|error| Failure::of(format!("{}: {error}", program[0])))?;
+    let status = status
+        .map_err(|error| Failure::of(format!("{}: {error}", program[0])).because(Cause::Program))?;
     if status.success() {
         return Ok(());
     }

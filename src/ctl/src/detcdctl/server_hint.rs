@@ -74,7 +74,8 @@ const CURES: &[(Error, &str)] = &[
     (Error::PermissionNotGiven, "Name read, write or readwrite, and a key."),
     (
         Error::PermissionDenied,
-        "Log in as another user (--user), or have root grant it: `detcdctl role grant-permission`.",
+        "Keys need a permission (`detcdctl role grant-permission`). Backups, compactions and \
+         changes of members or users need the role root.",
     ),
     (Error::RoleNotGranted, "`detcdctl user get NAME` shows the user's roles."),
     (Error::PermissionNotGranted, "Name the range exactly as `detcdctl role get NAME` shows it."),

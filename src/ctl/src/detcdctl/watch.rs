@@ -145,10 +145,14 @@ async fn follow(
     mut wanted: Wanted,
     mut asked: Option<mpsc::UnboundedReceiver<()>>,
 ) -> Result<String> {
+    let mut has_warned = false;
     loop {
         let mut responses = match client.watch(wanted.create.clone()).await {
             Ok(responses) => responses,
             Err(Error::Status(status)) if status.code() == Code::Unavailable => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    eprintln!("Warning: {}; the watch waits for a member", Error::Status(status));
+                }
                 client.reconnect().await;
                 continue;
             }
@@ -265,7 +269,8 @@ fn run(program: &[OsString], response: &WatchResponse) -> Result<()> {
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),
         };
-        return Err(Failure::new(ERROR, format!("command {program:?} error ({failure})")));
+        return Err(Failure::new(ERROR, format!("command {program:?} error ({failure})"))
+            .because(Cause::Program));
     }
     Ok(())
 }

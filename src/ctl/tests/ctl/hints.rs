@@ -54,6 +54,8 @@ fn a_wrong_port_or_user() {
     hints(&metrics, "put a b", "only metrics");
     hints(&url, "make-mirror 127.0.0.1:1", "127.0.0.1:1: Nothing listens there");
     hints(&url, "snapshot save /nowhere/a.db", "Check the path");
+    hints(&url, "member remove m0", "the first column");
+    hints(&url, "lock a nosuchprogram", "in PATH");
     for line in ["put a 1", "put a 2", "compaction 3"] {
         printed(&url, line, "");
     }

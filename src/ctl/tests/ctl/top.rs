@@ -56,6 +56,20 @@ fn it_sorts_by_a_column() {
 }
 
 #[test]
+fn it_says_why_it_sees_no_members() {
+    let mut cluster = start(2, &[]);
+    let (url, peer_url) = (cluster.endpoints().remove(0), cluster.members[0].peer_url.clone());
+    let mistaken = top(&peer_url, 80, 24);
+    mistaken.wait_for(|screen| has_row(screen, &peer_url, "This is a peer port"), || {});
+    for line in ["user add root:secret", "auth enable"] {
+        printed(&url, line, "");
+    }
+    cluster.kill(1).expect("it runs");
+    let top = top(&format!("{url} --user root:secret --command-timeout 2s"), 80, 24);
+    top.wait_for(|screen| has_row(screen, "m0", "no leader, 1 of 2 voters in contact"), || {});
+}
+
+#[test]
 fn it_runs_in_a_tiny_terminal_without_a_cluster() {
     let mut top = top("127.0.0.1:1", 12, 2);
     top.wait_for(|screen| screen.starts_with("0 of 1"), || {});

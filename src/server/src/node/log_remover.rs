@@ -31,7 +31,6 @@ impl LogRemover {
                     lifecycle.stop(StopReason::Disk(error.to_string()));
                     return;
                 }
-                
             }
         });
         LogRemover { queue, task, space }

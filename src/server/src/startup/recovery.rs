@@ -94,7 +94,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         // The newest checkpoint is corrupt, and must not count among the two that are kept.
         files.corruption.report_manifest();
     }
-    
+
     // A removed member may still start, because others may need its vote (see `leave`).
     if state.members.is_removed(member_id) && config.force_new_cluster {
         return Err(removed(member_id));

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 /// Changes are counted for this long, so that the list stands still enough to be read.
 pub(super) const WINDOW: Duration = Duration::from_secs(10);
+const DENIED: &str = "this needs permission to read all keys";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Directories of a key that are told apart: `/registry/pods/` has two.
 const DEPTH: usize = 2;
@@ -55,7 +56,8 @@ impl Busiest {
         }
         let counts = lock(&self.counts);
         if let Some(failure) = &counts.failure {
-            return Err(failure.clone());
+            let is_denied = failure.contains("permission denied");
+            return Err(if is_denied { DENIED } else { failure }.to_string());
         }
         let mut sums: BTreeMap<&[u8], u64> = BTreeMap::new();
         let recent = counts.seconds.iter().filter(|(at, _)| at.elapsed() < WINDOW);

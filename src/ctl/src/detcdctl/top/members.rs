@@ -147,18 +147,21 @@ impl Members {
         self.addresses().iter().all(|address| self.endpoints.get(address).is_some_and(is_done))
     }
 
-    /// The error of the first endpoint, if none responds.
-    pub(super) fn blindness(&self) -> Option<String> {
+    /// Each address with its error, if none takes calls.
+    pub(super) fn blindness(&self) -> Option<Vec<(String, String)>> {
         let failed = |one: &Endpoint| {
-            Some(format!("{}: {}", one.seen.address, one.seen.responses.as_ref().err()?.text))
+            Some((one.seen.address.clone(), one.seen.responses.as_ref().err()?.text.clone()))
         };
-        self.endpoints.values().map(failed).collect::<Option<Vec<_>>>()?.into_iter().next()
+        self.endpoints.values().map(failed).collect()
     }
 
     pub(super) fn view(&self, now: Instant) -> Cluster<'_> {
         let mut rows: Vec<Row<'_>> =
             self.list.members.iter().map(|member| self.member_row(member, now)).collect();
-        let current = || self.endpoints.values().filter(|one| !self.is_overdue(one, now));
+        // A sample whose calls time out comes late, and still has the member's page.
+        let is_current =
+            |one: &&Endpoint| one.seen.responses.is_err() || !self.is_overdue(one, now);
+        let current = || self.endpoints.values().filter(is_current);
         let statuses = rows.iter().filter_map(|row| Some(row.sample.as_ref().ok()?.status));
         let led = statuses.filter(|status| status.leader != 0);
         let leader_id = led.max_by_key(|status| status.raft_term).map(|status| status.leader);
@@ -194,7 +197,8 @@ impl Members {
             true => Err("it is not a member of this cluster".to_string()),
             false => Ok(sample),
         });
-        Some(Row { id: 0, name: address, sample })
+        let name = if self.are_listed() { address } else { endpoint.seen.name() };
+        Some(Row { id: 0, name, sample })
     }
 
     fn is_overdue(&self, endpoint: &Endpoint, now: Instant) -> bool {
@@ -209,10 +213,23 @@ impl Members {
         match &seen.responses {
             Ok(_) if self.is_overdue(endpoint, now) => Err(silence),
             Ok(responses) => Ok(Sample { seen, status: &responses.status, rates, lag }),
-            Err(unreached) if seen.responds() => Err(unreached.text.clone()),
+            Err(unreached) if !unreached.failure.may_be_down() && responded_at.is_none() => {
+                Err(unreached.text.clone())
+            }
+            Err(unreached) if seen.responds() => {
+                Err(without_quorum(seen).unwrap_or_else(|| unreached.text.clone()))
+            }
             Err(unreached) => Err(format!("{silence}: {}", unreached.text)),
         }
     }
+}
+
+/// What a member's page says, if its calls wait for a leader, as a login does.
+fn without_quorum(seen: &Seen) -> Option<String> {
+    let page =
+        seen.page.as_ref().filter(|_| seen.has_leader() == Some(false) && !seen.is_excused())?;
+    let (connected, voters) = (page.connected_voters, page.voters);
+    Some(format!("no leader, {connected} of {voters} voters in contact; a login needs a quorum"))
 }
 
 /// By the id that was last seen there; otherwise by the address, unless another server responds.

@@ -13,7 +13,8 @@ mod units;
 
 use crate::args::exactly;
 use crate::connect_failure::ConnectFailure;
-use crate::failure::{Failure, Result};
+use crate::failure::{Cause, Failure, Result};
+use crate::hint::examine;
 use crate::options::Options;
 use crate::output::Format;
 use crate::probe::{Seen, Unreached, ask_again};
@@ -128,15 +129,22 @@ impl Sampler {
 /// Asks one endpoint in each interval.
 async fn sample(address: String, options: Options, pause: Duration, samples: mpsc::Sender<Seen>) {
     let connector = Connector::new(&address, &options.client);
-    let mut client = None;
+    let (mut client, mut has_served) = (None, false);
     loop {
         let next = sleep(pause);
-        let seen = match &connector {
+        let mut seen = match &connector {
             Ok(connector) => ask_again(connector, &options, &mut client).await,
             Err(error) => {
                 Seen::unreached(&address, ConnectFailure::UnknownHost, &error.to_string())
             }
         };
+        match &mut seen.responses {
+            Ok(_) => has_served = true,
+            Err(unreached) if !has_served && unreached.failure.is_mistake() => {
+                unreached.text = examine(&address, &options.client).await;
+            }
+            Err(_) => {}
+        }
         if samples.send(seen).await.is_err() {
             return;
         }
@@ -163,8 +171,9 @@ async fn print_once(sampler: &mut Sampler) -> Result<()> {
         _ => PIPE_COLUMNS,
     };
     let cluster = sampler.members.view(Instant::now());
-    print!("{}", Screen::default().text(&cluster, &sampler.busiest.view(), columns));
-    sampler.members.blindness().map_or(Ok(()), |reason| Err(Failure::of(reason)))
+    print!("{}", Screen::new(sampler.pause).text(&cluster, &sampler.busiest.view(), columns));
+    let blind = |errors| Failure::of("no endpoint takes calls").because(Cause::Endpoints(errors));
+    sampler.members.blindness().map(blind).map_or(Ok(()), Err)
 }
 
 async fn draw_until_quit(sampler: &mut Sampler, terminal: &mut DefaultTerminal) -> Result<()> {
@@ -173,7 +182,7 @@ async fn draw_until_quit(sampler: &mut Sampler, terminal: &mut DefaultTerminal) 
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut ticks = interval(sampler.pause);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut screen = Screen::default();
+    let mut screen = Screen::new(sampler.pause);
     loop {
         tokio::select! {
             biased;

@@ -13,6 +13,7 @@ use ratatui::symbols::bar::SEVEN_EIGHTHS as BAR;
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{RenderDirection, Sparkline, Widget};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 /// More intervals than a chart has columns.
 const HISTORY_SIZE: usize = 500;
@@ -66,14 +67,19 @@ const CHARTS: [Chart; 4] = [
     },
 ];
 
-#[derive(Default)]
 pub(super) struct Screen {
+    /// The time that one column of a chart stands for.
+    interval: Duration,
     table: Table,
     /// The value of each chart in each interval, the newest first.
     history: VecDeque<[Option<f64>; CHARTS.len()]>,
 }
 
 impl Screen {
+    pub(super) fn new(interval: Duration) -> Screen {
+        Screen { interval, table: Table::default(), history: VecDeque::new() }
+    }
+
     pub(super) fn sort_by_next_column(&mut self) {
         self.table.sort_by_next_column();
     }
@@ -137,7 +143,9 @@ impl Screen {
         let peak = values().flatten().reduce(f64::max);
         let shown = |value: Option<f64>| value.map_or("-".to_string(), unit);
         let now = shown(values().next().flatten());
-        Line::from(format!("peak {}", shown(peak)).dim()).right_aligned().render(head, buffer);
+        let seconds = self.interval.as_secs() * values().count() as u64;
+        let span = format!("max {} in {seconds} s", shown(peak));
+        Line::from(span.dim()).right_aligned().render(head, buffer);
         Line::from(vec![format!("{title} ").into(), now.bold()]).render(head, buffer);
         // A cell has eight steps. Any value above zero shows.
         let steps = u64::from(bars.height) * 8;
@@ -155,7 +163,7 @@ impl Screen {
 fn summary(cluster: &Cluster<'_>) -> Line<'static> {
     let responding = cluster.samples().count();
     let all = cluster.rows.iter().filter(|row| row.id != 0 || !cluster.is_listed).count();
-    let noun = if cluster.is_listed { "members" } else { "endpoints" };
+    let what = if cluster.is_listed { "members respond" } else { "endpoints take calls" };
     let colour = if responding == all { Color::Green } else { Color::Red };
     let leader = match cluster.leader_id {
         Some(id) => match cluster.rows.iter().find(|row| row.id == id) {
@@ -165,19 +173,20 @@ fn summary(cluster: &Cluster<'_>) -> Line<'static> {
         None if cluster.lacks_leader => "no leader".red().bold(),
         None => "leader unknown".yellow(),
     };
-    let members = format!("{responding} of {all} {noun} respond").fg(colour).bold();
+    let members = format!("{responding} of {all} {what}").fg(colour).bold();
     let revision = cluster.samples().filter_map(|one| Some(one.status.header?.revision)).max();
     let revision = revision.map(|revision| format!(", revision {revision}")).unwrap_or_default();
     Line::from(vec![members, ", ".into(), leader, revision.into()])
 }
 
-/// The alarms that members report, such as `NOSPACE`. Without any, the line is empty.
+/// The alarms that members report, such as `NOSPACE`. If all is well, the line is empty.
 fn alarms(cluster: &Cluster<'_>) -> Line<'static> {
     let errors = cluster.samples().flat_map(|sample| &sample.status.errors);
     let kinds: BTreeSet<&str> =
         errors.filter_map(|error| Some(error.split_once("alarm:")?.1.trim())).collect();
     match kinds.into_iter().collect::<Vec<_>>().join(", ") {
-        kinds if kinds.is_empty() => Line::default(),
+        kinds if kinds.is_empty() && cluster.leader_id.is_some() => Line::default(),
+        kinds if kinds.is_empty() => Line::from("detcdctl doctor says what to do").dim(),
         kinds => Line::from(format!("alarm {kinds}: detcdctl doctor says what to do")).red().bold(),
     }
 }

@@ -90,6 +90,10 @@ impl Table {
                     let cells = self.cells(sample, gap);
                     Line::from(vec![name.into(), role(row.id, sample, cluster), cells.into()])
                 }
+                // Addresses may differ in a single digit.
+                Err(reason) if row.id == 0 => {
+                    Line::from(format!("{:name_width$} {reason}", row.name)).red()
+                }
                 Err(reason) => Line::from(name + reason).red(),
             }
         });
