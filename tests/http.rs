@@ -321,6 +321,29 @@ async fn a_call_that_streams_sends_a_line_a_message() {
 }
 
 #[tokio::test]
+async fn a_watch_ends_with_a_client_that_leaves_in_the_middle_of_its_body() {
+    let Port { server, address, stop } = start().await;
+    let create = r#"{"create_request":{"key":"Zm9v"}}"#;
+    let head = "POST /v3/watch HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
+    for further in ["", "2\r\n{]\r\n"] {
+        let mut stream = BufReader::new(TcpStream::connect(&address).await.expect("it listens"));
+        let request = format!("{head}{:x}\r\n{create}\r\n", create.len());
+        stream.write_all(request.as_bytes()).await.expect("it reads");
+        assert_eq!(next_line(&mut stream).await["result"]["created"], json!(true));
+        stream.write_all(further.as_bytes()).await.expect("it reads");
+        drop(stream);
+        let ended = async {
+            while metric(&address, "etcd_debugging_mvcc_watch_stream_total").await > 0 {
+                tokio::time::sleep(LIMIT / 1000).await;
+            }
+        };
+        tokio::time::timeout(LIMIT, ended).await.expect("the stream ends");
+    }
+    drop(stop);
+    server.stop();
+}
+
+#[tokio::test]
 async fn a_leader_that_proclaims_without_a_lease_gets_one() {
     let Port { server, address, stop } = start().await;
     let address = &address;

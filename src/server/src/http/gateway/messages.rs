@@ -157,6 +157,7 @@ impl Objects {
 /// The JSON objects that a client sends one after the other.
 pub(crate) struct Values<B> {
     body: B,
+    has_ended: bool,
     objects: Objects,
     /// The most bytes of one object.
     bytes_max: usize,
@@ -173,7 +174,14 @@ where
     /// Objects of up to `bytes_max` bytes each.
     pub(crate) fn new(body: B, bytes_max: usize, bounds: Bounds, permit: Permit) -> Values<B> {
         let values_max = bounds.operations_max.saturating_mul(VALUES_PER_OPERATION);
-        Values { body, objects: Objects::default(), bytes_max, values_max, permit }
+        Values {
+            body,
+            has_ended: false,
+            objects: Objects::default(),
+            bytes_max,
+            values_max,
+            permit,
+        }
     }
 
     /// The next object; `None` at the end.
@@ -192,6 +200,11 @@ where
         }
     }
 
+    /// Whether the whole body has been read.
+    pub(crate) fn has_arrived(&self) -> bool {
+        self.has_ended || self.body.is_end_stream()
+    }
+
     /// Everything that is left, as one text.
     pub(crate) async fn rest(&mut self) -> Result<Bytes, Status> {
         while self.read().await? {}
@@ -208,6 +221,7 @@ where
     async fn read(&mut self) -> Result<bool, Status> {
         let refused = |error: B::Error| Status::invalid_argument(error.to_string());
         let piece = self.body.frame().await.transpose().map_err(refused)?;
+        self.has_ended = piece.is_none();
         let Some(piece) = piece else { return Ok(false) };
         if let Ok(data) = piece.into_data() {
             // With a declared length, the first piece gets the memory for all.

@@ -159,16 +159,24 @@ enum Requests {
     Further(Values<Body>, Kind),
 }
 
-/// The next message of a client that streams. A malformed message ends the stream.
-async fn next(requests: Requests) -> Option<(Result<Frame<Bytes>, Infallible>, Requests)> {
+/// The next message of a client that streams. A malformed end of a complete body is ignored, as in
+/// etcd. Any other error ends the call: HTTP/1 reads no more then, so nobody would notice that the
+/// client has left.
+async fn next(requests: Requests) -> Option<(Result<Frame<Bytes>, Status>, Requests)> {
     let (message, values, kind) = match requests {
-        Requests::First(first, values, kind) => (first, values, kind),
+        Requests::First(first, values, kind) => (Ok(first), values, kind),
         Requests::Further(mut values, kind) => {
-            let value = values.next().await.ok().flatten()?;
-            (kind.to_frame(value).await.ok()?, values, kind)
+            let message = match values.next().await.transpose()? {
+                Ok(value) => kind.to_frame(value).await,
+                Err(status) => Err(status),
+            };
+            if message.is_err() && values.has_arrived() {
+                return None;
+            }
+            (message, values, kind)
         }
     };
-    Some((Ok(Frame::data(message)), Requests::Further(values, kind)))
+    Some((message.map(Frame::data), Requests::Further(values, kind)))
 }
 
 /// Returns one line per message. An error is the last line. If the call is refused at once, the
