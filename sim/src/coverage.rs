@@ -160,6 +160,7 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("backup taken", "a backup was read to its end"),
     ("compacted during a backup", "a value was replaced and compacted while a backup was read"),
     ("full disks healed", "deletes and a compaction made space on disks that stayed as small"),
+    ("served beside a greedy client", "it held all the memory that it could get"),
     ("large keyspace", "a member got tens of thousands of keys to write and to delete"),
 ];
 
@@ -203,6 +204,7 @@ pub(crate) const EVERYDAY: &[&str] = &[
     "alarm taken back",
     "disk full",
     "full disks healed",
+    "served beside a greedy client",
     "automatic compaction",
     "watcher compacted",
     "watcher canceled beside another",

@@ -233,7 +233,7 @@ fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
         "bit-rot" | "data-file-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
         "log-damage" => 300,
         "checkpoint-rot" | "released-rot" | "misdirected-write" | "corrupt" => 150,
-        "freeze" | "rollback" => 150,
+        "freeze" => 150,
         "log-outage" | "accept-error" | "address-passes" | "wrong-token" => 150,
         _ => 500,
     };

@@ -92,7 +92,7 @@ async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
         finish(&cluster, clients, watchers).await;
         check_api(&event_log);
         logs::check(&cluster);
-        // After a rollback, one member is gone for good.
+
         if !rollback::check(&cluster).await {
             space::check(&cluster).await;
             large_keyspace::run(&cluster).await;

@@ -484,7 +484,7 @@ mod tests {
             status(&mut seen[2]).leader = 0;
         });
         assert_eq!((severity, &what[..9]), (Broken, "No quorum"));
-        let troubles: [(Change, &str); 9] = [
+        let troubles: [(Change, &str); 11] = [
             (&|seen| seen.iter_mut().for_each(|one| status(one).leader = 0), "No leader"),
             (
                 &|seen| status(&mut seen[0]).errors = vec!["memberID:1 alarm:NOSPACE ".into()],
