@@ -114,7 +114,7 @@ async fn a_volume_is_restored_after_its_member_directory_was_removed() {
 
 #[tokio::test]
 async fn a_member_stops_when_its_files_are_taken_away() {
-    let scripts = ["rm -r member", "rm member/wal/*", "mv member old && cp -r old member"];
+    let scripts = ["rm -r member", "mv member old && cp -r old member"];
     for script in scripts {
         let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
         start(&mut cluster).await;
@@ -124,6 +124,26 @@ async fn a_member_stops_when_its_files_are_taken_away() {
         let log = failure(&mut cluster);
         assert!(log.contains("was removed, emptied or replaced"), "{script}: {log}");
     }
+}
+
+#[tokio::test]
+async fn a_single_member_writes_its_deleted_log_again() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    start(&mut cluster).await;
+    let (url, wal) = (cluster.endpoints().remove(0), cluster.members[0].dir.join("member/wal"));
+    crate::client::put(&url, "key", "kept").await.expect("a put");
+    for file in fs::read_dir(&wal).expect("a log").flatten() {
+        fs::remove_file(file.path()).expect("it is ours");
+    }
+    let begin = std::time::Instant::now();
+    while !cluster.log(0).expect("it has a log").contains("the damaged log was replaced") {
+        assert!(begin.elapsed().as_secs() < 60, "the log is not written again");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    cluster.kill(0).expect("it dies");
+    start(&mut cluster).await;
+    let read = bounded(kv(&url).range(get_request("key", false))).await.expect("a read");
+    assert_eq!(read.kvs[0].value, "kept");
 }
 
 #[tokio::test]

@@ -142,6 +142,13 @@ impl Disk for RealDisk {
         Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail * stat.f_frsize })
     }
 
+    fn privileged_bytes(&self, dir: &Path) -> u64 {
+        // SAFETY: it has no arguments, and can't fail.
+        let is_root = unsafe { libc::geteuid() } == 0;
+        let stat = file_system(dir).ok().filter(|_| is_root);
+        stat.map_or(0, |stat| stat.f_bfree.saturating_sub(stat.f_bavail) * stat.f_frsize)
+    }
+
     fn are_apart(&self, one: &Path, other: &Path) -> bool {
         let device = |dir| fs::metadata(dir).map(|metadata| metadata.dev());
         matches!((device(one), device(other)), (Ok(one), Ok(other)) if one != other)

@@ -141,7 +141,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         deadlines, status, lifecycle, pending, checkpoints);
     let node = Node::new(core, node, outputs, config.membership);
     let log_writer = wire!(LogWriter from handles: clock, disk, recorder, settings, metrics,
-        lifecycle, inbox, space, peers; wal, votes, vote, jobs, put_off: Default::default(),
+        lifecycle, inbox, space, peers; wal, votes, vote, jobs, put_off: Default::default(), full_warnings: RateLimiter::every(std::time::Duration::from_secs(60)),
         damaged_dirs: vec![data_dir.wal_dir(), data_dir.checkpoint_dir()]);
     let applier = wire!(Applier from handles: clock, recorder, settings, metrics, state, status,
         lifecycle, quarantine, inbox, pending, space, authenticator, watchers, removal, checkpoints,
@@ -209,8 +209,7 @@ impl Handles {
         let consensus = Arc::new(wire!(Consensus: lifecycle, inbox));
         let permissions = Arc::new(wire!(Permissions: clock, state, status, authenticator,
             consensus));
-        let proposer = wire!(Proposer: clock, settings, metrics, state, status, lifecycle, pending,
-            space, peers, consensus, permissions);
+        let proposer = wire!(Proposer: clock, settings, metrics, state, status, lifecycle, pending, space, checkpoints, peers, consensus, permissions);
         let proposer = Arc::new(proposer);
         let lease_driver = Arc::new(wire!(LeaseDriver: clock, metrics, state, deadlines, status,
             lifecycle, consensus, proposer));
@@ -274,7 +273,7 @@ impl Handles {
         let checker = wire!(StateChecker from self: clock, settings, state, status, lifecycle,
             quarantine, inbox, peers, consensus, proposer; rebuilds, progress: Default::default());
         let space_driver = wire!(SpaceDriver from self: clock, recorder, settings, metrics, state,
-            status, lifecycle, inbox, space, proposer);
+            status, lifecycle, inbox, space, checkpoints, proposer);
         let publisher = wire!(Publisher from self: clock, settings, state, status, lifecycle,
             consensus, proposer; client_urls: config.advertise_client_urls);
         let versions = wire!(VersionMonitor from self: clock, settings, state, status, lifecycle,
@@ -309,6 +308,7 @@ impl ServerConfig {
     fn hub_options(&self, seed: u64) -> HubOptions {
         HubOptions {
             queue_items: self.limits.watch_queue_items,
+            all_queues_bytes: self.limits.memory_bytes / 16,
             fragment_bytes: self.limits.max_request_bytes + (512 << 10),
             progress_interval: self.progress_notify_interval,
             seed,

@@ -9,7 +9,7 @@
 
 use crate::data_dir::DataDir;
 use crate::data_file::{self, DataFile, DataFileMeta};
-use crate::error::StorageError;
+use crate::error::{StorageError, is_gone};
 use crate::manifest::{self, KEPT, Manifest};
 use crate::replay::replay_rest;
 use crate::segment::{TEMPORARY, WalMetadata};
@@ -87,6 +87,8 @@ pub async fn recover_before(
     // remove a manifest, but keep what depends on it, such as a reset of the log.
     let synced = disk.sync_dir(&checkpoint_dir).await;
     synced.map_err(|error| StorageError::io(&checkpoint_dir, "syncing", error))?;
+    // A corrupt newest manifest stays until a newer one replaces it.
+    remove_unfinished(&**disk, &checkpoint_dir)?;
     let mut notes = Vec::new();
     let mut broken = None;
     let mut checkpoint = None;
@@ -112,7 +114,9 @@ pub async fn recover_before(
         // The log does not continue the older checkpoint, so the corrupt one was needed.
         (Err(StorageError::Missing { .. }), Some(broken)) => return Err(broken),
         (Err(StorageError::Missing { what, .. }), None)
-            if replay_rest(&**disk, &dir.wal_dir()).is_ok_and(|rest| rest.base.index > after) =>
+            if before == u64::MAX
+                && replay_rest(&**disk, &dir.wal_dir())
+                    .is_ok_and(|rest| rest.base.index > after) =>
         {
             let what = format!("a manifest or the beginning of the log is missing ({what})");
             return Err(StorageError::corrupt(&checkpoint_dir, 0, what));
@@ -125,9 +129,7 @@ pub async fn recover_before(
         notes.extend(done);
     }
     notes.extend(log.repaired.clone());
-    // A corrupt newest manifest stays until a newer one replaces it. Only unfinished files are
-    // removed here.
-    remove_unfinished(&**disk, &checkpoint_dir)?;
+
     Ok(Recovery { checkpoint, wal, log, notes })
 }
 
@@ -305,7 +307,7 @@ async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(),
     for name in names {
         let path = dir.join(name);
         match disk.remove_long(&path).await {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error) if !is_gone(&error) => {
                 return Err(StorageError::io(&path, "removing", error));
             }
             Ok(()) | Err(_) => {}

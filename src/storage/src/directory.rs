@@ -1,6 +1,6 @@
 //! Creates directories durably, and removes files from them.
 
-use crate::error::{StorageError, is_full};
+use crate::error::{StorageError, is_full, is_gone};
 use detcd_env::Disk;
 use std::io;
 use std::path::Path;
@@ -33,7 +33,7 @@ pub(crate) async fn make_durable(disk: &dyn Disk, dir: &Path) -> Result<(), Stor
 /// even for that keeps the file, and a later cleanup finds it again.
 pub async fn remove_unneeded(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
     match disk.remove_long(path).await {
-        Err(error) if error.kind() != io::ErrorKind::NotFound && !is_full(&error) => {
+        Err(error) if !is_gone(&error) && !is_full(&error) => {
             Err(StorageError::io(path, "removing", error))
         }
         Ok(()) | Err(_) => Ok(()),

@@ -121,6 +121,16 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// Whether the file system has lost what it knew of a file. Then only `fsck` can remove its name.
+pub(crate) fn is_bad_inode(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EUCLEAN | libc::EBADMSG))
+}
+
+/// Whether a failed removal leaves nothing that could be removed.
+pub(crate) fn is_gone(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound || is_bad_inode(error)
+}
+
 /// The advice to an operator if the data of a member is lost.
 const REPLACE: &str = "this copy can't be trusted: keep the directory for inspection, remove the \
     member from the cluster and add it again with an empty data directory, or restore a backup";

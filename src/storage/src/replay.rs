@@ -393,7 +393,11 @@ pub(crate) async fn repair(
     replayed: &mut Replayed,
 ) -> Result<(), StorageError> {
     for path in &replayed.leftovers {
-        disk.remove(path).map_err(|error| StorageError::io(path, "removing", error))?;
+        if let Err(error) = disk.remove(path)
+            && !crate::error::is_gone(&error)
+        {
+            return Err(StorageError::io(path, "removing", error));
+        }
     }
     // If the process died between the rename of the last segment and the sync of the directory, the
     // segment's name may only be in the page cache. New batches must not vanish with it.

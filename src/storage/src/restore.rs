@@ -37,8 +37,9 @@ const TRAILER_BYTES: u64 = 32;
 /// A backup consists of pages and a checksum. Its length modulo this unit is the length of the
 /// checksum.
 const LENGTH_UNIT: u64 = 512;
-/// Once a data file exceeds this size, the next transaction starts a new data file.
-const FILE_BYTES: u64 = 256 << 20;
+/// Once a data file exceeds this size, the next transaction starts a new data file. The reserve
+/// of a full disk must hold its rewrite.
+const FILE_BYTES: u64 = 64 << 20;
 /// What may be in a directory to restore into: a volume has the first, and the others stay when
 /// `member` is removed.
 const NO_DATA: [&str; 4] = ["lost+found", "lock", "flight", "from-etcd"];

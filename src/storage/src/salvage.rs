@@ -7,7 +7,7 @@
 use crate::checkpoint::Checkpoint;
 use crate::data_dir::DataDir;
 use crate::data_file_receiver::verify_file;
-use crate::error::StorageError;
+use crate::error::{StorageError, is_bad_inode};
 use crate::frame::Record;
 use crate::manifest::{self, Manifest};
 use crate::scan::{Part, Scan};
@@ -166,7 +166,7 @@ impl Salvage {
     }
 
     /// Whether `write` has set files aside in this directory.
-    pub(crate) fn has_damaged(disk: &dyn Disk, dir: &Path) -> bool {
+    pub fn has_damaged(disk: &dyn Disk, dir: &Path) -> bool {
         disk.list(dir).is_ok_and(|names| names.iter().any(|name| name.ends_with(DAMAGED)))
     }
 
@@ -176,7 +176,7 @@ impl Salvage {
         for dir in dirs {
             let failed = |error| StorageError::io(dir, "removing damaged files in", error);
             for name in disk.list(dir).map_err(failed)?.iter().filter(|it| it.ends_with(DAMAGED)) {
-                disk.remove_long(&dir.join(name)).await.map_err(failed)?;
+                crate::remove_unneeded(disk, &dir.join(name)).await?;
             }
         }
         Ok(())
@@ -188,6 +188,8 @@ async fn set_aside(disk: &dyn Disk, dir: &Path, paths: &[PathBuf]) -> Result<(),
         let mut target = path.clone().into_os_string();
         target.push(DAMAGED);
         let renamed = disk.rename(path, Path::new(&target));
+        let renamed =
+            renamed.or_else(|error| if is_bad_inode(&error) { Ok(()) } else { Err(error) });
         renamed.map_err(|error| StorageError::io(path, "renaming", error))?;
     }
     disk.sync_dir(dir).await.map_err(|error| StorageError::io(dir, "syncing", error))

@@ -346,6 +346,7 @@ mod tests {
             hard_state: HardState { term: 4, vote: 5, commit: 6 },
             batch: 9,
             chain: 0xfeed,
+            has_batch: true,
         };
         let bytes = header.encode();
         let path = Path::new("x.wal");

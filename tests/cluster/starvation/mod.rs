@@ -344,6 +344,42 @@ async fn long_reads_that_are_sent_together_wait_for_each_other_and_all_succeed()
 }
 
 #[tokio::test]
+async fn watch_streams_keep_nothing_of_long_events_or_of_cancelled_watchers() {
+    let target = Target::start(&[]).await;
+    let channel = flood::channel(&target.url);
+    let watch = async |requests: Vec<RequestUnion>| {
+        let count = requests.len();
+        let requests = requests.into_iter().map(|it| pb::WatchRequest { request_union: Some(it) });
+        let requests = stream::iter(requests).chain(stream::pending());
+        let mut responses =
+            bounded(WatchClient::new(channel.clone()).watch(requests)).await.expect("a stream");
+        assert_eq!(responses.by_ref().take(count).count().await, count);
+        responses
+    };
+    let create = |key: &str, watch_id| {
+        let key = key.to_string().into();
+        RequestUnion::CreateRequest(pb::WatchCreateRequest { key, watch_id, ..Default::default() })
+    };
+    let cancel = |watch_id| RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id });
+    let flood = async {
+        let (mut open, mut greedy) = (Vec::new(), KvClient::new(channel.clone()));
+        // Together they would fill the pool for calls.
+        for _ in 0..10 {
+            let creates = (1..5000).map(|id| create("k", id));
+            open.push(watch(creates.chain((1..5000).map(cancel)).collect()).await);
+        }
+        let mut long = join_all((0..300).map(|_| watch(vec![create("long", 1)]))).await;
+        bounded(greedy.put(put_request("long", &"v".repeat(1 << 20)))).await.expect("a put");
+        let mut events: stream::FuturesUnordered<_> =
+            long.iter_mut().map(tonic::Streaming::message).collect();
+        while let Some(event) = events.next().await {
+            assert_eq!(event.expect("it stays open").map(|it| it.events.len()), Some(1));
+        }
+    };
+    target.withstands(flood).await;
+}
+
+#[tokio::test]
 async fn a_user_over_its_limit_is_told_when_to_try_again_and_others_are_not() {
     let mut target = Target::start(&["--user-limits=*:requests=5,ann:watches=2"]).await;
     let mut auth = AuthClient::new(channel(&target.url));

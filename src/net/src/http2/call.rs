@@ -43,9 +43,9 @@ impl Call {
     }
 
     /// Ends the call with a response that has no body. If another response has begun, the stream is
-    /// reset with `CANCEL`.
-    pub fn abort(&self, response: Response<()>) {
-        lock(&self.session).abort(self.id, &encode_head(&response.into_parts().0));
+    /// reset with `code`.
+    pub fn abort(&self, response: Response<()>, code: Code) {
+        lock(&self.session).abort(self.id, &encode_head(&response.into_parts().0), code);
     }
 
     /// Completes when the client has cancelled the call, or the connection has ended.

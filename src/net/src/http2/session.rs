@@ -194,6 +194,14 @@ impl Session {
         }
     }
 
+    /// Whether every call has yet to read what has arrived, and has not begun its response. Then none
+    /// of them waits for anything that the client may send. On a narrow connection, a call that reads
+    /// wakes the driver.
+    pub fn is_all_unread(&self) -> bool {
+        let is_unread = |stream: &Stream| !stream.received.is_empty() && !stream.has_responded;
+        !self.streams.is_empty() && self.streams.values().all(is_unread)
+    }
+
     /// The bytes that wait for calls, and those that wait for the socket.
     pub fn buffered(&self) -> (usize, usize) {
         (self.unread, self.output.len())
@@ -371,7 +379,7 @@ impl Session {
             }
             Poll::Ready(Some(data))
         };
-        if self.output.len() > before {
+        if self.output.len() > before || (self.is_narrow && polled.is_ready()) {
             wake(&mut self.driver);
         }
         polled
@@ -471,10 +479,10 @@ impl Session {
     }
 
     /// Ends a stream with these headers, or with a reset if its response has begun.
-    pub(super) fn abort(&mut self, id: u32, block: &[u8]) {
+    pub(super) fn abort(&mut self, id: u32, block: &[u8], code: Code) {
         match self.streams.get(&id).map(|stream| stream.has_responded) {
             Some(false) => self.send_headers(id, block, true),
-            Some(true) => self.reset(id, Code::Cancel),
+            Some(true) => self.reset(id, code),
             None => {}
         }
     }

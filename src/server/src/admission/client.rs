@@ -81,6 +81,8 @@ pub(crate) struct Kind {
     pub(crate) is_long: bool,
     /// It makes long responses whenever the last one has been read.
     pub(crate) is_stream: bool,
+    /// It came through the gateway.
+    pub(crate) is_json: bool,
 }
 
 impl Kind {
@@ -96,7 +98,8 @@ impl Kind {
         Kind {
             is_urgent,
             is_long: matches!(method, "Watch" | "LeaseKeepAlive" | "Lock" | "Campaign" | "Observe"),
-            is_stream: !is_urgent && matches!(method, "Watch" | "RangeStream" | "Observe"),
+            is_stream: matches!(method, "Watch" | "RangeStream" | "Observe"),
+            is_json: false,
         }
     }
 }

@@ -14,6 +14,8 @@ const STRANGER_SECS: u32 = 20;
 const PATIENCE_SECS: u32 = 2;
 /// A connection that has moved no byte for so long can't keep other connections waiting.
 const STALLED_SECS: u32 = 30;
+/// Each client may have one part in so many of what the largest holder has.
+const LARGEST_PART: usize = 4;
 /// The most clients that are remembered as limited within a second.
 const LIMITED_MAX: usize = 16;
 
@@ -72,6 +74,11 @@ pub(super) struct Slot {
     pub(super) port: Option<Port>,
     /// The request of a call has not arrived.
     pub(super) is_unfinished: bool,
+    /// It gets less of what is idle, and after the other calls of its client. So events and writes do
+    /// not wait for a list that is read slowly.
+    pub(super) is_long_read: bool,
+    /// Its client may leave its responses unread for long, so it begins none with the overdraft.
+    pub(super) is_stream: bool,
     /// Older slots have lower numbers.
     number: u64,
     /// The value of `Ledger::secs` when it was opened, and when it last moved bytes.
@@ -107,7 +114,7 @@ pub(super) struct Totals {
 ///
 /// Invariants:
 /// - An account is the sum of the slots of its flow, and exists while it has any.
-/// - If a proven client waits for memory, some call has the overdraft.
+/// - If a proven client waits for memory, some call has the overdraft, or only streams wait.
 #[derive(Default)]
 pub(super) struct Ledger {
     /// The size of `Calls` and of `Data`, and the bytes for all strangers.
@@ -125,8 +132,8 @@ pub(super) struct Ledger {
     members: Totals,
     /// The connections of each port that are not evicted.
     pub(super) connections: [usize; 3],
-    /// By flow, and by the number of the slot.
-    waiting: BTreeMap<Flow, BTreeMap<u64, Waiter>>,
+    /// By flow, and by `is_long_read` and the number of the slot.
+    waiting: BTreeMap<Flow, BTreeMap<(bool, u64), Waiter>>,
     /// The one call that may take any amount of `Data`. So calls that each hold a part of what they
     /// need can't wait for each other, and a response may be longer than the pool.
     overdraft: Option<usize>,
@@ -172,6 +179,8 @@ impl Ledger {
             connection: on.err().unwrap_or(at),
             port: on.ok(),
             is_unfinished: on.is_err(),
+            is_long_read: false,
+            is_stream: false,
             number: self.number,
             opened: self.secs,
             moved: self.secs,
@@ -203,7 +212,10 @@ impl Ledger {
     fn release(&mut self, at: usize) -> bool {
         self.book(at, false);
         let slot = self.slots[at].as_ref().expect("its permit lives");
-        let waited = self.waiting.get_mut(&slot.flow).and_then(|all| all.remove(&slot.number));
+        let waited = self
+            .waiting
+            .get_mut(&slot.flow)
+            .and_then(|all| all.remove(&(false, slot.number)).or(all.remove(&(true, slot.number))));
         self.overdraft.take_if(|holder| *holder == at).is_some()
             || waited.is_some()
             || slot.held.of(Data) > 0
@@ -284,8 +296,9 @@ impl Ledger {
         self.proven.held.of(Data) > self.pool_bytes / 2
     }
 
-    /// Whether a flow may hold more bytes of a pool.
-    pub(super) fn admits(&mut self, flow: &Flow, pool: Pool, more: usize) -> bool {
+    /// Whether a flow may hold more bytes of a pool. Bytes that it holds for long leave some for
+    /// its short calls.
+    pub(super) fn admits(&mut self, flow: &Flow, pool: Pool, more: usize, is_long: bool) -> bool {
         let size = self.pool_bytes;
         match flow.client {
             ClientId::Member => true,
@@ -297,7 +310,8 @@ impl Ledger {
                     || self.held(flow).bytes() <= share
             }
             ClientId::Address(_) | ClientId::Certificate(_) | ClientId::User(_) => {
-                self.proven.held.of(pool) + self.evicted.held.of(pool) + more <= size / 4 * 3
+                let eighths = if is_long { 5 } else { 6 };
+                self.used(pool) + self.evicted.held.of(pool) + more <= size / 8 * eighths
                     || self.claims_share(flow, pool, more, size)
             }
         }
@@ -311,8 +325,14 @@ impl Ledger {
         more: usize,
         size: usize,
     ) -> bool {
-        let share = self.share(flow, pool, size);
-        if self.held(flow).of(pool) + more > share.max(usize::from(pool == Connections)) {
+        let (wanted, mut share) = (self.held(flow).of(pool) + more, self.share(flow, pool, size));
+        // Many idle clients make the shares small, so the largest holder must not keep all the rest.
+        if wanted > share && wanted <= self.used(pool) / LARGEST_PART {
+            let proven = self.accounts.iter().filter(|(flow, _)| flow.client.is_proven());
+            let largest = proven.map(|(_, account)| account.held.of(pool)).max();
+            share = share.max(largest.unwrap_or(0).min(size) / LARGEST_PART);
+        }
+        if wanted > share.max(usize::from(pool == Connections)) {
             return false;
         }
         if let Some(excess @ 1..) = (self.used(pool) + more).checked_sub(size) {
@@ -391,7 +411,11 @@ impl Ledger {
             let others = self.held(&flow).of(Data);
             held > 0 || others == 0 || others + more <= self.stranger_bytes / 4
         } else {
-            self.overdraft == Some(at) || self.admits(&flow, Data, more)
+            let Slot { is_long_read, is_stream, .. } = *self.slot(at);
+            let begins_message = is_stream && held == 0 && flow.client.is_proven();
+            self.overdraft == Some(at)
+                || (begins_message && self.used(Data) <= self.pool_bytes / 4 * 3)
+                || self.admits(&flow, Data, more, is_long_read)
         };
         if fits {
             self.set(at, Data, bytes);
@@ -402,7 +426,8 @@ impl Ledger {
     /// Queues a call for which `reserve` has failed. It must try again when the receiver completes.
     pub(super) fn wait(&mut self, at: usize, bytes: usize) -> oneshot::Receiver<()> {
         let (wake, woken) = oneshot::channel();
-        let (flow, number) = (self.slot(at).flow.clone(), self.slot(at).number);
+        let slot = self.slot(at);
+        let (flow, number) = (slot.flow.clone(), (slot.is_long_read, slot.number));
         self.note(&flow.client, Action::Delayed);
         let waiter = Waiter { slot: at, bytes, since: self.secs, wake };
         self.waiting.entry(flow).or_default().insert(number, waiter);
@@ -416,12 +441,18 @@ impl Ledger {
         let mut flows: Vec<Flow> = self.waiting.keys().cloned().collect();
         flows.sort_by_key(|flow| self.held(flow).of(Data));
         for flow in flows {
+            let mut streams = Vec::new();
             while let Some((number, waiter)) =
                 self.waiting.get_mut(&flow).and_then(BTreeMap::pop_first)
             {
                 if waiter.wake.is_closed() || self.reserve(waiter.slot, waiter.bytes) {
                     let _gone = waiter.wake.send(());
                 } else {
+                    let slot = self.slot(waiter.slot);
+                    if slot.is_stream && slot.held.of(Data) == 0 {
+                        streams.push((number, waiter));
+                        continue;
+                    }
                     let overdraws = self.overdraft.is_none() && flow.client.is_proven();
                     self.overdraft = self.overdraft.or(overdraws.then_some(waiter.slot));
                     self.waiting.entry(flow.clone()).or_default().insert(number, waiter);
@@ -430,6 +461,7 @@ impl Ledger {
                     }
                 }
             }
+            self.waiting.entry(flow).or_default().extend(streams);
         }
     }
 

@@ -14,8 +14,8 @@ mod turns;
 
 pub(crate) use client::{ClientId, Kind, Port};
 pub(crate) use ledger::Pool;
-pub(crate) use permit::Permit;
 pub(crate) use permit::{BUFFERED_CONNECTION_BYTES, CONNECTION_BYTES, FREE_BYTES, Turn};
+pub(crate) use permit::{HANDSHAKE_BYTES, Permit};
 pub(crate) use turns::{WRITE_COST_MIN, Work};
 
 use crate::member::Limits;
@@ -34,7 +34,7 @@ use turns::Turns;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The most memory for strangers, however much the member has.
-const STRANGER_BYTES_MAX: usize = 128 << 20;
+const STRANGER_BYTES_MAX: usize = 256 << 20;
 /// The clients that each metric names.
 const SHOWN_CLIENTS: usize = 5;
 /// How long the metrics name a client that was limited, and the time between two lines of the log.

@@ -10,16 +10,18 @@ use futures::future::BoxFuture;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 use tonic::Status;
 
 /// Data up to this length is part of the call itself. So short calls never wait for memory.
 pub(crate) const FREE_BYTES: Threshold = Threshold::new("permit/free-bytes", 8 << 10, 16);
-/// The memory of an idle connection, and of one in its TLS handshake or with HTTP/1.
+const LONG_READ_BYTES: Threshold = Threshold::new("permit/long-read-bytes", 1 << 20, 1 << 10);
+/// The memory of an idle connection, of one in its TLS handshake, and of one with HTTP/1.
 pub(crate) const CONNECTION_BYTES: usize = 16 << 10;
-pub(crate) const BUFFERED_CONNECTION_BYTES: usize = 80 << 10;
+pub(crate) const HANDSHAKE_BYTES: usize = 32 << 10;
+pub(crate) const BUFFERED_CONNECTION_BYTES: usize = 64 << 10;
 /// Connections of the client port that only strangers get. So a newcomer can say who it is.
 const NEWCOMERS: usize = 16;
 
@@ -34,6 +36,8 @@ struct Inner {
     /// The client and the bytes of `Pool::Calls` that it began with.
     client: ClientId,
     bytes: usize,
+    /// What it keeps beside that, and how much of it is the buffer for its requests.
+    kept: [AtomicUsize; 2],
     role: Role,
 }
 
@@ -74,7 +78,8 @@ impl Permit {
                 .then(|| ledger.open(flow, Ok(port), CONNECTION_BYTES, flags.clone()))
         })?;
         let (admission, role) = (admission.clone(), Role::Connection(from, most));
-        Some(Permit(Some(Arc::new(Inner { admission, slot, flags, client, bytes: 0, role }))))
+        let (bytes, kept) = Default::default();
+        Some(Permit(Some(Arc::new(Inner { admission, slot, flags, client, bytes, kept, role }))))
     }
 
     /// Admits a call on this connection, for the client that last proved itself there. A call that
@@ -86,17 +91,20 @@ impl Permit {
             let client = state.ledger.slot(connection.slot).flow.client.clone();
             let flow =
                 Flow { is_urgent: kind.is_urgent && client.is_proven(), client: client.clone() };
-            if !state.ledger.admits(&flow, Pool::Calls, bytes) {
+            if !state.ledger.admits(&flow, Pool::Calls, bytes, kind.is_long) {
                 state.ledger.note(&client, Action::Refused);
                 return None;
             }
             state.note_caller(&client);
             state.ledger.trim_strangers();
-            Some((client, state.ledger.open(flow, Err(connection.slot), bytes, flags.clone())))
+            let slot = state.ledger.open(flow, Err(connection.slot), bytes, flags.clone());
+            state.ledger.slot_mut(slot).is_stream = kind.is_stream;
+            Some((client, slot))
         })?;
         let (admission, role) =
             (connection.admission.clone(), Role::Call(connection.clone(), kind));
-        Some(Permit(Some(Arc::new(Inner { admission, slot, flags, client, bytes, role }))))
+        let kept = Default::default();
+        Some(Permit(Some(Arc::new(Inner { admission, slot, flags, client, bytes, kept, role }))))
     }
 
     /// Notes bytes that are in memory already. Returns whether the client should send less. If it
@@ -141,7 +149,7 @@ impl Permit {
                 || ledger.claims_share(&flow, Pool::Connections, 1, most)
             {
                 // Otherwise it stays a stranger's, and can be evicted as such.
-                if ledger.admits(&flow, Pool::Calls, CONNECTION_BYTES) {
+                if ledger.admits(&flow, Pool::Calls, CONNECTION_BYTES, true) {
                     ledger.transfer(slot, flow);
                 }
             } else {
@@ -159,6 +167,11 @@ impl Permit {
         self.0.as_ref().map(|inner| inner.admission.with(|state| work(state, inner.slot)))
     }
 
+    /// Whether it is the default permit, of a call that came through no port.
+    pub(crate) fn is_internal(&self) -> bool {
+        self.0.is_none()
+    }
+
     pub(crate) fn kind(&self) -> Kind {
         match self.0.as_ref().map(|inner| &inner.role) {
             Some(Role::Call(_, kind)) => *kind,
@@ -166,8 +179,9 @@ impl Permit {
         }
     }
 
-    /// Notes that the request has arrived, and from which user. Without one the call stays with the
-    /// client of its connection; if that is a stranger and `is_open`, the client is its address.
+    /// Notes that the request has arrived, and from which user. Without one the client is its
+    /// certificate, else its address if `is_open`, else a stranger. Several users may share a
+    /// connection, so the last one counts for nothing here.
     ///
     /// # Errors
     /// When the client is over a limit.
@@ -180,8 +194,12 @@ impl Permit {
         let Role::Call(connection, kind) = &inner.role else { return Ok(()) };
         let client = match (user, &inner.client, &connection.role) {
             (Some(name), ..) => ClientId::User(name.clone()),
-            (None, ClientId::Stranger(_), Role::Connection(from, _)) if is_open() => {
-                ClientId::Address(*from)
+            (None, ClientId::Stranger(_) | ClientId::User(_), Role::Connection(from, _)) => {
+                if is_open() {
+                    ClientId::Address(*from)
+                } else {
+                    ClientId::Stranger(*from)
+                }
             }
             (None, client, _) => client.clone(),
         };
@@ -189,7 +207,7 @@ impl Permit {
         if !is_new && client.is_proven() && inner.admission.users.is_empty() {
             return Ok(());
         }
-        if is_new {
+        if is_new && client.is_proven() {
             self.prove(client.clone());
         }
         let flow = Flow { is_urgent: kind.is_urgent && client.is_proven(), client };
@@ -197,16 +215,17 @@ impl Permit {
             state.ledger.slot_mut(inner.slot).is_unfinished = false;
             let is_evicted = |at| state.ledger.slot(at).flow.client == ClientId::Evicted;
             let is_gone = is_evicted(inner.slot) || is_evicted(connection.slot);
-            let retry =
-                if is_gone || is_new && !state.ledger.admits(&flow, Pool::Calls, inner.bytes) {
-                    Some(Duration::from_secs(1))
-                } else {
-                    if is_new {
-                        state.note_caller(&flow.client);
-                        state.ledger.transfer(inner.slot, flow.clone());
-                    }
-                    inner.admission.retry_after(state, inner.slot)
-                };
+            let retry = if is_gone
+                || is_new && !state.ledger.admits(&flow, Pool::Calls, inner.bytes, kind.is_long)
+            {
+                Some(Duration::from_secs(1))
+            } else {
+                if is_new {
+                    state.note_caller(&flow.client);
+                    state.ledger.transfer(inner.slot, flow.clone());
+                }
+                inner.admission.retry_after(state, inner.slot)
+            };
             retry.map_or(Ok(()), |retry| {
                 state.ledger.note(&flow.client, Action::Refused);
                 Err(over_limit(retry))
@@ -293,12 +312,55 @@ impl Permit {
             let slot = state.ledger.slot(inner.slot);
             let (flow, held) = (slot.flow.clone(), slot.held.of(Pool::Calls));
             let Some(more @ 1..) = (inner.bytes + bytes).checked_sub(held) else { return Ok(()) };
-            if !state.ledger.admits(&flow, Pool::Calls, more) {
+            if !state.ledger.admits(&flow, Pool::Calls, more, true) {
                 return state.refuse(inner.slot);
             }
             state.ledger.set(inner.slot, Pool::Calls, held + more);
+            inner.kept[0].store(bytes, Ordering::Relaxed);
             Ok(())
         })
+    }
+
+    /// Like `keep`, for a buffer that never shrinks.
+    pub(crate) fn keep_request(&self, bytes: usize) -> Result<()> {
+        self.keep(bytes)?;
+        self.0.iter().for_each(|inner| _ = inner.kept[1].fetch_max(bytes, Ordering::Relaxed));
+        Ok(())
+    }
+
+    /// Gives back what this call keeps beyond `bytes`.
+    pub(crate) fn keep_only(&self, bytes: usize) {
+        let Some(inner) = &self.0 else { return };
+        let bytes = bytes.max(inner.kept[1].load(Ordering::Relaxed));
+        if inner.kept[0].fetch_min(bytes, Ordering::Relaxed) > bytes {
+            self.set(Pool::Calls, inner.bytes + bytes);
+        }
+    }
+
+    /// Makes a response with `make`, which also says how much memory that takes. While the call
+    /// waits for the memory it holds no response, and makes it again.
+    pub(crate) async fn make<T>(&self, make: impl Fn() -> Result<(T, usize)>) -> Result<T> {
+        loop {
+            let (response, bytes) = make()?;
+            self.note_read(bytes);
+            if self.try_reserve(bytes) {
+                return Ok(response);
+            }
+            drop(response);
+            self.reserve(bytes).await?;
+        }
+    }
+
+    /// Notes that this call reads at least `bytes`. Long reads leave memory for other calls.
+    pub(crate) fn note_read(&self, bytes: usize) {
+        if bytes >= LONG_READ_BYTES.get() {
+            self.with(|state, slot| state.ledger.slot_mut(slot).is_long_read = true);
+        }
+    }
+
+    /// Notes that this call is refused.
+    pub(crate) fn note_refusal(&self) {
+        self.with(State::refuse);
     }
 
     /// Checks that the user of this call may have another watcher.

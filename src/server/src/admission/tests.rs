@@ -66,7 +66,7 @@ fn one_call_may_overdraw_until_a_smaller_client_has_waited_for_that() {
     assert_eq!((&mut own).now_or_never(), None);
     pass(&admission, 100);
     assert!(other.try_reserve(MIB) && !is_evicted(&long) && !is_evicted(&greedy));
-    let mut waiting = Box::pin(other.reserve(POOL / 2));
+    let mut waiting = Box::pin(other.reserve(POOL));
     assert_eq!((&mut waiting).now_or_never(), None);
     pass(&admission, 2);
     assert!(is_evicted(&long));
@@ -88,6 +88,56 @@ fn a_frozen_connection_does_not_hold_up_another_of_the_same_client_for_ever() {
     }
     pass(&admission, 10);
     assert!(is_evicted(&frozen));
+}
+
+#[test]
+fn long_reads_leave_memory_for_the_events_and_writes_of_their_client() {
+    let connection = user(&admission(""), "a");
+    let reads: Vec<Permit> = (0..9).map(|_| call(&connection)).collect();
+    reads.iter().for_each(|read| read.note_read(MIB));
+    let mut waiting: Vec<_> = reads.iter().map(|read| read.reserve(30 * MIB).boxed()).collect();
+    waiting.retain_mut(|read| read.now_or_never().is_none());
+    assert_eq!((waiting.len(), take_all(&connection).len()), (6, 15));
+}
+
+#[test]
+fn a_stream_gives_back_what_it_keeps_but_for_its_buffer() {
+    let admission = admission("");
+    let stream = call(&user(&admission, "a"));
+    let before = admission.held_bytes();
+    assert_eq!((stream.keep_request(MIB), stream.keep(9 * MIB)), (Ok(()), Ok(())));
+    stream.keep_only(0);
+    assert_eq!(admission.held_bytes() - before, MIB);
+}
+
+#[test]
+fn a_call_without_a_token_does_not_count_for_the_last_user_of_its_connection() {
+    let connection = user(&admission("a:requests=1"), "a");
+    assert!((0..5).all(|_| call(&connection).identify(None, || false).is_ok()));
+    let as_user = || call(&connection).identify(Some(&"a".into()), || false).is_ok();
+    assert!(as_user() && !as_user());
+}
+
+#[test]
+fn idle_clients_do_not_shrink_a_share_in_favour_of_the_largest_holder() {
+    let admission = admission("");
+    let _idle: Vec<Permit> = (0..500).map(|n| user(&admission, &n.to_string())).collect();
+    let greedy = user(&admission, "greedy");
+    let watch = Kind::of("etcdserverpb.Watch/Watch");
+    let _all: Vec<Permit> = std::iter::from_fn(|| greedy.call(watch, MIB, false)).collect();
+    assert!(greedy.call(Kind::default(), MIB, false).is_some(), "its own short calls fit too");
+    assert_eq!(call(&user(&admission, "quiet")).keep(10 * MIB), Ok(()));
+}
+
+#[test]
+fn streams_that_are_not_read_leave_the_overdraft_to_other_calls() {
+    let connection = user(&admission(""), "a");
+    let watch = |_| connection.call(Kind::of("etcdserverpb.Watch/Watch"), 1000, false);
+    let streams: Vec<Permit> = (0..60).filter_map(watch).collect();
+    let mut waiting: Vec<_> = streams.iter().map(|it| it.wait_for(2 * MIB).boxed()).collect();
+    waiting.retain_mut(|stream| stream.now_or_never().is_none());
+    assert_eq!(waiting.len(), 22);
+    assert_eq!(call(&connection).reserve(MIB).now_or_never(), Some(Ok(())));
 }
 
 #[test]

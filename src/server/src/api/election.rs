@@ -1,6 +1,7 @@
 //! The Election service: elections for clients that have no library for them.
 
-use crate::api::interceptor::{Interceptor, counted};
+use crate::api::encoder::encoded;
+use crate::api::interceptor::{Interceptor, counted, permit};
 use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{Caller, ElectionService};
@@ -98,6 +99,7 @@ impl Election for ElectionApi {
             let caller = Caller { permit: Default::default(), ..caller };
             self.service.observe(&caller, &request.name).await.map_err(to_status)
         };
+        let permit = permit(request.extensions());
         self.observe.received(request.get_ref().encoded_len());
         let (observer, call) = self.interceptor.open_stream(&self.observe, request, open).await?;
         let states = futures::stream::unfold(Some(observer), |open| async {
@@ -107,7 +109,7 @@ impl Election for ElectionApi {
                 Err(error) => Some((Err(to_status(error)), None)),
             }
         });
-        Ok(counted(call, states))
+        Ok(encoded(counted(call, states), permit))
     }
 
     async fn resign(

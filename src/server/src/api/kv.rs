@@ -1,7 +1,8 @@
 //! The KV service: reads, writes, transactions and compaction.
 
 use crate::api::audit::subject::Audited;
-use crate::api::interceptor::{Interceptor, counted};
+use crate::api::encoder::encoded;
+use crate::api::interceptor::{Interceptor, counted, permit};
 use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{Caller, KvService};
@@ -241,10 +242,11 @@ impl Kv for KvApi {
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         self.range_stream.received(request.get_ref().encoded_len());
+        let permit = permit(request.extensions());
         let open = |caller, request| self.open_stream(caller, request);
         let (chunks, call) =
             self.interceptor.open_stream(&self.range_stream, request, open).await?;
-        Ok(counted(call, chunks))
+        Ok(encoded(counted(call, chunks), permit))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

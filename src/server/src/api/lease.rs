@@ -168,6 +168,7 @@ async fn keep_alive(
         record.by(&caller.who);
         record.end(Some(refusal));
     }
+    stream.caller.permit.keep_only((Arc::strong_count(&stream) - 1) * ALIVE_BYTES);
     let ttl = renewed?;
     Ok(LeaseKeepAliveResponse { header, id, ttl })
 }

@@ -8,6 +8,7 @@ pub(crate) mod audit;
 pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod election;
+pub(crate) mod encoder;
 pub(crate) mod health;
 pub(crate) mod interceptor;
 pub(crate) mod kv;

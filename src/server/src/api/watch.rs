@@ -2,6 +2,7 @@
 
 use crate::admission::{Permit, Pool, Work};
 use crate::api::audit::Origin;
+use crate::api::encoder::encoded;
 use crate::api::interceptor::{Interceptor, credentials, split};
 use crate::handle::Handle;
 use crate::metrics::{Call, OpenCall};
@@ -13,7 +14,8 @@ use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse}
 use detcd_proto::{Error, to_status};
 use detcd_state::auth::Credentials;
 use futures::future::BoxFuture;
-use futures::{FutureExt, Stream};
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt};
 use prometheus::IntCounter;
 use prost::Message;
 use std::pin::Pin;
@@ -44,12 +46,12 @@ impl WatchApi {
 
 #[tonic::async_trait]
 impl Watch for WatchApi {
-    type WatchStream = Responses;
+    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
 
     async fn watch(
         &self,
         request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Responses>, Status> {
+    ) -> Result<Response<Self::WatchStream>, Status> {
         let (interceptor, credentials, origin) =
             (self.interceptor.clone(), credentials(&request), Origin::of(&request));
         let (head, requests) = split(request);
@@ -61,25 +63,26 @@ impl Watch for WatchApi {
         let requests = Some(requests);
         let failures = &self.interceptor.metrics.server_stream_failures_total;
         let failures = failures.with_label_values(&["receive", "watch"]);
-        Ok(Response::new(Responses {
+        let responses = Responses {
             interceptor,
             credentials,
             origin,
             session,
-            permit,
+            permit: permit.clone(),
             taken: 0,
             sent: 0,
             turn: None,
             requests,
             open,
             failures,
-        }))
+        };
+        Ok(encoded(Response::new(responses.boxed()), permit))
     }
 }
 
 /// The responses of one stream. Requests are read only when a response is polled. So a single task
 /// does both, and the server stops reading requests from a client that does not read responses.
-pub(crate) struct Responses {
+struct Responses {
     interceptor: Arc<Interceptor>,
     /// Each new watcher is checked by what the client is permitted then.
     credentials: Credentials,
@@ -126,6 +129,7 @@ impl Responses {
     fn count_watchers(&self) -> (usize, usize) {
         let watchers = self.session.watchers();
         self.permit.set(Pool::Watchers, watchers.0);
+        self.permit.keep_only(watchers.0 * WATCHER_BYTES + KEY_COPIES * watchers.1);
         watchers
     }
 

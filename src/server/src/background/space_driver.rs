@@ -1,7 +1,9 @@
 //! Acts on the quota and the disk space: raises and disarms this member's NOSPACE alarm, disarms
 //! the alarms of removed members, and transfers leadership when the disk is full.
 
-use crate::member::{Event, Lifecycle, RaftStatus, Settings, Space, State};
+use crate::member::{
+    Checkpointing, Event, Lifecycle, RaftStatus, Settings, Space, State, StopReason,
+};
 use crate::metrics::Metrics;
 use crate::service::{Caller, Proposer};
 use detcd_env::recorder::Recorder;
@@ -27,6 +29,7 @@ pub(crate) struct SpaceDriver {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) space: Arc<Space>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
     pub(crate) proposer: Arc<Proposer>,
 }
 
@@ -37,9 +40,9 @@ impl SpaceDriver {
         loop {
             self.space.look_at_disk();
             let full = self.space.is_disk_full();
+            self.metrics.disk_full.set(i64::from(full || self.space.is_awaited()));
             if full != known_full {
                 known_full = full;
-                self.metrics.disk_full.set(i64::from(full));
                 self.recorder.record(&recorder::Event::DiskFull { full });
                 if full {
                     self.hand_over().await;
@@ -77,6 +80,9 @@ impl SpaceDriver {
             self.space.alarm_action(state.store.live_bytes(), raised, is_alone)
         };
         let Some(action) = action else { return };
+        if action == AlarmAction::Activate && self.status.view().is_learner {
+            return self.stop_without_checkpoints();
+        }
         let is_permitted =
             action != AlarmAction::Activate || self.lifecycle.member_state().rules().raises_alarms;
         if !self.status.has_leader() || !is_permitted {
@@ -108,6 +114,15 @@ impl SpaceDriver {
             Err(error) => {
                 tracing::warn!(%error, ?action, "cannot change the alarm NOSPACE now; trying again")
             }
+        }
+    }
+
+    /// A learner must not stop the writes of the cluster, so it stops itself before its memory fills.
+    fn stop_without_checkpoints(&self) {
+        let is_late = self.checkpoints.unwritten_bytes() > 2 * self.checkpoints.options.log_bytes;
+        if is_late && self.space.is_only_data_full() {
+            let text = "the data disk of this learner has no space for a checkpoint";
+            self.lifecycle.stop(StopReason::Disk(text.to_string()));
         }
     }
 

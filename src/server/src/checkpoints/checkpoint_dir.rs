@@ -9,7 +9,11 @@ use crate::background::state_check::Rebuild;
 use crate::member::{Lifecycle, StopReason};
 use detcd_raft::SnapshotOffer;
 use detcd_storage::StorageError;
+use std::time::Duration;
 use tokio::sync::mpsc;
+
+/// A snapshot or a repair that does not fit is tried again sooner than this, if it is still needed.
+const AWAITED: Duration = Duration::from_secs(15);
 
 /// Runs until the server stops or the disk fails.
 pub(crate) async fn run(
@@ -18,7 +22,7 @@ pub(crate) async fn run(
     mut rebuilds: mpsc::Receiver<Rebuild>,
 ) {
     let handles = owner.handles.clone();
-    let mut next_look = handles.clock.now() + reclaim::INTERVAL;
+    let (mut next_look, mut lacked_space) = (handles.clock.now() + reclaim::INTERVAL, None);
     loop {
         let transferred = tokio::select! {
             biased;
@@ -51,6 +55,12 @@ pub(crate) async fn run(
             next_look = handles.clock.now() + reclaim::INTERVAL;
         }
         handles.space.end_loan();
+        if is_no_space(&done) && owner.reclaiming.lacks_space {
+            lacked_space = Some(handles.clock.now());
+        }
+        handles
+            .space
+            .set_awaited(lacked_space.is_some_and(|at| handles.clock.now() - at < AWAITED));
         let failed = done.is_err();
         if !survives(&handles.lifecycle, done) {
             return;
@@ -98,7 +108,7 @@ async fn maintain(owner: &mut Checkpointer, looks: bool) -> Result<(), StorageEr
     if let Some(number) = asked.filter(|_| taken.is_ok() || !had_space) {
         handles.space.end_loan();
         handles.space.look_at_disk();
-        handles.checkpoints.reclaimed(number, had_space);
+        handles.checkpoints.reclaimed(number, had_space && !owner.is_stuck());
     }
     taken.and(done)
 }

@@ -31,7 +31,7 @@ use detcd_storage::data_file::{DataFile, DataFileMeta, Format};
 use detcd_storage::data_file_writer::{DataFileWriter, rewrite};
 use detcd_storage::manifest::{self, Manifest};
 use detcd_storage::record::RecordRevision;
-use detcd_storage::{StorageError, record as stored, to_stored};
+use detcd_storage::{Salvage, StorageError, record as stored, to_stored};
 use futures::StreamExt;
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
@@ -120,7 +120,9 @@ impl Checkpointer {
         };
         let (dir, evicted) = (handles.checkpoints.checkpoint_dir.clone(), Revision::default());
         let (begun, burst) = ((handles.clock.now(), 0), BURST);
-        let (rewritten, reclaiming) = (false, Reclaiming::new(handles.lifecycle.is_quarantined()));
+        let is_damaged =
+            handles.lifecycle.is_quarantined() || Salvage::has_damaged(&*handles.disk, &dir);
+        let (rewritten, reclaiming) = (false, Reclaiming::new(is_damaged));
         Checkpointer {
             handles,
             dir,

@@ -58,6 +58,18 @@ impl Checkpointer {
         Ok(is_due)
     }
 
+    /// Whether the disk stays full with garbage whose rewrite does not fit. That is logged.
+    pub(super) fn is_stuck(&self) -> bool {
+        let smallest = self.dead_files(THOROUGH_PART).first().map(|meta| meta.live_bytes);
+        let needed = smallest
+            .filter(|bytes| self.handles.space.is_disk_full() && self.check_space(*bytes).is_err());
+        needed
+            .inspect(|bytes| {
+                tracing::warn!(bytes, "a rewrite that would free space needs so much first")
+            })
+            .is_some()
+    }
+
     /// Reclaims all that is worth a rewrite, for an operator.
     pub(super) async fn defragment(&mut self) -> Result<(), StorageError> {
         self.handles.metrics.defrag_inflight.set(1);
@@ -204,8 +216,11 @@ impl Checkpointer {
     /// Refuses to begin files of so many bytes if they can't fit. They would only take the last
     /// space from the log.
     pub(super) fn check_space(&self, bytes: u64) -> Result<(), StorageError> {
-        match self.handles.disk.free_bytes(&self.dir) {
-            Ok(free) if free < bytes => Err(StorageError::NoSpace { path: self.dir.clone() }),
+        let disk = &self.handles.disk;
+        match disk.free_bytes(&self.dir) {
+            Ok(free) if free < bytes.saturating_sub(disk.privileged_bytes(&self.dir)) => {
+                Err(StorageError::NoSpace { path: self.dir.clone() })
+            }
             // If the free space is unknown, the writes will tell.
             Ok(_) | Err(_) => Ok(()),
         }

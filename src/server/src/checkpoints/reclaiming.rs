@@ -22,9 +22,9 @@ pub(super) struct Reclaiming {
 }
 
 impl Reclaiming {
-    pub(super) fn new(is_quarantined: bool) -> Reclaiming {
+    pub(super) fn new(is_damaged: bool) -> Reclaiming {
         // Without a state, the files stay for an operator until another member sends one.
-        let has_leftovers = AtomicBool::new(!is_quarantined);
+        let has_leftovers = AtomicBool::new(!is_damaged);
         Reclaiming { has_leftovers, ..Reclaiming::default() }
     }
 

@@ -272,7 +272,17 @@ impl Checkpointer {
         while let Some(id) = corruption.next_healed() {
             let position = self.handles.files.metas().iter().position(|meta| meta.id == id);
             if let Some(position) = position {
-                let rebuilt = self.rebuild(position).await;
+                // A deleted file is still open, and its copy takes less space than a rebuild.
+                let is_gone = matches!(
+                    self.disk().exists(&self.dir.join(data_file::file_name(id))),
+                    Ok(false)
+                );
+                let copied =
+                    if is_gone { Some(self.rewrite(position..position + 1).await) } else { None };
+                let rebuilt = match copied {
+                    None | Some(Err(StorageError::Corrupt { .. })) => self.rebuild(position).await,
+                    Some(copied) => copied,
+                };
                 if !self.is_whole(rebuilt)? {
                     // An older data file must be healed first. This data file goes back to the
                     // fetching task, which pauses, so that the repair is not repeated at once.

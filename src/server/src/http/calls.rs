@@ -6,7 +6,7 @@ use crate::http::deadline;
 use crate::http::listener::{HttpListener, Role, counted, is_grpc, is_grpc_type};
 use crate::http::unary::{self, Rest};
 use detcd_env::{Clock, Mono, Signal, wakes};
-use detcd_net::http2::{Call, Calls, Head, Session};
+use detcd_net::http2::{Call, Calls, Code, Head, Session};
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
 use hyper::body::Body as _;
 use hyper::header::{CONTENT_LENGTH, DATE, HeaderValue};
@@ -24,7 +24,7 @@ use tonic::body::Body;
 /// takes the short way needs half of it.
 pub(crate) const CALL_BYTES: usize = 14 << 10;
 /// The buffers of a connection are counted in such steps, so most turns take no lock.
-const BUFFER_STEP_BYTES: usize = 64 << 10;
+const BUFFER_STEP_BYTES: usize = 16 << 10;
 /// The outcome of an evicted call is unknown.
 const EVICTED: &str = "detcd: the call was ended because its client uses more than its share";
 /// Short headers take this many times their length in memory.
@@ -109,11 +109,15 @@ pub(crate) struct ClientCalls {
     buffered: [usize; 2],
     /// A connection that sends much takes turns with those of other clients.
     turn: Option<Turn>,
+    /// Its client has too many unread bytes. If all its calls wait for memory too, it is paused: it
+    /// reads nothing, and TCP holds the rest.
+    is_over: bool,
+    is_paused: bool,
 }
 
 impl ClientCalls {
     pub(crate) fn new(client: Arc<Client>) -> ClientCalls {
-        ClientCalls { client, buffered: [0; 2], turn: None }
+        ClientCalls { client, buffered: [0; 2], turn: None, is_over: false, is_paused: false }
     }
 }
 
@@ -123,6 +127,10 @@ impl Calls for ClientCalls {
     }
 
     fn poll_turn(&mut self, was_busy: bool, cx: &mut Context<'_>) -> Poll<()> {
+        if self.is_paused {
+            self.turn = None;
+            return Poll::Pending;
+        }
         if self.turn.as_ref().is_none_or(Turn::has_begun) {
             self.turn = None;
             self.turn = was_busy.then(|| self.client.permit.queue(Work::Input, 1));
@@ -144,7 +152,13 @@ impl Calls for ClientCalls {
             if std::mem::replace(counted, bytes) != bytes && self.client.permit.buffer(pool, bytes)
             {
                 session.narrow();
+                self.is_over = true;
             }
+        }
+        self.is_over &= unread > 0;
+        let is_paused = self.is_over && session.is_all_unread();
+        if std::mem::replace(&mut self.is_paused, is_paused) && !is_paused {
+            cx.waker().wake_by_ref();
         }
     }
 
@@ -170,7 +184,7 @@ impl Calls for ClientCalls {
             Err((code, status)) => {
                 let mut refusal = status.into_http();
                 *refusal.status_mut() = code;
-                return call.abort(refusal);
+                return call.abort(refusal, Code::Cancel);
             }
         };
         start(Started { client: self.client.clone(), call, deadline, permit, is_grpc }, take(head));
@@ -207,20 +221,21 @@ impl Started {
     /// need not wait sets no timer.
     async fn until_ended(&self, work: Pin<&mut impl Future<Output = ()>>) {
         tokio::select! {
-            biased;
-            () = work => {}
-            () = self.call.ended() => {}
-            () = self.permit.evicted() => {
-                let mut response = Status::unavailable(EVICTED).into_http();
-                if !self.is_grpc {
-                    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+                    biased;
+                    () = work => {}
+                    () = self.call.ended() => {}
+                    () = self.permit.evicted() => {
+                        let mut response = Status::unavailable(EVICTED).into_http();
+                        if !self.is_grpc {
+                            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+                        }
+                        // After `CANCEL`, etcd's client would not resume its watches.
+        self.call.abort(response, Code::Internal);
+                    }
+                    () = deadline::passed(&*self.client.listener.clock, self.deadline) => {
+                        self.call.abort(deadline::exceeded().into_http(), Code::Cancel);
+                    }
                 }
-                self.call.abort(response);
-            }
-            () = deadline::passed(&*self.client.listener.clock, self.deadline) => {
-                self.call.abort(deadline::exceeded().into_http());
-            }
-        }
     }
 }
 

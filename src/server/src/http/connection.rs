@@ -1,6 +1,8 @@
 //! Serves one connection from its first byte to its end.
 
-use crate::admission::{BUFFERED_CONNECTION_BYTES, CONNECTION_BYTES, ClientId, Permit, Pool};
+use crate::admission::{
+    BUFFERED_CONNECTION_BYTES, CONNECTION_BYTES, ClientId, HANDSHAKE_BYTES, Permit, Pool,
+};
 use crate::api::audit::Address;
 use crate::http::calls::{CALL_BYTES, Client, ClientCalls};
 use crate::http::gateway::{self, paths::behind_prefix};
@@ -49,7 +51,7 @@ pub(crate) async fn serve(
     let address = from.map(Address).filter(|_| listener.options.audit.is_some());
     let prefers_http2 = listener.calls() == Calls::Served;
     if accepted.may_have_tls {
-        permit.set(Pool::Calls, BUFFERED_CONNECTION_BYTES);
+        permit.set(Pool::Calls, HANDSHAKE_BYTES);
     }
     let opened = tokio::select! {
         biased;

@@ -4,6 +4,7 @@ use crate::api::audit::Audit;
 use crate::api::auth::AuthApi;
 use crate::api::cluster::ClusterApi;
 use crate::api::election::ElectionApi;
+use crate::api::encoder::Encoded;
 use crate::api::health::HealthApi;
 use crate::api::interceptor::{Interceptor, permit};
 use crate::api::kv::KvApi;
@@ -109,7 +110,10 @@ pub async fn respond(services: &Services, request: Request<Body>) -> Response<Bo
             return Status::new(Code::Unimplemented, text).into_http();
         }
     };
-    let Ok(response) = response;
+    let Ok(mut response) = response;
+    if let Some(body) = response.extensions().get().and_then(Encoded::take) {
+        *response.body_mut() = body;
+    }
     offload::encode(reword(uri.path(), response), &permit).await
 }
 

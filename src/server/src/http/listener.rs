@@ -187,10 +187,12 @@ impl HttpListener {
 
     /// The kind of the call with this path, in gRPC or in JSON.
     pub(crate) fn kind(&self, path: &[u8]) -> Kind {
-        let path = str::from_utf8(path).unwrap_or_default().split('?').next().unwrap_or_default();
+        // As the request is routed.
+        let Ok(uri) = hyper::Uri::try_from(path) else { return Kind::default() };
+        let path = uri.path();
         match &self.role {
             Role::Clients(_, Some(gateway)) if let Some(call) = gateway.call_at(path) => {
-                Kind::of(&call)
+                Kind { is_json: true, ..Kind::of(&call) }
             }
             // A probe or a scrape may share the connection of a busy client.
             Role::Clients(..) if !path.contains('.') => Kind { is_urgent: true, ..Kind::default() },

@@ -9,7 +9,7 @@
 mod calls;
 mod connection;
 mod deadline;
-mod framing;
+pub(crate) mod framing;
 mod gateway;
 mod grpc;
 mod gzip;

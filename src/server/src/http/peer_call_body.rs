@@ -2,7 +2,8 @@
 //!
 //! Anyone can reach the peer port, and a batch of entries may be long. So the first message of a
 //! call, which identifies the caller, must be short. Until then the call and its connection are a
-//! stranger's. The rest is read only after the service has checked that the caller is a member.
+//! stranger's. The service checks that message before it reads the rest. That keeps out mistakes:
+//! only client certificates keep out an attacker (`SECURITY.md`).
 
 use crate::admission::{ClientId, Permit, Pool};
 use crate::http::framing::Unfinished;

@@ -78,7 +78,11 @@ impl Request {
 
 /// Gets memory for a request. The library keeps its buffer until the request ends.
 pub(crate) async fn hold(permit: &Permit, bytes: usize) -> Result<(), Status> {
-    let held = if permit.kind().is_long { permit.keep(bytes) } else { permit.reserve(bytes).await };
+    let held = if permit.kind().is_long {
+        permit.keep_request(bytes)
+    } else {
+        permit.reserve(bytes).await
+    };
     held.map_err(to_status)
 }
 

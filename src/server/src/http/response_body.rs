@@ -3,8 +3,7 @@
 use crate::admission::{FREE_BYTES, Permit, Pool};
 use bytes::Bytes;
 use detcd_env::Threshold;
-use futures::FutureExt;
-use futures::future::BoxFuture;
+
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -13,8 +12,6 @@ use tonic::body::Body;
 
 /// Bytes passed to the connection at once. It keeps them until they are sent.
 const CHUNK_BYTES: Threshold = Threshold::new("response-body/chunk-bytes", 64 << 10, 256);
-/// While memory is scarce, a stream needs this much before it makes its next message.
-const MESSAGE_BYTES: Threshold = Threshold::new("response-body/message-bytes", 2 << 20, 1 << 10);
 
 /// The body of a response.
 pub(crate) struct ResponseBody {
@@ -24,38 +21,26 @@ pub(crate) struct ResponseBody {
     rest: Bytes,
     /// The permit holds memory for it.
     is_counted: bool,
-    waiting: Option<BoxFuture<'static, ()>>,
 }
 
 impl ResponseBody {
     pub(crate) fn new(body: Body, permit: Permit) -> ResponseBody {
-        ResponseBody { body, permit, rest: Bytes::new(), is_counted: false, waiting: None }
+        ResponseBody { body, permit, rest: Bytes::new(), is_counted: false }
     }
 
     /// Gets the next frame from the service.
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if self.waiting.is_none() {
-            if std::mem::take(&mut self.is_counted) {
-                self.permit.set(Pool::Data, 0);
-            }
-            if self.permit.kind().is_stream && self.permit.is_scarce() {
-                let permit = self.permit.clone();
-                self.waiting =
-                    Some(async move { permit.wait_for(MESSAGE_BYTES.get()).await }.boxed());
-            }
+        if std::mem::take(&mut self.is_counted) {
+            self.permit.set(Pool::Data, 0);
         }
-        if let Some(waiting) = &mut self.waiting {
-            ready!(waiting.poll_unpin(cx));
-        }
-        let has_waited = self.waiting.take().is_some();
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         let bytes = match &polled {
             Poll::Ready(Some(Ok(frame))) => frame.data_ref().map_or(0, Bytes::len),
             Poll::Ready(_) | Poll::Pending => 0,
         };
         self.is_counted = bytes > FREE_BYTES.get();
-        if self.is_counted || has_waited {
-            self.permit.buffer(Pool::Data, if self.is_counted { bytes } else { 0 });
+        if self.is_counted {
+            self.permit.buffer(Pool::Data, bytes);
         }
         polled
     }

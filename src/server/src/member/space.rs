@@ -65,6 +65,8 @@ struct State {
     /// that, for example with a quota of the file system.
     log_failed: bool,
     checkpoint_failed: bool,
+    /// A snapshot or a repair waits for space. That refuses no write.
+    is_awaited: bool,
     /// A checkpoint is using the space of the reserve.
     is_lent: bool,
     /// The last log line on the disk said that it is full.
@@ -208,6 +210,15 @@ impl Space {
         }
     }
 
+    pub(crate) fn set_awaited(&self, is_awaited: bool) {
+        self.lock().is_awaited = is_awaited;
+    }
+
+    /// Whether a snapshot or a repair waits for space.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.lock().is_awaited
+    }
+
     pub(crate) fn has_checkpoint_failed(&self) -> bool {
         self.lock().checkpoint_failed
     }
@@ -229,6 +240,11 @@ impl Space {
             false => (state.alarm_due || must_stop_log).then_some(AlarmAction::Activate),
             true => (is_below_quota && !must_stop_log).then_some(AlarmAction::Deactivate),
         }
+    }
+
+    /// Whether only the disk of the checkpoints is too full, so that nothing stops the log.
+    pub(crate) fn is_only_data_full(&self) -> bool {
+        self.data.is_some() && self.has_checkpoint_failed()
     }
 
     /// Notes that the change from `alarm_action` was applied.

@@ -10,7 +10,7 @@ use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, Disk, recorder};
+use detcd_env::{Clock, Disk, RateLimiter, recorder};
 use detcd_raft::{Entry, HardState, Index, Loss, Term, Write};
 use detcd_storage::{Extent, StorageError, Vote, VoteFiles, Wal, WalBatch};
 use futures::future::join;
@@ -61,6 +61,7 @@ pub(crate) struct LogWriter {
     pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) space: Arc<Space>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) full_warnings: RateLimiter,
 }
 
 impl LogWriter {
@@ -205,6 +206,10 @@ impl LogWriter {
         } else if self.space.free_reserve_for_log() {
             // There is space for another try.
             return Ok(());
+        } else if self.full_warnings.allows(self.clock.now()).is_some() {
+            tracing::error!(
+                "the log has no space left. Free some, or compact and restart this member"
+            );
         }
         let pause = self.clock.sleep(self.settings.election_timeout / 4);
         let mut pause = std::pin::pin!(pause);

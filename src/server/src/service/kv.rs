@@ -22,6 +22,14 @@ const CHUNK_KEYS: Threshold = Threshold::new("kv/chunk-keys", 512, 1);
 /// About the most memory that one step adds to a response.
 const STEP_BYTES: Threshold = Threshold::new("kv/step-bytes", 2 << 20, 1 << 10);
 
+/// What a response is to. Only a whole one is refused when it gets too long; the others are cut.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reading {
+    Whole,
+    Page,
+    Written,
+}
+
 /// Reads and writes keys.
 pub struct KvService {
     pub(crate) clock: Arc<dyn Clock>,
@@ -66,7 +74,10 @@ impl KvService {
             state.check_readable()?;
             PendingResponse::to_range(&state.store, request.clone())
         };
-        match self.read(caller, open, latest).await? {
+        // A client that asks for a page goes on after its last key, however many it gets.
+        let is_page = request.limit > 0 && request.sort_order == 0 && request.sort_target == 0;
+        let reading = if is_page { Reading::Page } else { Reading::Whole };
+        match self.read(caller, open, latest, reading).await? {
             (revision, response_op::Response::ResponseRange(mut response)) => {
                 response.header = Some(self.status.header_at(revision));
                 Ok(response)
@@ -82,6 +93,7 @@ impl KvService {
         caller: &Caller,
         open: impl Fn(&StateMachine) -> Result<PendingResponse>,
         latest: bool,
+        reading: Reading,
     ) -> Result<(i64, response_op::Response)> {
         let (permit, mut turn) = (&caller.permit, None);
         loop {
@@ -99,6 +111,7 @@ impl KvService {
             };
             // A read that must wait holds nothing meanwhile, and starts again.
             let bytes = response.memory_bytes();
+            permit.note_read(bytes);
             if read == Ok(false)
                 && let turn = turn.get_or_insert_with(|| permit.queue(Work::Read, 1))
                 && !turn.has_begun()
@@ -112,7 +125,7 @@ impl KvService {
                 return Ok((revision, self.finish(response, true)));
             } else {
                 // Most reads end above. Without the box, they would all carry the memory for this.
-                match Box::pin(self.read_on(response, caller, true, turn.take())).await {
+                match Box::pin(self.read_on(response, caller, reading, turn.take())).await {
                     // A snapshot was installed meanwhile, and its history starts after this
                     // revision.
                     Err(Error::Compacted) if latest => {}
@@ -131,13 +144,15 @@ impl KvService {
         &self,
         mut response: PendingResponse,
         caller: &Caller,
-        is_read: bool,
+        reading: Reading,
         mut turn: Option<Turn>,
     ) -> Result<response_op::Response> {
         let (permit, mut is_first) = (&caller.permit, true);
+        let is_read = reading != Reading::Written;
         loop {
             detcd_env::yield_now().await;
             let mut bytes = response.memory_bytes() + STEP_BYTES.get();
+            permit.note_read(bytes);
             let step = |state: &StateMachine| {
                 self.lifecycle.check_trusted()?;
                 if is_read {
@@ -163,8 +178,12 @@ impl KvService {
             if is_done == Some(true) {
                 return Ok(self.finish(response, is_read));
             }
-            if response.bytes() > self.settings.limits.max_response_bytes {
-                if is_read {
+            // JSON takes several times the memory.
+            let is_json = permit.kind().is_json;
+            let weight = if is_json { 2 * response.memory_bytes() } else { response.bytes() };
+            if weight > self.settings.limits.max_response_bytes {
+                if reading == Reading::Whole {
+                    permit.note_refusal();
                     return Err(Error::ResponseTooLarge);
                 }
                 response.cut();
@@ -316,7 +335,7 @@ impl KvService {
                     self.proposer.check_compares(state, &request)?;
                     Ok(PendingResponse::to_txn(&state.store, request.clone()))
                 };
-                let response = self.read(caller, open, latest).await;
+                let response = self.read(caller, open, latest, Reading::Whole).await;
                 self.proposer.observe("ReadonlyTxn", begun, response.is_ok());
                 response?.1
             }
@@ -339,10 +358,12 @@ impl KvService {
         if response.is_complete() {
             return Ok(self.finish(*response, false));
         }
-        Box::pin(self.read_on(*response, caller, false, None)).await.map_err(|error| match error {
-            // The write is applied, but this member can't read its result.
-            Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,
-            error => error,
+        Box::pin(self.read_on(*response, caller, Reading::Written, None)).await.map_err(|error| {
+            match error {
+                // The write is applied, but this member can't read its result.
+                Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,
+                error => error,
+            }
         })
     }
 

@@ -140,10 +140,15 @@ impl LeaseService {
             // The attachments are replicated, so this member knows them all once it has caught up.
             self.consensus.linearizable_barrier().await?;
             self.lifecycle.check_trusted()?;
-            let state = self.state.read();
-            state.authorizer(&caller.who).check_lease_keys(request.id)?;
-            match state.lessor.time_to_live(request.id, Duration::ZERO) {
-                Some(found) => response.keys = found.keys,
+            let found = || {
+                let state = self.state.read();
+                state.authorizer(&caller.who).check_lease_keys(request.id)?;
+                let keys = state.lessor.time_to_live(request.id, Duration::ZERO).map(|it| it.keys);
+                let bytes = keys.iter().flatten().map(|key| size_of_val(key) + key.len()).sum();
+                Ok((keys, bytes))
+            };
+            match caller.permit.make(found).await? {
+                Some(keys) => response.keys = keys,
                 // The lease has ended since the leader responded.
                 None => (response.ttl, response.granted_ttl) = (-1, 0),
             }
@@ -174,7 +179,7 @@ impl LeaseService {
     pub async fn list(&self, caller: &Caller) -> Result<api::LeaseLeasesResponse> {
         self.consensus.linearizable_barrier().await?;
         self.lifecycle.check_trusted()?;
-        let ids = {
+        let ids = || {
             let state = self.state.read();
             let ids = state.lessor.leases();
             let authorizer = state.authorizer(&caller.who);
@@ -182,8 +187,10 @@ impl LeaseService {
             // Nobody needs to be asked about each lease if permissions are not checked.
             let asked = if state.auth.is_enabled() { &ids[..] } else { &[] };
             asked.iter().try_for_each(|id| authorizer.check_lease_keys(*id))?;
-            ids
+            let bytes = 3 * size_of_val(&ids[..]);
+            Ok((ids, bytes))
         };
+        let ids = caller.permit.make(ids).await?;
         let leases = ids.into_iter().map(|id| api::LeaseStatus { id }).collect();
         Ok(api::LeaseLeasesResponse { header: Some(self.status.header()), leases })
     }

@@ -70,6 +70,10 @@ impl MaintenanceService {
         }
         if self.space.is_disk_full() {
             errors.push("the disk of this member is full".to_string());
+        } else if self.space.is_awaited() {
+            errors.push(
+                "the disk of this member has no space for a snapshot or a repair".to_string(),
+            );
         }
         for alarm in state.alarms.list(AlarmType::None) {
             let name = alarm.alarm().as_str_name();

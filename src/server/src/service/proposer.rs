@@ -6,7 +6,9 @@
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions, next_step};
 use crate::admission::{Turn, WRITE_COST_MIN, Work};
-use crate::member::{Event, Lifecycle, PendingTable, RaftStatus, Settings, Space, State};
+use crate::member::{
+    Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Settings, Space, State,
+};
 use crate::metrics::Metrics;
 use crate::transport::streams::Peers;
 use detcd_env::{Clock, Mono};
@@ -32,6 +34,7 @@ pub struct Proposer {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) pending: Arc<PendingTable>,
     pub(crate) space: Arc<Space>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) permissions: Arc<Permissions>,
@@ -74,9 +77,15 @@ impl Proposer {
             if is_of_keys { authorizer.check(&Needs::User) } else { Ok(()) }
         };
         self.permissions.check(caller, is_permitted).await?;
-        let mut turn = caller.permit.queue(Work::Write, op.encoded_len().max(WRITE_COST_MIN));
+        let cost = op.encoded_len().max(WRITE_COST_MIN);
+        let mut turn = caller.permit.queue(Work::Write, cost);
         if !turn.has_begun() {
             Box::pin(self.await_turn(&mut turn)).await?;
+        }
+        if cost > WRITE_COST_MIN && self.is_checkpoint_late() {
+            let next = self.checkpoints.wait_for(self.checkpoints.newest() + 1);
+            // A disk that stalls slows long writes down, and does not fail them.
+            Box::pin(self.clock.within(self.settings.election_timeout, next)).await;
         }
         next_step(&*self.clock, &caller.who).await;
         if let Op::Txn(request) = &op {
@@ -85,6 +94,13 @@ impl Proposer {
         let live_bytes = self.state.read().store.live_bytes();
         self.space.admit(live_bytes, operation.cost.bytes())?;
         self.propose_checked(&caller.who, op, Some(turn)).await
+    }
+
+    /// Whether the values that only a checkpoint lets out of memory take too much of it.
+    fn is_checkpoint_late(&self) -> bool {
+        let most = self.settings.limits.memory_bytes as u64 / 8;
+        self.checkpoints.unwritten_bytes() > most.max(self.checkpoints.options.log_bytes)
+            && !self.space.is_disk_full()
     }
 
     /// Waits for the turn of a write, for as long as there is a leader.

@@ -93,10 +93,8 @@ impl Directories {
         if !matches!(Wal::exists(&*self.disk, self.wal.path()), Ok(false)) {
             return None;
         }
-        // Other members have the writes until the log is written again.
-        let has_others = handle.state.read().members.voters().len() > 1;
-        let is_repaired =
-            has_others && handle.internals.inbox.send(Event::RewriteLog).await.is_ok();
+        // Memory has all entries since the checkpoint.
+        let is_repaired = handle.internals.inbox.send(Event::RewriteLog).await.is_ok();
         (!is_repaired).then_some(self.wal.path())
     }
 }

@@ -39,6 +39,8 @@ pub struct HubOptions {
     pub queue_items_per_watcher: usize,
     /// Limit for the bytes of events that wait in a stream.
     pub queue_bytes: usize,
+    /// If all streams together have this many, each queues only one revision.
+    pub all_queues_bytes: usize,
     /// If this many replies wait, no more requests are read from the stream.
     pub queue_replies: usize,
     /// Once a response has this many bytes, no further revision is added.
@@ -57,6 +59,7 @@ impl Default for HubOptions {
             queue_items: 1024,
             queue_items_per_watcher: 4,
             queue_bytes: 8 << 20,
+            all_queues_bytes: usize::MAX,
             queue_replies: 128,
             response_bytes: 1 << 20,
             fragment_bytes: 2 << 20,
@@ -106,6 +109,8 @@ pub struct Hub {
     pub(super) newest_first: bool,
     watcher_count: usize,
     stream_count: usize,
+    /// The sum over all streams.
+    queued_bytes: usize,
     events: u64,
 }
 
@@ -128,6 +133,7 @@ impl Hub {
             newest_first: false,
             watcher_count: 0,
             stream_count: 0,
+            queued_bytes: 0,
             events: 0,
         }
     }
@@ -498,6 +504,7 @@ impl Hub {
         }
         stream.queued -= items;
         stream.queued_bytes -= size;
+        self.queued_bytes -= size;
         watcher.quiet = false;
         watcher.in_line = !watcher.pending.is_empty();
         if watcher.in_line {
@@ -575,7 +582,9 @@ impl Hub {
         let stream = self.streams[watcher.stream as usize].as_mut().expect("its stream is open");
         let items_max =
             self.options.queue_items + self.options.queue_items_per_watcher * stream.ids.len();
-        if stream.queued >= items_max || stream.queued_bytes >= self.options.queue_bytes {
+        let is_scarce = self.queued_bytes >= self.options.all_queues_bytes;
+        let bytes_max = if is_scarce { 1 } else { self.options.queue_bytes };
+        if stream.queued >= items_max || stream.queued_bytes >= bytes_max {
             watcher.hits.clear();
             (watcher.state, watcher.next) = (State::Parked, revision);
             stream.parked.push(slot);
@@ -584,6 +593,7 @@ impl Hub {
         let item = watcher.take_hits(revision, changes);
         stream.queued += 1;
         stream.queued_bytes += item.size_bytes;
+        self.queued_bytes += item.size_bytes;
         watcher.pending.push_back(item);
         if !watcher.in_line {
             watcher.in_line = true;
@@ -612,7 +622,9 @@ impl Hub {
         let watcher = self.watchers[slot as usize].take().expect("the watcher is there");
         let stream = self.streams[watcher.stream as usize].as_mut().expect("its stream is open");
         stream.queued -= watcher.pending.len();
-        stream.queued_bytes -= watcher.pending.iter().map(|item| item.size_bytes).sum::<usize>();
+        let bytes: usize = watcher.pending.iter().map(|item| item.size_bytes).sum();
+        stream.queued_bytes -= bytes;
+        self.queued_bytes -= bytes;
         stream.ids.remove(&watcher.id);
         stream.range_bytes -= watcher.range.bytes();
         stream.progress_watchers -= usize::from(watcher.progress_notify);

@@ -290,7 +290,12 @@ impl Responses {
             return None;
         }
         self.bytes.advance(PREFIX_BYTES);
-        Some(self.bytes.split_to(length).freeze())
+        let message = self.bytes.split_to(length).freeze();
+        if self.bytes.is_empty() {
+            // Otherwise an idle stream would keep the buffer of its longest message.
+            self.bytes = BytesMut::new();
+        }
+        Some(message)
     }
 }
 

@@ -12,6 +12,7 @@
 mod messages;
 pub(crate) mod paths;
 
+use crate::admission::{FREE_BYTES, Permit};
 use crate::api::audit::Origin;
 use crate::api::interceptor::permit;
 use crate::api::max_message_bytes;
@@ -142,7 +143,7 @@ impl Gateway {
         };
         let mut responses = Responses::new(response, passed);
         if method.is_server_streaming() {
-            return Ok(lines(responses, from).await);
+            return Ok(lines(responses, from, permit).await);
         }
         let message = responses.next().await?.unwrap_or_default();
         // The status follows the message.
@@ -181,28 +182,34 @@ async fn next(requests: Requests) -> Option<(Result<Frame<Bytes>, Status>, Reque
 
 /// Returns one line per message. An error is the last line. If the call is refused at once, the
 /// HTTP status shows the error too.
-async fn lines(mut responses: Responses, kind: Kind) -> Response<Body> {
+async fn lines(mut responses: Responses, kind: Kind, permit: Permit) -> Response<Body> {
     let first = responses.next().await;
     let code = match &first {
         Ok(_) => StatusCode::OK,
         Err(status) => status_code(status.code()),
     };
-    let lines = Some((Some(first), responses, kind));
+    let lines = Some((Some(first), responses, kind, permit));
     let lines = stream::unfold(lines, |lines| async {
-        let (ready, mut responses, kind) = lines?;
+        let (ready, mut responses, kind, permit) = lines?;
         let message = match ready {
             Some(first) => first,
             None => responses.next().await,
         };
         let text = match message {
-            Ok(Some(message)) => kind.to_json(message).await,
+            Ok(Some(message)) => {
+                // The response body gives back the memory of a long line.
+                if message.len() > FREE_BYTES.get() {
+                    permit.wait_for(RESPONSE_COPIES * message.len()).await;
+                }
+                kind.to_json(message).await
+            }
             Ok(None) => return None,
             Err(status) => Err(status),
         };
         Some(match text {
             Ok(text) => {
                 let line = [b"{\"result\":", &text[..], b"}\n"].concat();
-                (line, Some((None, responses, kind)))
+                (line, Some((None, responses, kind, permit)))
             }
             Err(status) => (error_line(&status), None),
         })
