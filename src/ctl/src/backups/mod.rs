@@ -8,11 +8,15 @@ use detcd_config::settings::parse_cluster;
 use detcd_config::url::Url;
 use detcd_env::{Disk, RealDisk, Resolver};
 use detcd_net::check_advertised;
-use detcd_storage::{BackupFile, BackupStatus, RestoreOptions, initial_cluster, restore};
+use detcd_storage::{BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster, restore};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use table::{size, table};
+
+/// The name of a file of `detcdctl backup` has the date and the time between these.
+pub(crate) const PREFIX: &str = "detcd-";
+pub(crate) const SUFFIX: &str = ".db";
 
 #[derive(Args)]
 #[group(skip)]
@@ -60,7 +64,7 @@ pub(crate) struct Defrag {
 #[derive(Args)]
 #[group(skip)]
 pub(crate) struct Restore {
-    /// The backup.
+    /// The backup, or a directory of `detcdctl backup` for the newest one in it.
     file: PathBuf,
     /// The name of this member.
     #[arg(long, default_value = "default")]
@@ -89,6 +93,9 @@ pub(crate) struct Restore {
     /// Compact at the raised revision (goes with --bump-revision).
     #[arg(long)]
     mark_compacted: bool,
+    /// Do nothing if the directory has the log of a member, as after an earlier restore.
+    #[arg(long, conflicts_with = "wal_dir")]
+    keep_existing: bool,
     #[arg(long, hide = true)]
     initial_memory_map_size: Option<String>,
 }
@@ -161,6 +168,11 @@ async fn restore_member(args: Restore) -> Result<(), String> {
     }
     let given = |path: OsString| (!path.is_empty()).then(|| PathBuf::from(path));
     let data_dir = given(args.data_dir).unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
+    if args.keep_existing && has_log(&data_dir) {
+        println!("{} has data: it is kept, and nothing is restored", data_dir.display());
+        return Ok(());
+    }
+    let file = if args.file.is_dir() { newest(&args.file)? } else { args.file };
     let wal_dir = given(args.wal_dir).map(std::path::absolute).transpose();
     let wal_dir = wal_dir.map_err(|error| format!("--wal-dir: {error}"))?;
     let urls = args.initial_advertise_peer_urls;
@@ -183,7 +195,7 @@ async fn restore_member(args: Restore) -> Result<(), String> {
         options.initial_advertise_peer_urls.clone_from(own);
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-    let backup = BackupFile::open(&*disk, &args.file, options.skip_hash_check)?;
+    let backup = BackupFile::open(&*disk, &file, options.skip_hash_check)?;
     let made = restore(disk, &backup, &options).await?;
     println!(
         "restored {} records up to revision {} (compacted: {}) as member {:x} of cluster {:x} \
@@ -197,6 +209,37 @@ async fn restore_member(args: Restore) -> Result<(), String> {
     );
     advise(&backup, &options);
     Ok(())
+}
+
+/// Whether a data directory has a log in the usual place. A restore writes that last.
+pub(crate) fn has_log(data_dir: &Path) -> bool {
+    Wal::exists(&RealDisk::default(), &data_dir.join("member/wal")).unwrap_or(false)
+}
+
+/// The files that `detcdctl backup` has written into a directory, oldest first.
+pub(crate) fn list(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let mut names: Vec<String> = Vec::new();
+    for entry in std::fs::read_dir(dir)? {
+        names.extend(entry?.file_name().into_string());
+    }
+    let is_backup = |name: &String| {
+        let middle = name.strip_prefix(PREFIX).and_then(|rest| rest.strip_suffix(SUFFIX));
+        let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+        middle.and_then(|middle| middle.split_once('-')).is_some_and(|(date, time)| {
+            (date.len(), time.len()) == (8, 6) && digits(date) && digits(time)
+        })
+    };
+    names.retain(is_backup);
+    names.sort();
+    Ok(names.iter().map(|name| dir.join(name)).collect())
+}
+
+fn newest(dir: &Path) -> Result<PathBuf, String> {
+    let mut all = list(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let file =
+        all.pop().ok_or_else(|| format!("{} is a directory without backups", dir.display()))?;
+    println!("restoring {}", file.display());
+    Ok(file)
 }
 
 /// Says what else it takes to get one new cluster.

@@ -1,6 +1,7 @@
 //! `backup`: writes backups to a directory, checks each, and keeps the last ones.
 
 use crate::args::exactly;
+use crate::backups::{PREFIX, SUFFIX, list};
 use crate::failure::{Failure, Result};
 use crate::options::Options;
 use crate::snapshot;
@@ -13,9 +14,6 @@ use detcd_storage::BackupFile;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-
-const PREFIX: &str = "detcd-";
-const SUFFIX: &str = ".db";
 
 /// Writes a backup to a directory, checks it, and deletes old ones.
 #[derive(Args)]
@@ -47,10 +45,12 @@ pub(crate) async fn backup(args: Backup, options: &Options) -> Result<()> {
     fs::create_dir_all(&dir).map_err(|error| Failure::of(format!("{}: {error}", dir.display())))?;
     loop {
         let done = make(&dir, options).await;
-        if done.is_ok() {
-            delete_old(&dir, keep)?;
+        if let Ok(revision) = done {
+            delete_old(&dir, keep, revision)?;
+            // An image has no other way to list them.
+            list(&dir)?.iter().for_each(|path| eprintln!("kept {}", path.display()));
         }
-        let Some(every) = every else { return done };
+        let Some(every) = every else { return done.map(drop) };
         if let Err(failure) = done {
             crate::report(&failure, Some(&options.client)).await;
         }
@@ -58,7 +58,8 @@ pub(crate) async fn backup(args: Backup, options: &Options) -> Result<()> {
     }
 }
 
-async fn make(dir: &Path, options: &Options) -> Result<()> {
+/// Returns the revision of the new backup.
+async fn make(dir: &Path, options: &Options) -> Result<i64> {
     let mut client = options.connect().await?;
     let path = dir.join(file_name(SystemTime::now()));
     // A name that is never taken for a backup.
@@ -71,7 +72,7 @@ async fn make(dir: &Path, options: &Options) -> Result<()> {
     };
     let revision = made.await.inspect_err(|_: &Failure| drop(fs::remove_file(&part)))?;
     println!("{}: checked, at revision {revision}", path.display());
-    Ok(())
+    Ok(revision)
 }
 
 /// Restores a backup in memory, and compares its hash with that of the member. Returns its
@@ -100,24 +101,16 @@ fn file_name(time: SystemTime) -> String {
     format!("{PREFIX}{year}{month:02}{day:02}-{hour:02}{minute:02}{second:02}{SUFFIX}")
 }
 
-/// Deletes the oldest backups, and no other file.
-fn delete_old(dir: &Path, keep: usize) -> Result<()> {
-    let mut names: Vec<String> = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        names.extend(entry?.file_name().into_string());
-    }
-    let is_backup = |name: &String| {
-        let middle = name.strip_prefix(PREFIX).and_then(|rest| rest.strip_suffix(SUFFIX));
-        let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-        middle.and_then(|middle| middle.split_once('-')).is_some_and(|(date, time)| {
-            (date.len(), time.len()) == (8, 6) && digits(date) && digits(time)
-        })
-    };
-    names.retain(is_backup);
-    names.sort();
-    let old = if keep == 0 { 0 } else { names.len().saturating_sub(keep) };
-    for name in &names[..old] {
-        fs::remove_file(dir.join(name))?;
+/// Deletes the oldest backups, and no other file. One beyond the `revision` of the newest stays:
+/// the cluster has lost data since, and it may be the last copy.
+fn delete_old(dir: &Path, keep: usize, revision: i64) -> Result<()> {
+    let paths = list(dir)?;
+    let old = if keep == 0 { 0 } else { paths.len().saturating_sub(keep) };
+    for path in &paths[..old] {
+        let status = BackupFile::open(&RealDisk::default(), path, true).and_then(|it| it.status());
+        if !status.is_ok_and(|status| status.revision > revision) {
+            fs::remove_file(path)?;
+        }
     }
     Ok(())
 }
@@ -142,7 +135,7 @@ mod tests {
         for name in files {
             fs::write(dir.join(name), "").expect("written");
         }
-        delete_old(&dir, 1).expect("it is there");
+        delete_old(&dir, 1, 1).expect("it is there");
         let left = files.map(|name| dir.join(name).exists());
         fs::remove_dir_all(&dir).expect("it was made here");
         assert_eq!(left, [false, true, true, true]);
