@@ -1,6 +1,6 @@
 # docs/helm.md explains these.
 
-# The number of members. 0 stops all and keeps the cluster.
+# The number of members, at most 9. 0 stops all and keeps the cluster.
 replicas: 3
 
 image:
@@ -10,9 +10,11 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
+# How much history is kept; 0 for all, until the quota is full.
+compactionRetention: 1h
+
 # More flags of detcd (docs/settings.md).
-args:
-  - --auto-compaction-retention=1h
+args: []
 
 # The volume of each member. Kubernetes refuses to change these later.
 storage:
@@ -29,7 +31,7 @@ tls:
   peerSecret: ""
   serverSecret: ""
   clientSecret: ""
-  # The lifetime of the certificates and CAs that the chart makes.
+  # The lifetime of the certificates that the chart makes. Its CAs last 100 years.
   days: 3650
   clusterDomain: cluster.local
 
@@ -38,7 +40,7 @@ backup:
   claim: ""
   schedule: "0 */6 * * *"
   keep: 28
-  # A file in that claim, from which a single empty member begins.
+  # A file in that claim, or "latest", from which a single empty member begins.
   restore: ""
 
 # These need the Prometheus Operator.

@@ -25,12 +25,19 @@ impl Automation {
         flags.into_iter().find(|(flag, _)| raw.bool(flag)).map_or(Automation::Off, |found| found.1)
     }
 
+    /// `--max-learners`. Where members add themselves, one that dies as a learner must not keep
+    /// all others out.
+    pub(crate) fn max_learners(raw: &Raw) -> Result<usize, String> {
+        let is_free = Automation::read(raw) >= Automation::Join && !raw.is_given("max-learners");
+        if is_free { Ok(usize::MAX) } else { raw.count("max-learners") }
+    }
+
     /// Refuses what contradicts it, for the member with this name and these peer URLs.
     pub(crate) fn check(
         self,
         (name, own): (&str, Vec<String>),
-        initial_cluster: &[(String, Vec<String>)],
-        wal_dir: &str,
+        (initial_cluster, token): (&[(String, Vec<String>)], &str),
+        (wal_dir, force_new_cluster): (&str, bool),
     ) -> Result<(), String> {
         let is_own = |(listed, urls): &(String, Vec<String>)| {
             listed == name && urls.len() == own.len() && urls.iter().all(|url| own.contains(url))
@@ -44,6 +51,15 @@ impl Automation {
         }
         if self == Automation::StatefulSet && !wal_dir.is_empty() {
             return Err("--statefulset needs the log in --data-dir: remove --wal-dir".to_string());
+        }
+        if self == Automation::Join && ["", "etcd-cluster"].contains(&token) {
+            let text = "--auto-join needs an --initial-cluster-token that no other cluster has";
+            return Err(text.to_string());
+        }
+        if self == Automation::StatefulSet && force_new_cluster {
+            let text = "--force-new-cluster would apply to every pod at every start: run \
+                        `detcdutl force-new-cluster` in one pod (docs/helm.md)";
+            return Err(text.to_string());
         }
         Ok(())
     }

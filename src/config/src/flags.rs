@@ -206,7 +206,12 @@ pub const FLAGS: &[Flag] = &[
         "true",
         "Before an election, ask whether it can be won, so that it disturbs no working leader.",
     ),
-    on("max-learners", Int, "1", "The most learners at the same time."),
+    on(
+        "max-learners",
+        Int,
+        "1",
+        "The most learners at the same time; by default no limit with --auto-join.",
+    ),
     on("auto-promote", Bool, "false", "As a learner, become a voter once caught up (detcd only)."),
     on(
         "auto-join",

@@ -290,7 +290,8 @@ impl Config {
             ));
         }
         let own = (self.name.as_str(), url::texts(&self.initial_advertise_peer_urls));
-        self.automation.check(own, &self.initial_cluster, &self.wal_dir)?;
+        let cluster = (&self.initial_cluster[..], &self.initial_cluster_token[..]);
+        self.automation.check(own, cluster, (&self.wal_dir, self.force_new_cluster))?;
         let clients = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
         self.tls.check(&clients, &self.listen_peer_urls, &self.listen_metrics_urls)
     }
@@ -305,6 +306,7 @@ impl Raw {
         let mut warnings = self.warnings(quota_backend_bytes);
         let tls = Tls::read(self, &mut warnings)?;
         let (grpc_keepalive_interval, grpc_keepalive_timeout) = self.keepalive();
+        let progress_interval = self.duration("watch-progress-notify-interval");
         Ok(Config {
             listen_peer_urls: self.urls("listen-peer-urls")?,
             listen_client_urls: self.urls("listen-client-urls")?,
@@ -317,7 +319,7 @@ impl Raw {
             initial_cluster_token: self.text("initial-cluster-token").to_string(),
             force_new_cluster: self.bool("force-new-cluster"),
             strict_reconfig_check: self.bool("strict-reconfig-check"),
-            max_learners: self.count("max-learners")?,
+            max_learners: Automation::max_learners(self)?,
             automation: Automation::read(self),
             heartbeat_ms: self.uint("heartbeat-interval"),
             election_ms: self.uint("election-timeout"),
@@ -345,9 +347,7 @@ impl Raw {
             raft_write_timeout: self.duration("raft-write-timeout").max(RAFT_TIMEOUT_MIN),
             grpc_keepalive_interval,
             grpc_keepalive_timeout,
-            watch_progress_notify_interval: self
-                .duration("watch-progress-notify-interval")
-                .max(PROGRESS_INTERVAL_MIN),
+            watch_progress_notify_interval: progress_interval.max(PROGRESS_INTERVAL_MIN),
             warning_request_duration: self.duration("warning-unary-request-duration"),
             warning_apply_duration: self.duration("warning-apply-duration"),
             wait_cluster_ready_timeout: self.duration("wait-cluster-ready-timeout"),
@@ -574,6 +574,8 @@ mod tests {
         assert!(refusal(&["--auto-join", other]).contains("needs default in --initial-cluster"));
         assert!(refusal(&["--auto-join", "--name=a", other]).contains("http://localhost:2380"));
         assert!(refusal(&["--statefulset", "--wal-dir=a"]).contains("remove --wal-dir"));
+        assert!(refusal(&["--auto-join"]).contains("needs an --initial-cluster-token"));
+        assert!(refusal(&["--statefulset", "--force-new-cluster"]).contains("in one pod"));
         assert_eq!(config(&["--auto-promote", other]).automation, Automation::Promote);
     }
 

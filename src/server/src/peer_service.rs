@@ -1,11 +1,14 @@
 //! The gRPC service on the peer port.
 
+use crate::api::audit::subject::Audited;
+use crate::api::audit::{Audit, Origin};
 use crate::checkpoints::snapshots::Outgoing;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::data_files::table::DataFileTable;
 use crate::member::{Event, Lifecycle, RaftStatus, Settings, State};
 use crate::metrics::{Metrics, hex};
-use crate::service::{ClusterService, LeaseDriver};
+use crate::service::automatic_changes::Sender;
+use crate::service::{ClusterService, LeaseDriver, refused};
 use crate::transport::contact::NO_STATE;
 use crate::transport::streams::{PROTOCOL_VERSION, Peers};
 use crate::transport::wire;
@@ -14,6 +17,7 @@ use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
 use detcd_raft::{Message, NodeId};
 use detcd_state::apply::request::core_change;
+use detcd_state::auth::CertificateName;
 use detcd_state::mvcc::STATE_HASH_VERSION;
 use futures::stream::BoxStream;
 use std::sync::Arc;
@@ -213,12 +217,23 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::ChangeMembersRequest>,
     ) -> Result<Response<pb::ChangeMembersResponse>, Status> {
-        let request = request.into_inner();
-        self.check(request.header)?;
-        let change = request.change.filter(|change| core_change(change).is_some());
+        let audit = request.extensions().get::<Arc<Audit>>().cloned();
+        let has_certificate = request.extensions().get::<CertificateName>().is_some();
+        let origin = Origin::of(&request);
+        let pb::ChangeMembersRequest { header, change, caller, joiner } = request.into_inner();
+        let sender = Sender { id: self.check(header)?.from, has_certificate, joiner };
+        let change = change.filter(|change| core_change(change).is_some());
         let change =
             change.ok_or_else(|| Status::invalid_argument("the change names no member"))?;
-        Ok(Response::new(self.cluster.serve_forwarded(change, request.caller).await))
+        // The change of a client is recorded by the member that the client has called.
+        let audit = audit.filter(|_| caller.as_ref().is_some_and(|caller| caller.is_member));
+        let call = || "raftpb.Peer/ChangeMembers".to_string();
+        let record = audit.map(|audit| audit.begin(call(), change.subject(), origin));
+        let response = self.cluster.serve_forwarded(change, caller, &sender).await;
+        if let Some(record) = record {
+            record.end(refused(response.refusal).map(detcd_proto::to_status).as_ref());
+        }
+        Ok(Response::new(response))
     }
 
     type FetchSnapshotStream = BoxStream<'static, Result<pb::SnapshotChunk, Status>>;

@@ -42,6 +42,7 @@ use crate::startup::server_config::ServerConfig;
 use crate::transport::peer_log;
 use crate::transport::prober::Prober;
 use crate::transport::streams::{PeerHandles, Peers};
+use detcd_config::settings::Automation;
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, Disk, Env, Passwords, RateLimiter, Secrets, Signal, wakes};
@@ -155,7 +156,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         tokio::spawn(log_scrubber.run()),
         tokio::spawn(checkpoint_dir::run(checkpointer, offered, rebuild_requests)),
     ];
-    if config.auto_promote {
+    if config.automation >= Automation::Promote {
         let promoter = wire!(AutoPromoter from services: clock, settings, status, lifecycle,
             cluster);
         tasks.push(tokio::spawn(promoter.run()));
@@ -343,6 +344,8 @@ impl ServerConfig {
             feature_version: self.feature_version,
             // A joining member was told of further ones.
             configured: Members::of(configured.iter().chain(&recovery.remotes).cloned()),
+            automation: self.automation,
+            join_token: self.join_token.clone(),
             lease_ttl_secs_min: self.lease_ttl_secs_min(),
             lease_checkpoint_interval: self.lease_checkpoint_interval,
         }

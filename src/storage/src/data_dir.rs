@@ -13,6 +13,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// An empty file in the data directory of a pod. It asks for one start with `--force-new-cluster`.
+pub const FORCE_FILE: &str = "force-new-cluster";
 /// The folder of the member's own files, below the root.
 const MEMBER: &str = "member";
 

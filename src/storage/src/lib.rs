@@ -39,6 +39,7 @@ pub mod wal_location;
 mod walk;
 
 pub use data_dir::DataDir;
+pub use data_dir::FORCE_FILE;
 pub use data_file_receiver::{DataFileReceiver, verify_file};
 pub use directory::remove_unneeded;
 pub use error::StorageError;

@@ -7,11 +7,14 @@ kube-controller-manager must be in PATH; `cargo xtask nightly chart` sees to tha
     unshare --net --mount --pid --fork --mount-proc python3 chart.py CHART BINARIES WORK_DIRECTORY
 """
 
+import base64
+import contextlib
 import glob
 import http.client
 import itertools
 import json
 import os
+import shutil
 import ssl
 import subprocess
 import sys
@@ -86,13 +89,16 @@ def start_kubernetes():
         return file.read()
 
 
+def add_claim(name):
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    api("POST", f"/api/v1/namespaces/{NAMESPACE}/persistentvolumeclaims", {"metadata": {"name": name}, "spec": claim})
+
+
 def prepare_namespace():
     """The strictest standard for pods, a claim for backups, and the operator's kinds without a schema."""
     labels = {"pod-security.kubernetes.io/enforce": "restricted"}
     api("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
-    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    api("POST", f"/api/v1/namespaces/{NAMESPACE}/persistentvolumeclaims",
-        {"metadata": {"name": "backups"}, "spec": claim})
+    add_claim("backups")
     for kind in ["ServiceMonitor", "PrometheusRule"]:
         plural, group = f"{kind.lower()}s", "monitoring.coreos.com"
         schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
@@ -105,6 +111,20 @@ def prepare_namespace():
 
 def helm(values):
     run(f"helm upgrade --install db {CHART} --reuse-values --set {values}")
+
+
+def refused(line, reason):
+    called = subprocess.run(line.split(), capture_output=True, text=True)
+    assert called.returncode != 0 and reason in called.stderr, f"{line}: {called.stderr}"
+
+
+@contextlib.contextmanager
+def logs(number, text):
+    """Waits after the block until the pod has logged this text since the block began."""
+    with open(f"{ROOT}/{NAME}-{number}.log") as log:
+        begin = log.seek(0, os.SEEK_END)
+        yield
+        wait(text, lambda: log.seek(begin) is not None and text in log.read())
 
 
 def pods():
@@ -151,6 +171,26 @@ def delete_volumes():
     run("kubectl delete pvc -l app.kubernetes.io/instance=db,app.kubernetes.io/component=member")
 
 
+def lose(*numbers):
+    """These pods lose their volumes at once."""
+    lost = [pod(number) for number in numbers]
+    kubelet.down.update(it.name for it in lost)
+    for it in lost:
+        it.process.kill()
+        run(f"kubectl delete pvc data-{it.name} --wait=false")
+    run("kubectl delete pod " + " ".join(it.name for it in lost))
+    kubelet.down.clear()
+
+
+def check_values():
+    template = f"helm template db {CHART} --set"
+    for wrong, reason in [("backup.clam=x", "clam"), ("replica=5", "replica"), ("replicas=10", "replicas")]:
+        refused(f"{template} {wrong}", reason)
+    for name in ["my.db", "1db"]:
+        refused(f"helm template {name} {CHART}", "no name for a Service")
+    assert "--auto-compaction-retention=1h" in run(f"{template} args={{--log-level=debug}}")
+
+
 class Writer(threading.Thread):
     """Writes to the Service."""
 
@@ -177,7 +217,7 @@ class Writer(threading.Thread):
 
 
 def scale():
-    helm("replicas=1,backup.claim=backups,backup.schedule=@yearly,monitoring.enabled=true")
+    helm("replicas=1,backup.claim=backups,backup.schedule=@yearly,monitoring.enabled=true,tls.days=90")
     first, first_pod = settle("install with 1", 1), pod(0)
     ctl("user", "add", "root", "--no-password")
     ctl("user", "grant-role", "root", "root")
@@ -189,12 +229,39 @@ def scale():
 
 
 def lose_a_volume():
-    before, lost = settle("before a loss", 3), pod(0)
-    run(f"kubectl delete pvc data-{NAME}-0 --wait=false")
-    lost.process.kill()
-    run(f"kubectl delete pod {NAME}-0")
+    before = settle("before a loss", 3)
+    lose(0)
     after = settle("the first member loses its volume", 3)
     assert after[0] != before[0] and after[1:] == before[1:]
+
+
+def lose_a_volume_while_the_others_are_away():
+    before = settle("before a pause", 3)
+    stop_all()
+    run(f"kubectl delete pvc data-{NAME}-0")
+    with logs(0, f"may hold the data of a cluster: data-{NAME}-1, data-{NAME}-2"):
+        helm("replicas=1")
+    assert not pod(0).serves()
+    helm("replicas=3")
+    assert settle("an empty pod 0 has waited for the others", 3)[1:] == before[1:]
+
+
+def lose_a_majority():
+    writer.pause()
+    before = settle("before a disaster", 3)
+    with logs(0, "helm.md#a-majority-is-lost-for-good"):
+        lose(0, 2)
+    force = lambda: pod(1).execute("detcdutl", "force-new-cluster", "--data-dir=/var/lib/detcd/data")
+    with logs(1, "no new cluster is forced: these claims may hold"):
+        force()
+    run(f"kubectl delete pvc data-{NAME}-3 data-{NAME}-4")
+    force()
+    writer.is_paused = False
+    after = settle("go on from the last volume", 3)
+    assert after[1] == before[1]
+    # The request has counted once.
+    run(f"kubectl delete pod {NAME}-1")
+    assert settle("restart that member", 3) == after
 
 
 def upgrade():
@@ -207,6 +274,14 @@ def upgrade():
     run(f"kubectl delete secret {NAME}-peer")
     helm("image.tag=last")
     assert settle("renew a certificate", 3) == before and secrets() != certificates
+    for name, outlives in [("peer", False), ("peer-ca", True), ("client-ca", True)]:
+        check = f"openssl x509 -noout -checkend {50 * 365 * 86400}".split()
+        checked = subprocess.run(check, input=base64.b64decode(secret(name)["tls.crt"]), capture_output=True)
+        assert (checked.returncode == 0) == outlives, name
+
+
+def secret(name):
+    return api("GET", f"/api/v1/namespaces/{NAMESPACE}/secrets/{NAME}-{name}")["data"]
 
 
 def scale_with_old_volumes_and_failures():
@@ -249,13 +324,43 @@ def back_up_and_restore():
     run(f"kubectl create job --from=cronjob/{NAME}-backup now")
     run("kubectl wait --for=condition=complete job/now --timeout=200s")
     [backup] = glob.glob(f"{ROOT}/backups-*/*.db")
+    [job_log] = glob.glob(f"{ROOT}/now-*.log")
+    with open(job_log) as log:
+        assert f"kept /backups/{os.path.basename(backup)}" in log.read()
     ctl("del", "--prefix", "k")
+    volume = pod(2).volumes["data"]
     stop_all()
+    refused(f"helm upgrade db {CHART} --reuse-values --set backup.restore=latest", "needs empty volumes")
     delete_volumes()
-    helm(f"replicas=1,backup.restore={os.path.basename(backup)}")
-    settle("restore", 1)
-    helm("replicas=3,backup.restore=")
+    helm("backup.restore=latest")
+    # A claim that helm has not seen, as under `helm template`.
+    add_claim(f"data-{NAME}-2")
+    with logs(0, "this restored member would begin a new cluster"):
+        helm("replicas=1")
+    run(f"kubectl delete pvc data-{NAME}-2")
+    restored = settle("restore", 1)
+    run(f"kubectl delete pod {NAME}-0")
+    assert settle("restart the pod while backup.restore is set", 1) == restored
+    helm("backup.restore=")
+    settle("end the restore", 1)
+    helm("replicas=3")
     settle("scale the restored member to 3", 3)
+    bring_back(volume)
+
+
+def bring_back(volume):
+    """Pod 2 gets a volume of an earlier cluster."""
+    it = pod(2)
+    kubelet.down.add(it.name)
+    it.process.kill()
+    it.process.wait()
+    shutil.rmtree(f"{it.volumes['data']}/data")
+    os.rename(f"{volume}/data", f"{it.volumes['data']}/data")
+    with logs(2, f"delete the claim data-{NAME}-2 and this pod"):
+        kubelet.down.clear()
+    assert not it.serves()
+    lose(2)
+    settle("replace a volume of an earlier cluster", 3)
 
 
 def restart_without_the_api_server():
@@ -275,11 +380,13 @@ def uninstall():
 def install_anew():
     before, secrets = settle("before an uninstall", 3), f"/api/v1/namespaces/{NAMESPACE}/secrets"
     for kind in ["peer", "server", "client"]:
-        api("POST", secrets, {"metadata": {"name": kind}, "data": api("GET", f"{secrets}/{NAME}-{kind}")["data"]})
+        api("POST", secrets, {"metadata": {"name": kind}, "data": secret(kind)})
+    authority = secret("client-ca")
     uninstall()
     helm("tls.peerSecret=peer,tls.serverSecret=server,tls.clientSecret=client")
     assert settle("install on the same volumes, with given certificates", 3) == before
-    assert not run("kubectl get secrets -l app.kubernetes.io/name=detcd -o name")
+    kept = run("kubectl get secrets -l app.kubernetes.io/name=detcd -o name").split()
+    assert kept == [f"secret/{NAME}-{kind}-ca" for kind in ["client", "peer"]] and secret("client-ca") == authority
     uninstall()
     delete_volumes()
     writer.acknowledged, writer.scheme, writer.is_paused = [], "http", False
@@ -290,12 +397,14 @@ def install_anew():
 kubelet, writer = None, Writer()
 try:
     run(f"helm lint --strict {CHART}")
+    check_values()
     certificate = start_kubernetes()
     TRUST = ssl.create_default_context(cadata=certificate)
     prepare_namespace()
     kubelet = Kubelet(api, NAMESPACE, f"{ROOT}/bin", ROOT, API_PORT, certificate)
     writer.start()
-    for part in [scale, lose_a_volume, upgrade, scale_with_old_volumes_and_failures, check_what_is_guarded,
+    for part in [scale, lose_a_volume, lose_a_volume_while_the_others_are_away, upgrade,
+                 scale_with_old_volumes_and_failures, lose_a_majority, check_what_is_guarded,
                  back_up_and_restore, restart_without_the_api_server, install_anew]:
         part()
 except Exception as failure:

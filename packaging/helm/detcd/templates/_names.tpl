@@ -2,7 +2,13 @@
 {{- define "detcd.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-detcd" .Release.Name) (contains "detcd" .Release.Name) -}}
 {{- if gt (len $name) 45 }}{{ fail (printf "%s is longer than 45 letters: choose a shorter release name" $name) }}{{ end -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) }}{{ fail (printf "%s is no name for a Service: begin the release name with a letter, and use no dot" $name) }}{{ end -}}
 {{- $name -}}
+{{- end }}
+
+{{/* The names of all claims that members may have, in JSON. */}}
+{{- define "detcd.claims" -}}
+[{{ range until 9 }}{{ if . }}, {{ end }}"data-{{ include "detcd.name" $ }}-{{ . }}"{{ end }}]
 {{- end }}
 
 {{/* The host name of a member is its pod's name, a dot, and this. */}}

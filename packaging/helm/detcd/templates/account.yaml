@@ -1,5 +1,5 @@
 {{- $name := include "detcd.name" . }}
-# The members may read the number of their replicas, and nothing else.
+# The members may read the number of their replicas and their claims, and nothing else.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -13,6 +13,7 @@ metadata:
   labels: {{- include "detcd.labels" . | nindent 4 }}
 rules:
   - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [{{ $name }}], verbs: [get]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: {{ include "detcd.claims" . }}, verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -32,7 +32,7 @@ port needs no permission. Secrets that exist are kept, so a deleted one is renew
 {{- with (lookup "v1" "Secret" $namespace $caName).data }}
 {{- $ca = buildCustomCert (get . "tls.crt") (get . "tls.key") }}
 {{- else }}
-{{- $ca = genCA $caName (int $tls.days) }}
+{{- $ca = genCA $caName 36500 }}
 {{- end }}
 {{- $_ := set $secrets $caName (dict "tls.crt" (b64enc $ca.Cert) "tls.key" (b64enc $ca.Key)) }}
 {{- range $certificates }}
@@ -54,5 +54,9 @@ type: kubernetes.io/tls
 metadata:
   name: {{ $secret }}
   labels: {{- include "detcd.labels" $ | nindent 4 }}
+  {{- if hasSuffix "-ca" $secret }}
+  # Like the volumes, it outlives the release: it may have signed the certificates of applications.
+  annotations: {helm.sh/resource-policy: keep}
+  {{- end }}
 data: {{ toJson $data }}
 {{- end }}

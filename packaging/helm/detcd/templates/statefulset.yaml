@@ -2,17 +2,24 @@
 {{- $scheme := include "detcd.scheme" . }}
 {{- $peerUrl := printf "https://$(POD).%s:2380" (include "detcd.domain" .) }}
 {{- $secrets := ternary (list "peer" "server" "client") (list "peer") .Values.tls.clients }}
-{{- if not (regexMatch "^[0-9]$" (toString .Values.replicas)) }}
-{{- fail "replicas must be a number from 0 to 9" }}
-{{- end }}
 {{- if and .Values.backup.restore (or (gt (int .Values.replicas) 1) (not .Values.backup.claim)) }}
 {{- fail "backup.restore needs replicas=1 and backup.claim: see docs/helm.md" }}
+{{- end }}
+{{- /* A restore keeps the data that it finds, so it must not seem to have replaced any. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if and .Values.backup.restore (ne .Values.backup.restore (dig "metadata" "annotations" "detcd/restore" "" $running)) }}
+{{- range include "detcd.claims" . | fromJsonArray }}
+{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace . }}
+{{- fail (printf "backup.restore needs empty volumes, but the claim %s exists: see docs/helm.md" .) }}
+{{- end }}
+{{- end }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "detcd.members" . | nindent 4 }}
+  annotations: {detcd/restore: {{ quote .Values.backup.restore }}}
 spec:
   serviceName: {{ $name }}-members
   # No pod has this number in its settings, so scaling restarts none.
@@ -55,7 +62,9 @@ spec:
             - detcdutl
             - snapshot
             - restore
-            - {{ printf "/backups/%s" (trimPrefix "/backups/" .) | quote }}
+            - {{ printf "/backups/%s" (eq . "latest" | ternary "" (trimPrefix "/backups/" .)) | quote }}
+            # This container runs at each start of the pod.
+            - --keep-existing
             - --name=$(POD)
             - --data-dir=/var/lib/detcd/data
             - --initial-advertise-peer-urls={{ $peerUrl }}
@@ -97,6 +106,7 @@ spec:
             - --trusted-ca-file=/etc/detcd/server/ca.crt
             - --client-cert-auth
             {{- end }}
+            - --auto-compaction-retention={{ .Values.compactionRetention }}
             {{- range .Values.args }}
             - {{ quote . }}
             {{- end }}

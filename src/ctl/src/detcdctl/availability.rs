@@ -141,6 +141,12 @@ fn state(one: &Seen, report: &mut Report) {
             CORRUPTION,
             "It repairs itself, but needs all other voters. Start those that are down.",
         ),
+        "joining" if page.member_id.is_empty() => (
+            Warning,
+            "docs/members.md",
+            "It needs a leader that admits it. If a majority has lost its data, waiting does not \
+             help: go on from a member that has data, or from a backup.",
+        ),
         "joining" | "catching-up" => (Warning, STATES, "It needs a leader, and some time."),
         "starting" => (Warning, STATES, "Wait for it. The time grows with the number of keys."),
         _ => (Warning, STATES, "Its log says why."),

@@ -21,7 +21,7 @@ mod wal_dump;
 use backups::{Defrag, FileOptions, Hashkv, Snapshot};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use detcd_env::RealDisk;
-use detcd_storage::{FileReport, verify};
+use detcd_storage::{FORCE_FILE, FileReport, verify};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -57,6 +57,12 @@ enum Command {
     Defrag(Defrag),
     /// Checks all files of a stopped member for corruption.
     Verify {
+        /// The member's data directory.
+        #[arg(long)]
+        data_dir: PathBuf,
+    },
+    /// Makes a running member with --statefulset restart once with --force-new-cluster.
+    ForceNewCluster {
         /// The member's data directory.
         #[arg(long)]
         data_dir: PathBuf,
@@ -97,6 +103,7 @@ async fn run() -> Result<(), String> {
         Command::Hashkv(args) => backups::print_hash(&args, format)?,
         Command::Defrag(args) => backups::defrag(&args)?,
         Command::Verify { data_dir } => verify_member(&data_dir).await?,
+        Command::ForceNewCluster { data_dir } => force_new_cluster(&data_dir)?,
         Command::Salvage(args) => salvage::salvage(&args).await?,
         Command::Check(args) => check::check(&args)?,
         Command::Timeline(args) => timeline::tell(&args)?,
@@ -111,6 +118,16 @@ fn backup(words: &[String]) -> Result<(), String> {
     let client = own.with_file_name("detcdctl");
     let error = std::process::Command::new(&client).arg("backup").args(words).exec();
     Err(format!("{}: {error}", client.display()))
+}
+
+fn force_new_cluster(data_dir: &Path) -> Result<(), String> {
+    if !backups::has_log(data_dir) {
+        return Err(format!("{} has no log: choose a member with data", data_dir.display()));
+    }
+    let path = data_dir.join(FORCE_FILE);
+    std::fs::write(&path, "").map_err(|error| format!("{}: {error}", path.display()))?;
+    println!("The member restarts, and goes on alone if no other has data. Its log tells.");
+    Ok(())
 }
 
 async fn verify_member(data_dir: &Path) -> Result<(), String> {

@@ -31,7 +31,11 @@ impl AutoPromoter {
             match self.cluster.promote(&Caller::server(), self.settings.member_id).await {
                 Ok(_) => return tracing::info!("this member has promoted itself to a voter"),
                 Err(error) if logged.allows(self.clock.now()).is_some() => {
-                    tracing::warn!(%error, "this member is not promoted yet, and asks again");
+                    tracing::warn!(
+                        %error,
+                        "this member is not promoted yet, and asks again. The leader needs \
+                         --auto-promote too, and peer certificates if authentication is on"
+                    );
                 }
                 Err(_) => {}
             }

@@ -18,7 +18,7 @@ use crate::member::{CheckpointOptions, Limits, StopReason};
 use crate::metrics::{Metrics, hex};
 use crate::node::reconfig_check::MembershipOptions;
 use crate::server::Server;
-use crate::startup::auto_join::find_cluster;
+use crate::startup::auto_join::{empty_member, find_cluster};
 use crate::startup::server_config::ServerConfig;
 use crate::startup::start_error::StartError;
 use detcd_config::settings::{Automation, ClusterState, Config, ConfigError, GATES, Start};
@@ -152,15 +152,15 @@ async fn serve(
     let scaling = Scaling::new(&server_config, &env);
     let policy = HostPolicy::new(&config.cors, &config.host_whitelist);
     let Ports { clients, probes, peers, .. } = &ports;
-    let say_empty = http::starting::serve_empty(peers, &config.name, &policy, &clock);
-    let start =
-        start(server_config, env, (config.automation >= Automation::Join).then_some(say_empty));
+    let (empty, waits) = (empty_member(&server_config, &env), Signal::new(None));
+    let say_empty = http::starting::serve_empty(peers, &empty, &policy, &clock);
+    let start = start(server_config, env, say_empty, &waits);
     let started = tokio::select! {
         biased;
         // A start survives a crash at any point, so it can be given up at any point.
         () = signals.stop() => Err(None),
         started = start => started.map_err(|e| Some(Failure::from(e))),
-        () = http::starting::serve(clients, probes, &config.name, &policy, &clock) => {
+        () = http::starting::serve(clients, probes, (&config.name, &waits), &policy, &clock) => {
             unreachable!("it never completes")
         }
     };
@@ -193,14 +193,15 @@ async fn serve(
     ended
 }
 
-/// Starts the server. With `say_empty`, a member without data first looks for a cluster.
+/// Starts the server. With `--auto-join`, a member without data first looks for a cluster.
 async fn start(
     mut config: ServerConfig,
     env: Env,
-    say_empty: Option<impl Future<Output = ()>>,
+    say_empty: impl Future<Output = ()>,
+    waits: &Signal<Option<String>>,
 ) -> Result<Server, StartError> {
-    if let Some(say_empty) = say_empty {
-        config = Box::pin(find_cluster(config, &env, say_empty)).await?;
+    if config.automation >= Automation::Join {
+        config = Box::pin(find_cluster(config, &env, say_empty, waits)).await?;
     }
     Server::start(config, env).await
 }
@@ -466,7 +467,8 @@ pub fn server_config(config: &Config) -> ServerConfig {
         initial_cluster: config.initial_cluster.clone(),
         initial_cluster_token: config.initial_cluster_token.clone(),
         joins: config.initial_cluster_state == ClusterState::Existing,
-        auto_promote: config.automation >= Automation::Promote,
+        automation: config.automation,
+        join_token: config.initial_cluster_token.clone(),
         force_new_cluster: config.force_new_cluster,
         advertise_client_urls: url::texts(&config.advertise_client_urls),
         advertise_peer_urls: url::texts(&config.initial_advertise_peer_urls),

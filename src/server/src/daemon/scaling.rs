@@ -12,6 +12,7 @@ use crate::startup::neighbors::Neighbors;
 use crate::startup::server_config::ServerConfig;
 use crate::startup::statefulset::StatefulSet;
 use detcd_env::{Env, RateLimiter};
+use detcd_storage::FORCE_FILE;
 use std::time::Duration;
 
 /// The time between two requests to Kubernetes.
@@ -37,6 +38,10 @@ impl Scaling {
         let logged = RateLimiter::every(LOG_INTERVAL);
         loop {
             handle.clock.sleep(INTERVAL).await;
+            if self.env.disk.exists(&self.config.data_dir.join(FORCE_FILE)).unwrap_or(false) {
+                tracing::warn!("a new cluster is to be forced: this member stops for its restart");
+                handle.lifecycle.stop(StopReason::Requested);
+            }
             let view = handle.status.view();
             let done = match handle.lifecycle.member_state() {
                 MemberState::Serving if view.is_leader => self.remove_surplus(handle).await,
@@ -78,12 +83,19 @@ impl Scaling {
         let urls = self.set.members().await?.into_iter().map(|(_, urls)| urls).collect();
         let timeout = handle.settings.election_timeout;
         let neighbors = Neighbors::ask(&self.config, &self.env, None, urls, timeout).await;
-        let mut responses: Vec<_> = neighbors.members.into_iter().map(|(_, info)| info).collect();
-        responses.retain(|info| info.cluster_id == handle.settings.cluster_id);
+        let responses = neighbors.members.into_iter().map(|(_, info)| info);
+        let (responses, foreign): (Vec<_>, Vec<_>) =
+            responses.partition(|info| info.cluster_id == handle.settings.cluster_id);
         if quorum_knows(&responses, handle.settings.member_id) {
             handle.lifecycle.stop(StopReason::Removed);
         }
-        Ok(())
+        // Its data may be the last copy, so only the operator deletes it.
+        let Some(other) = foreign.iter().find(|info| info.leader != 0) else { return Ok(()) };
+        Err(format!(
+            "this pod has data of cluster {:x}, but others run cluster {:x}. If its data is not \
+             wanted, delete the claim data-{} and this pod",
+            handle.settings.cluster_id, other.cluster_id, self.config.name
+        ))
     }
 
     /// After a signal to stop: completes unless this pod is scaled away. Its removal stops it then.

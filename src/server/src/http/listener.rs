@@ -215,7 +215,10 @@ impl HttpListener {
                 }
             }
             Role::Peers(service) if is_call => {
-                let request = request.map(|body| Body::new(PeerCallBody::new(body, permit)));
+                let mut request = request.map(|body| Body::new(PeerCallBody::new(body, permit)));
+                if let Some(audit) = &self.options.audit {
+                    request.extensions_mut().insert(audit.clone());
+                }
                 let Ok(response) = service.call(request).await;
                 return response;
             }

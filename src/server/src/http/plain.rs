@@ -4,6 +4,7 @@ use crate::http::health::{self, Check, Pages};
 use crate::http::process;
 use crate::member::MemberState;
 use crate::service::{db_size, storage_version};
+use crate::transport::dialer::EmptyMember;
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::etcdserverpb::AlarmType;
 use http_body_util::Full;
@@ -50,14 +51,22 @@ pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<
     }
 }
 
-/// Responds for the member `name` while it loads its data.
-pub(crate) fn serve_starting<B>(name: &str, request: &Request<B>) -> Response<Body> {
-    let state = MemberState::Starting;
-    let reason = health::not_serving(state).unwrap_or_default();
+/// Responds for the member `name` while it loads its data, or while it has none and `waits` for
+/// the given reason.
+pub(crate) fn serve_starting<B>(
+    name: &str,
+    waits: Option<String>,
+    request: &Request<B>,
+) -> Response<Body> {
+    let state = if waits.is_some() { MemberState::Joining } else { MemberState::Starting };
+    let reason = waits.unwrap_or_else(|| state.reason().to_string());
+    let mut status = state_json(state, name);
+    status["reason"] = reason.as_str().into();
+    let reason = format!("{}: this member {reason}", state.name());
     let path = request.uri().path().trim_start_matches('/');
     let probe = health::checks_at(path).map(|(kind, _)| kind);
     get(request, || match path {
-        "status" => reply(StatusCode::OK, JSON, format!("{}\n", state_json(state, name))),
+        "status" => reply(StatusCode::OK, JSON, format!("{status}\n")),
         "metrics" => {
             let text = format!("detcd_member_state{{state=\"{}\"}} 1\n", state.name());
             reply(StatusCode::OK, METRICS, text)
@@ -68,9 +77,9 @@ pub(crate) fn serve_starting<B>(name: &str, request: &Request<B>) -> Response<Bo
     })
 }
 
-/// Responds on the peer port of the member `name` while it has no data and looks for a cluster.
-pub(crate) fn serve_empty<B>(name: &str, request: &Request<B>) -> Response<Body> {
-    let page = serde_json::json!({ "empty_member": name });
+/// Responds on the peer port of a member while it has no data and looks for a cluster.
+pub(crate) fn serve_empty<B>(member: &EmptyMember, request: &Request<B>) -> Response<Body> {
+    let page = serde_json::json!(member);
     match request.uri().path() {
         "/version" => get(request, || reply(StatusCode::OK, JSON, page.to_string())),
         _ => not_found(),

@@ -4,17 +4,19 @@ use crate::http::gateway::paths::behind_prefix;
 
 use crate::http::host_policy::HostPolicy;
 use crate::http::{plain, settings};
-use detcd_env::Clock;
+use crate::transport::dialer::EmptyMember;
+use detcd_env::{Clock, Signal};
 use detcd_net::{Accepted, Listen, Opened};
 use futures::StreamExt;
 use futures::future::{AbortHandle, abortable, join_all};
-use hyper::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
+use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use std::collections::VecDeque;
 use std::future::{pending, ready};
 use std::sync::Arc;
+use tonic::body::Body;
 
 use std::time::Duration;
 
@@ -26,27 +28,33 @@ const TIME: Duration = Duration::from_secs(2);
 const CONNECTIONS_MAX: usize = 128;
 
 /// Responds to plain HTTP/1 requests for the member `name`, and closes the connections of all
-/// calls. It never completes; the caller drops it when the server has started.
+/// calls. It never completes; the caller drops it when the server has started. `waits` has the
+/// reason while the member has no data.
 pub(crate) async fn serve(
     clients: &[Box<dyn Listen>],
     probes: &[Box<dyn Listen>],
-    name: &str,
+    (name, waits): (&str, &Signal<Option<String>>),
     policy: &HostPolicy,
     clock: &Arc<dyn Clock>,
 ) {
     clock.sleep(DELAY).await;
-    serve_ports(&[(clients, Port::Clients), (probes, Port::Probes)], name, policy, clock).await;
+    let page = |request: &Request<Incoming>| plain::serve_starting(name, waits.get(), request);
+    serve_ports(&[(clients, Port::Clients), (probes, Port::Probes)], &page, policy, clock).await;
 }
 
 /// Tells the other members that this one has no data (`startup/auto_join.rs`). It never completes.
 pub(crate) async fn serve_empty(
     peers: &[Box<dyn Listen>],
-    name: &str,
+    member: &EmptyMember,
     policy: &HostPolicy,
     clock: &Arc<dyn Clock>,
 ) {
-    serve_ports(&[(peers, Port::Peers)], name, policy, clock).await;
+    let page = |request: &Request<Incoming>| plain::serve_empty(member, request);
+    serve_ports(&[(peers, Port::Peers)], &page, policy, clock).await;
 }
+
+/// Makes the response to a request.
+type Page<'a> = dyn Fn(&Request<Incoming>) -> Response<Body> + Sync + 'a;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Port {
@@ -57,14 +65,14 @@ enum Port {
 
 async fn serve_ports<'a>(
     ports: &[(&'a [Box<dyn Listen>], Port)],
-    name: &str,
+    page: &Page<'_>,
     policy: &HostPolicy,
     clock: &Arc<dyn Clock>,
 ) {
     let serve_one = |accepted: Accepted, port| async move {
         tokio::select! {
             biased;
-            () = respond(accepted, name, policy, port, clock) => {}
+            () = respond(accepted, page, policy, port, clock) => {}
             () = clock.sleep(TIME) => {}
         }
     };
@@ -98,7 +106,7 @@ async fn serve_ports<'a>(
 
 async fn respond(
     accepted: Accepted,
-    name: &str,
+    page: &Page<'_>,
     policy: &HostPolicy,
     port: Port,
     clock: &Arc<dyn Clock>,
@@ -107,14 +115,14 @@ async fn respond(
     let service = service_fn(|request: Request<Incoming>| {
         // The caller names no host. It learns only the name of a member that has no data.
         if port == Port::Peers {
-            return ready(Ok(plain::serve_empty(name, &request)));
+            return ready(Ok(page(&request)));
         }
         let refusal =
             if port == Port::Probes { HostPolicy::refusal_of_name } else { HostPolicy::refusal };
         ready(match refusal(policy, &request).filter(|_| !is_secure) {
             Some(refusal) => Ok(plain::misdirected(refusal)),
             None if behind_prefix(request.uri().path()).is_some() => Err("no calls are served yet"),
-            None => Ok(plain::serve_starting(name, &request)),
+            None => Ok(page(&request)),
         })
     });
     let mut builder = settings::http1(clock);

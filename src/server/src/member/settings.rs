@@ -1,5 +1,6 @@
 //! The settings of a running member. They never change.
 
+use detcd_config::settings::Automation;
 use detcd_config::user_limits::UserLimits;
 use detcd_raft::NodeId;
 use detcd_state::membership::Members;
@@ -21,6 +22,10 @@ pub struct Settings {
     pub feature_version: u32,
     /// The members as the settings of this process name them, for log lines.
     pub configured: Members,
+    /// The changes that members may ask for by themselves while this one is the leader.
+    pub automation: Automation,
+    /// What a server must name to add itself.
+    pub join_token: String,
     /// The shortest TTL that a lease can get.
     pub lease_ttl_secs_min: i64,
     /// How often a leader replicates the remaining TTL of long leases.

@@ -2,6 +2,7 @@
 //! forwards the request to the leader, with its caller. The leader authorizes the caller, checks
 //! the change and proposes it (`node/conf_changes.rs`).
 
+use super::automatic_changes::{self, Leader, Sender};
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
@@ -197,7 +198,7 @@ impl ClusterService {
             | Identity::Member(_) => raftpb::Caller::default(),
         };
         let (header, change, caller) = (Some(header), Some(change), Some(caller));
-        let request = raftpb::ChangeMembersRequest { header, change, caller };
+        let request = raftpb::ChangeMembersRequest { header, change, caller, joiner: None };
         let response = tokio::select! {
             biased;
             response = client.change_members(request) => response.map_err(|_| Error::Timeout)?,
@@ -215,9 +216,21 @@ impl ClusterService {
         &self,
         change: ConfChange,
         caller: Option<raftpb::Caller>,
+        sender: &Sender,
     ) -> raftpb::ChangeMembersResponse {
         let who = match &caller {
-            Some(raftpb::Caller { is_member: true, .. }) => Identity::Server,
+            Some(raftpb::Caller { is_member: true, .. }) => {
+                if !self.status.view().is_leader {
+                    return to_response(Err(Error::NotLeader));
+                }
+                let ClusterService { clock, settings, state, peers, consensus, .. } = self;
+                let leader = Leader { clock: &**clock, settings, state, peers, consensus };
+                if let Err(reason) = automatic_changes::check(leader, &change, sender).await {
+                    let refusal = to_response(Err(Error::PermissionDenied));
+                    return raftpb::ChangeMembersResponse { reason, ..refusal };
+                }
+                Identity::Server
+            }
             None | Some(raftpb::Caller { auth_revision: 0, .. }) => Identity::Anonymous,
             Some(user) => Identity::user(&user.username, user.auth_revision),
         };

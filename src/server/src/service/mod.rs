@@ -2,6 +2,7 @@
 //! into the log, `Permissions` authorizes its caller, and `Consensus` reaches the consensus task.
 
 mod auth;
+pub(crate) mod automatic_changes;
 mod backup;
 mod cluster;
 mod consensus;

@@ -4,52 +4,74 @@
 //! URLs before, and to add it as a learner. So a member that has lost its votes and its log never
 //! comes back under its old id.
 //!
-//! Only the first member of the list may bootstrap a cluster, as its only member, and only when
-//! every other one says that it has no data either. A member that does not respond may have data.
+//! An empty disk does not tell whether a cluster exists, and a list of members may be outdated. So
+//! this member never bootstraps one, unless it is pod 0 of a StatefulSet whose other volumes are
+//! known to be empty (`other_volumes.rs`).
 
 use super::adopt::adopt;
 use super::join::check_feature_version;
 use super::neighbors::Neighbors;
+use super::other_volumes::check_empty;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use crate::service::refused;
-use crate::transport::dialer::cause;
+use crate::transport::dialer::{EmptyMember, cause};
 use crate::transport::streams::PROTOCOL_VERSION;
-use detcd_env::{Env, RateLimiter};
+use detcd_env::{Env, RateLimiter, Signal};
 use detcd_proto::raftpb::{
-    Caller, ChangeMembersRequest, ConfChange, ConfChangeKind, InfoResponse, Member, PeerHeader,
+    Caller, ChangeMembersRequest, ConfChange, ConfChangeKind, InfoResponse, Joiner, Member,
+    PeerHeader,
 };
-use detcd_proto::to_status;
-use detcd_state::membership::member_id;
-use detcd_storage::{DataDir, Wal, WalMetadata};
-use futures::future::join_all;
+use detcd_proto::{Error, to_status};
+use detcd_state::membership::{Members, member_id};
+use detcd_storage::{DataDir, FORCE_FILE, StorageError, VoteFiles, Wal, WalMetadata};
 use std::time::Duration;
 
 /// The pause between two attempts. The id of a new member changes once a second.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The time between two log lines that say what this member waits for.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a name lookup or a call may take.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a name lookup or a call may take. The leader calls back meanwhile.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const NO_DATA: &str = "has no data, and waits to join a cluster";
+
+/// How this process names itself while it has no data.
+pub(crate) fn empty_member(config: &ServerConfig, env: &Env) -> EmptyMember {
+    // A hash, because the seed is not for others to know.
+    let process = member_id(&config.advertise_peer_urls, &env.seed.to_string(), None);
+    EmptyMember { name: config.name.clone(), process: format!("{process:x}") }
+}
 
 /// Completes when the server can start, with the settings for that: at once if it has data.
-/// Meanwhile it polls `say_empty`, which tells the other members that it has none.
+/// Meanwhile it polls `say_empty`, which tells the other members that it has none, and `waits` has
+/// a text that continues "this member".
 pub(crate) async fn find_cluster(
     config: ServerConfig,
     env: &Env,
     say_empty: impl Future<Output = ()>,
+    waits: &Signal<Option<String>>,
 ) -> Result<ServerConfig, StartError> {
     adopt(&env.disk, &config).await?;
     let wal_dir = config.wal_dir.as_deref();
     let data_dir = DataDir::open_with_wal(env.disk.clone(), &config.data_dir, wal_dir).await?;
-    if data_dir.is_initialised()? {
-        return Ok(config);
+    let is_forced = take_force_file(&config, env).await?;
+    // Whatever is left of a member is data, if only its vote. The start repairs it, or refuses.
+    let votes = VoteFiles::open(env.disk.clone(), &data_dir.beside_wal()).await?;
+    let has_data = match data_dir.check_log(&votes) {
+        Err(error) if error.is_damage() => true,
+        checked => checked?,
+    };
+    if has_data {
+        let force_new_cluster = config.force_new_cluster || is_forced;
+        return Ok(ServerConfig { force_new_cluster, ..config });
     }
+    waits.set(Some(NO_DATA.to_string()));
     let found = tokio::select! {
         biased;
-        found = Search { config: &config, env, added: None }.run() => found,
+        found = Search { config: &config, env, added: None }.run(waits) => found,
         () = say_empty => unreachable!("it never completes"),
     };
+    waits.set(None);
     match found {
         Found::Added(metadata) => {
             // Its whole log comes from the leader, which also tells its own address.
@@ -71,10 +93,25 @@ pub(crate) async fn find_cluster(
     }
 }
 
+/// Whether `detcdutl force-new-cluster` has asked this pod to go on alone, and it may. The request
+/// counts for one start.
+async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, StorageError> {
+    let Some(set) = &config.statefulset else { return Ok(false) };
+    let path = config.data_dir.join(FORCE_FILE);
+    let failed = |error| StorageError::io(&path, "removing", error);
+    if !env.disk.exists(&path).map_err(failed)? {
+        return Ok(false);
+    }
+    env.disk.remove(&path).map_err(failed)?;
+    env.disk.sync_dir(&config.data_dir).await.map_err(failed)?;
+    let checked = check_empty(set, &Members::default(), config, env).await;
+    Ok(checked.inspect_err(|why| tracing::error!("no new cluster is forced: {why}")).is_ok())
+}
+
 enum Found {
     /// This member is a learner of a cluster now.
     Added(WalMetadata),
-    /// It is the first of the list, and no member has data.
+    /// It is pod 0, and no volume has data.
     AllEmpty,
 }
 
@@ -87,15 +124,17 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    async fn run(mut self) -> Found {
+    async fn run(mut self, waits: &Signal<Option<String>>) -> Found {
         let (clock, logged) = (&self.env.clock, RateLimiter::every(LOG_INTERVAL));
         loop {
             match self.attempt().await {
                 Ok(found) => return found,
-                Err(why) if logged.allows(clock.now()).is_some() => {
-                    tracing::warn!("this member has no data, and waits to join a cluster: {why}");
+                Err(why) => {
+                    if logged.allows(clock.now()).is_some() {
+                        tracing::warn!("this member {NO_DATA}: {why}");
+                    }
+                    waits.set(Some(format!("{NO_DATA}: {why}")));
                 }
-                Err(_) => {}
             }
             clock.sleep(PAUSE).await;
         }
@@ -113,26 +152,18 @@ impl Search<'_> {
         if let Some((url, leader)) = self.find_leader(&neighbors).await? {
             return self.join(&url, &leader).await.map(Found::Added);
         }
-        if position > 0 {
-            let (first, failures) = (&listed[0].0, neighbors.failures.join("; "));
-            return Err(format!(
-                "no member runs one, and only {first} may bootstrap it: {failures}"
-            ));
+        let failures = neighbors.failures.join("; ");
+        match &config.statefulset {
+            Some(set) if position == 0 => {
+                check_empty(set, &Members::default(), config, self.env).await?;
+                Ok(Found::AllEmpty)
+            }
+            Some(_) => Err(format!("no pod runs one, and only pod 0 may bootstrap it: {failures}")),
+            None => Err(format!(
+                "no member of --initial-cluster runs one. Start them, or list them. Only if there \
+                 is no cluster yet, start its first members once without --auto-join. {failures}"
+            )),
         }
-        let search = &*self;
-        let others = listed[1..].iter().map(|(name, urls)| async move {
-            (!search.is_empty(name, urls).await).then_some(name.as_str())
-        });
-        let silent: Vec<&str> = join_all(others).await.into_iter().flatten().collect();
-        if silent.is_empty() {
-            return Ok(Found::AllEmpty);
-        }
-        Err(format!(
-            "it bootstraps one only when all others say that they have no data; start {}, with \
-             --auto-join: {}",
-            silent.join(", "),
-            neighbors.failures.join("; ")
-        ))
     }
 
     /// Asks who runs at these peer URLs.
@@ -169,7 +200,13 @@ impl Search<'_> {
             info.cluster_id == newest.cluster_id && info.leader == info.member_id
         };
         let leader = leaders.members.into_iter().find(leads);
-        leader.map(Some).ok_or_else(|| format!("{url} has data, and no leader that responds"))
+        let page = if self.config.statefulset.is_some() { "helm" } else { "members" };
+        leader.map(Some).ok_or_else(|| {
+            format!(
+                "{url} has data, and no leader that responds. Start the members that have data, or \
+                 see docs/{page}.md#a-majority-is-lost-for-good"
+            )
+        })
     }
 
     /// Replaces whatever member the cluster has at the peer URLs of this one.
@@ -219,14 +256,23 @@ impl Search<'_> {
             }),
             change: Some(ConfChange { id: 0, kind: kind.into(), member: Some(member) }),
             caller: Some(Caller { is_member: true, ..Caller::default() }),
+            joiner: Some(Joiner {
+                token: self.config.join_token.clone(),
+                process: empty_member(self.config, self.env).process,
+            }),
         };
         let (dialer, mut failure) = (&self.config.dialer, "no response".to_string());
         for route in dialer.routes(url, TIMEOUT).await? {
             let Some(mut client) = dialer.dial(&route, TIMEOUT) else { continue };
             match self.env.clock.within(TIMEOUT, client.change_members(request.clone())).await {
                 Some(Ok(response)) => {
-                    let refusal = refused(response.into_inner().refusal);
-                    return refusal.map_or(Ok(()), |error| Err(to_status(error).message().into()));
+                    let response = response.into_inner();
+                    return match refused(response.refusal) {
+                        None => Ok(()),
+                        Some(_) if !response.reason.is_empty() => Err(response.reason),
+                        Some(Error::TooManyLearners) => Err(too_many_learners(leader)),
+                        Some(error) => Err(to_status(error).message().into()),
+                    };
                 }
                 Some(Err(status)) => failure = cause(&status),
                 None => {}
@@ -234,18 +280,13 @@ impl Search<'_> {
         }
         Err(failure)
     }
+}
 
-    /// Whether the member with this name says at one of its URLs that it has no data.
-    async fn is_empty(&self, name: &str, urls: &[String]) -> bool {
-        let dialer = &self.config.dialer;
-        for url in urls {
-            for route in dialer.routes(url, TIMEOUT).await.unwrap_or_default() {
-                let said = self.env.clock.within(TIMEOUT, dialer.empty_member(&route)).await;
-                if said.flatten().is_some_and(|said| said == name) {
-                    return true;
-                }
-            }
-        }
-        false
-    }
+fn too_many_learners(leader: &InfoResponse) -> String {
+    let learners = leader.members.iter().filter(|member| member.is_learner);
+    let ids: Vec<String> = learners.map(|member| format!("{:x}", member.id)).collect();
+    format!(
+        "--max-learners is reached. Start the learners {}, or use `detcdctl member remove`",
+        ids.join(", ")
+    )
 }

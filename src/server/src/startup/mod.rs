@@ -10,6 +10,7 @@ pub(crate) mod import_advice;
 pub(crate) mod join;
 pub(crate) mod lost_state;
 pub(crate) mod neighbors;
+mod other_volumes;
 pub(crate) mod recovery;
 pub(crate) mod server_config;
 pub(crate) mod start_error;

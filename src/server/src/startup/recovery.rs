@@ -5,7 +5,7 @@ use super::lost_state::{self, LostState};
 use super::neighbors::{check_forced, check_restored};
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
-use super::{damaged_log, identity};
+use super::{damaged_log, identity, other_volumes};
 use crate::data_files::hint_file::HintFiles;
 use crate::data_files::restore::restore;
 use crate::data_files::table::DataFileTable;
@@ -236,6 +236,11 @@ async fn check_neighbors(
     let is_unused = log.entries.is_empty() && log.hard_state.term == FIRST_TERM;
     if is_unused && manifest.is_some_and(|it| it.installed && it.applied_term == FIRST_TERM) {
         check_restored(config, env, log.metadata, &state.members).await?;
+        if let Some(set) = &config.statefulset {
+            let checked = other_volumes::check_empty(set, &state.members, config, env).await;
+            let refusal = |why| format!("this restored member would begin a new cluster: {why}");
+            checked.map_err(|why| StartError::Config(refusal(why)))?;
+        }
     }
     if config.force_new_cluster {
         check_forced(config, env, log.metadata, &last_members(state, log)).await?;

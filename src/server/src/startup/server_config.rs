@@ -5,6 +5,7 @@ use crate::member::{CheckpointOptions, Limits};
 use crate::node::reconfig_check::MembershipOptions;
 use crate::transport::dialer::Dialer;
 use detcd_config::settings::AutoCompaction;
+use detcd_config::settings::Automation;
 use detcd_state::apply::operations;
 use detcd_state::auth::Signer;
 use detcd_state::lease::CHECKPOINT_INTERVAL;
@@ -27,8 +28,10 @@ pub struct ServerConfig {
     pub initial_cluster: Vec<(String, Vec<String>)>,
     /// A member without data joins a running cluster instead of bootstrapping a new one.
     pub joins: bool,
-    /// As a learner, ask to become a voter after catching up.
-    pub auto_promote: bool,
+    /// The changes of the members that this one asks for by itself, and permits as the leader.
+    pub automation: Automation,
+    /// What a server must name to add itself: `--initial-cluster-token` as it was given.
+    pub join_token: String,
     /// The StatefulSet whose pods are the members. Only the daemon acts on it.
     pub statefulset: Option<StatefulSet>,
     /// The version and the commit of this build, as `/version` and `/status` show them.
@@ -114,7 +117,8 @@ impl Default for ServerConfig {
                 vec!["http://localhost:2380".to_string()],
             )],
             joins: false,
-            auto_promote: false,
+            automation: Automation::Off,
+            join_token: String::new(),
             statefulset: None,
             version: env!("CARGO_PKG_VERSION"),
             force_new_cluster: false,

@@ -1,17 +1,23 @@
 //! The members that a StatefulSet of Kubernetes wants (`--statefulset`).
 //!
 //! Its pods are named `SET-0`, `SET-1` and so on, and each has its name as the first label of its
-//! host name. So the number of replicas gives the names and the peer URLs of all members.
+//! host name. So the number of replicas gives the names and the peer URLs of all members. The
+//! volume of a pod is the claim `data-POD`, which stays when the pod is scaled away.
 
 use futures::future::BoxFuture;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-/// The source of the number of replicas.
-pub trait Replicas: Debug + Send + Sync {
-    /// `spec.replicas` of the StatefulSet `name` at this moment. It returns within a few seconds.
-    /// The error is a text for the operator.
-    fn count<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, String>>;
+/// The most pods that become members. So no other claim can hold data.
+const PODS_MAX: usize = 9;
+
+/// The API server. Each call returns within a few seconds. An error is a text for the operator.
+pub trait Kubernetes: Debug + Send + Sync {
+    /// `spec.replicas` of the StatefulSet `name` at this moment.
+    fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, String>>;
+
+    /// Whether the PersistentVolumeClaim `name` exists at this moment.
+    fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>>;
 }
 
 /// The StatefulSet that this member is a pod of.
@@ -22,7 +28,7 @@ pub struct StatefulSet {
     pub(crate) ordinal: usize,
     /// The peer URLs of this pod: what stands before the ordinal, and after it.
     urls: Vec<(String, String)>,
-    replicas: Arc<dyn Replicas>,
+    api: Arc<dyn Kubernetes>,
 }
 
 impl StatefulSet {
@@ -33,7 +39,7 @@ impl StatefulSet {
     pub fn new(
         pod: &str,
         peer_urls: &[String],
-        replicas: Arc<dyn Replicas>,
+        api: Arc<dyn Kubernetes>,
     ) -> Result<StatefulSet, String> {
         let parsed = pod.rsplit_once('-').and_then(|(name, n)| Some((name, n.parse().ok()?)));
         let (name, ordinal) = parsed.ok_or_else(|| {
@@ -47,22 +53,41 @@ impl StatefulSet {
             )),
         };
         let urls = peer_urls.iter().map(split).collect::<Result<_, _>>()?;
-        Ok(StatefulSet { name: name.to_string(), ordinal, urls, replicas })
+        Ok(StatefulSet { name: name.to_string(), ordinal, urls, api })
     }
 
     /// How many pods are wanted now.
     pub(crate) async fn replicas(&self) -> Result<usize, String> {
-        let count = self.replicas.count(&self.name).await;
+        let count = self.api.replicas(&self.name).await;
         count.map_err(|why| format!("cannot read the replicas of StatefulSet {}: {why}", self.name))
     }
 
     /// The name and the peer URLs of each pod that is wanted now, from ordinal 0 on.
     pub(crate) async fn members(&self) -> Result<Vec<(String, Vec<String>)>, String> {
-        let member = |n: usize| {
-            let urls = self.urls.iter().map(|(before, after)| format!("{before}{n}{after}"));
-            (format!("{}-{n}", self.name), urls.collect())
-        };
-        Ok((0..self.replicas().await?).map(member).collect())
+        Ok((0..self.replicas().await?.min(PODS_MAX)).map(|n| self.pod(n)).collect())
+    }
+
+    fn pod(&self, ordinal: usize) -> (String, Vec<String>) {
+        let urls = self.urls.iter().map(|(before, after)| format!("{before}{ordinal}{after}"));
+        (format!("{}-{ordinal}", self.name), urls.collect())
+    }
+
+    /// The name and the peer URLs of each other pod that is wanted, or that has left a volume.
+    pub(crate) async fn others_with_volumes(&self) -> Result<Vec<(String, Vec<String>)>, String> {
+        let (replicas, mut others) = (self.replicas().await?, Vec::new());
+        for ordinal in 0..PODS_MAX {
+            let pod = self.pod(ordinal);
+            let claim = format!("data-{}", pod.0);
+            let exists = self.api.has_claim(&claim).await;
+            let exists = exists.map_err(|why| format!("cannot read the claim {claim}: {why}"))?;
+            if ordinal == self.ordinal && !exists {
+                return Err(format!("--statefulset needs the volume of this pod in {claim}"));
+            }
+            if ordinal != self.ordinal && (exists || ordinal < replicas) {
+                others.push(pod);
+            }
+        }
+        Ok(others)
     }
 
     /// The ordinal of the pod at these peer URLs; `None` for a member outside of this set.
@@ -83,10 +108,14 @@ mod tests {
     #[derive(Debug)]
     struct Two;
 
-    impl Replicas for Two {
-        fn count<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, String>> {
+    impl Kubernetes for Two {
+        fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, String>> {
             assert_eq!(name, "db-1");
             Box::pin(async { Ok(2) })
+        }
+
+        fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>> {
+            Box::pin(async move { Ok(["data-db-1-0", "data-db-1-8"].contains(&name)) })
         }
     }
 
@@ -104,6 +133,17 @@ mod tests {
         for foreign in ["db-1-12.db-1-10.b", "db-1-2-12.db-1-10.a", "10.0.0.1"] {
             assert_eq!(set.ordinal_at(&urls(foreign)), None, "{foreign}");
         }
+    }
+
+    #[test]
+    fn a_pod_that_was_scaled_away_may_have_left_data() {
+        let others = |pod: &str| {
+            let set = StatefulSet::new(pod, &urls(&format!("{pod}.a")), Arc::new(Two));
+            set.expect("it is a pod").others_with_volumes().now_or_never().expect("no wait")
+        };
+        let names: Vec<_> = others("db-1-0").unwrap().into_iter().map(|(name, _)| name).collect();
+        assert_eq!(names, ["db-1-1", "db-1-8"]);
+        assert!(others("db-1-1").unwrap_err().contains("data-db-1-1"), "claims have other names");
     }
 
     #[test]

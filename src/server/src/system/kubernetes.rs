@@ -1,9 +1,11 @@
-//! Reads the replicas of a StatefulSet from the API server, with the service account of this pod.
+//! Reads the replicas and the claims of a StatefulSet from the API server, with the service account
+//! of this pod.
 
-use crate::startup::statefulset::Replicas;
+use crate::startup::statefulset::Kubernetes;
 use detcd_client::{Config, Connector};
 use detcd_env::Clock;
 use futures::future::BoxFuture;
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fmt, fs};
@@ -34,7 +36,14 @@ impl ApiServer {
         Ok(ApiServer { url, clock })
     }
 
-    async fn read_replicas(&self, name: &str) -> Result<usize, String> {
+    /// The object at `path` in the namespace of this pod, or the `Status` of a failure.
+    async fn get(&self, group: &str, path: &str) -> Result<Value, String> {
+        let read = self.clock.within(TIMEOUT, self.request(group, path)).await;
+        let read = read.unwrap_or_else(|| Err(format!("no response within {TIMEOUT:?}")));
+        read.map_err(|why| format!("{}: {why}", self.url))
+    }
+
+    async fn request(&self, group: &str, path: &str) -> Result<Value, String> {
         let url = self.url.clone();
         let (connector, namespace, token) = detcd_env::spawn_blocking(move || {
             let read = |file| {
@@ -48,19 +57,22 @@ impl ApiServer {
         })
         .await?;
         let namespace = namespace.trim();
-        let path = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}/scale");
+        let path = format!("/{group}/namespaces/{namespace}/{path}");
         let response = connector.get_with_token(&path, Some(token.trim()), BYTES_MAX).await;
-        replicas(response.map_err(|error| error.to_string())?.body())
+        let response = response.map_err(|error| error.to_string())?;
+        Ok(serde_json::from_slice(response.body()).unwrap_or_default())
     }
 }
 
-impl Replicas for ApiServer {
-    fn count<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, String>> {
-        Box::pin(async move {
-            let read = self.clock.within(TIMEOUT, self.read_replicas(name)).await;
-            let read = read.unwrap_or_else(|| Err(format!("no response within {TIMEOUT:?}")));
-            read.map_err(|why| format!("{}: {why}", self.url))
-        })
+impl Kubernetes for ApiServer {
+    fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, String>> {
+        let path = format!("statefulsets/{name}/scale");
+        Box::pin(async move { replicas(&self.get("apis/apps/v1", &path).await?) })
+    }
+
+    fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>> {
+        let path = format!("persistentvolumeclaims/{name}");
+        Box::pin(async move { is_claim(&self.get("api/v1", &path).await?, name) })
     }
 }
 
@@ -71,8 +83,7 @@ impl fmt::Debug for ApiServer {
 }
 
 /// The count in a `Scale` object, which leaves out a zero. A failure is a `Status` with a message.
-fn replicas(body: &[u8]) -> Result<usize, String> {
-    let object: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+fn replicas(object: &Value) -> Result<usize, String> {
     if object["kind"] != "Scale" {
         return Err(object["message"].as_str().unwrap_or("the response is no Scale").to_string());
     }
@@ -80,16 +91,38 @@ fn replicas(body: &[u8]) -> Result<usize, String> {
     u8::try_from(count).map(usize::from).map_err(|_| format!("{count} replicas are too many"))
 }
 
+/// A claim is absent only if the API server says just that.
+fn is_claim(object: &Value, name: &str) -> Result<bool, String> {
+    if object["kind"] == "PersistentVolumeClaim" {
+        return Ok(true);
+    }
+    if object["reason"] == "NotFound" && object["details"]["name"] == name {
+        return Ok(false);
+    }
+    Err(object["message"].as_str().unwrap_or("the response is no claim").to_string())
+}
+
 #[cfg(test)]
 mod tests {
-    use super::replicas;
+    use super::*;
+    use serde_json::json;
 
     #[test]
     fn only_a_scale_has_a_count() {
-        assert_eq!(replicas(br#"{"kind":"Scale","spec":{"replicas":3}}"#), Ok(3));
-        assert_eq!(replicas(br#"{"kind":"Scale","spec":{}}"#), Ok(0));
-        assert_eq!(replicas(br#"{"kind":"Status","message":"denied"}"#), Err("denied".into()));
-        assert!(replicas(b"<html>").is_err());
-        assert!(replicas(br#"{"kind":"Scale","spec":{"replicas":2147483647}}"#).is_err());
+        assert_eq!(replicas(&json!({"kind":"Scale","spec":{"replicas":3}})), Ok(3));
+        assert_eq!(replicas(&json!({"kind":"Scale","spec":{}})), Ok(0));
+        assert_eq!(replicas(&json!({"kind":"Status","message":"denied"})), Err("denied".into()));
+        assert!(replicas(&Value::Null).is_err());
+        assert!(replicas(&json!({"kind":"Scale","spec":{"replicas":i32::MAX}})).is_err());
+    }
+
+    #[test]
+    fn a_claim_that_cannot_be_read_is_not_absent() {
+        let status = |reason| json!({"kind":"Status","reason":reason,"details":{"name":"a"}});
+        assert_eq!(is_claim(&json!({"kind":"PersistentVolumeClaim"}), "a"), Ok(true));
+        assert_eq!(is_claim(&status("NotFound"), "a"), Ok(false));
+        for unknown in [status("Forbidden"), json!({"reason":"NotFound"}), Value::Null] {
+            assert!(is_claim(&unknown, "a").is_err(), "{unknown}");
+        }
     }
 }

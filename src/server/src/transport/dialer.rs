@@ -2,7 +2,7 @@
 
 use detcd_config::settings::REQUEST_BYTES_MAX;
 use detcd_config::url::Url;
-use detcd_env::Resolver;
+use detcd_env::{Clock, Resolver};
 use detcd_net::{Connect, Route};
 use detcd_proto::Channel;
 use detcd_proto::raftpb::peer_client::PeerClient;
@@ -76,13 +76,30 @@ impl Dialer {
         Some(version.escape_default().take(32).collect())
     }
 
-    /// The name of the server at this address, if it has no data and looks for a cluster
-    /// (`startup/auto_join.rs`). The caller limits the time.
-    pub(crate) async fn empty_member(&self, route: &Route) -> Option<String> {
-        let page = self.connect.version_page(route).await?;
-        let page: serde_json::Value = serde_json::from_slice(&page).ok()?;
-        page["empty_member"].as_str().map(str::to_string)
+    /// The servers at the addresses of this URL that have no data, and look for a cluster
+    /// (`startup/auto_join.rs`). `timeout` limits the lookup, and then the requests.
+    pub(crate) async fn empty_members(
+        &self,
+        url: &str,
+        clock: &dyn Clock,
+        timeout: Duration,
+    ) -> Vec<EmptyMember> {
+        let routes = self.routes(url, timeout).await.unwrap_or_default();
+        let ask = |route| async move {
+            let page = clock.within(timeout, self.connect.version_page(route)).await??;
+            serde_json::from_slice::<EmptyMember>(&page).ok()
+        };
+        futures::future::join_all(routes.iter().map(ask)).await.into_iter().flatten().collect()
     }
+}
+
+/// The page `/version` on the peer port of a server that has no data.
+#[derive(Clone, serde::Deserialize, serde::Serialize)]
+pub(crate) struct EmptyMember {
+    #[serde(rename = "empty_member")]
+    pub(crate) name: String,
+    /// A random text, which tells this process from others with the same settings.
+    pub(crate) process: String,
 }
 
 impl Default for Dialer {

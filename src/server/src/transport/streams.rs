@@ -378,6 +378,11 @@ impl Peers {
         (now - peer.heard <= self.handles.settings.election_timeout).then(|| now - since)
     }
 
+    /// What opens the connections to other servers.
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
     /// Whether a peer was heard from lately, and has not refused a connection since.
     pub(crate) fn is_in_contact(&self, id: NodeId) -> bool {
         self.connected_for(id).is_some() && self.lock().get(&id).is_some_and(|peer| !peer.gone)

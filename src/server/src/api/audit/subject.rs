@@ -204,6 +204,11 @@ subjects! {
         Subject::of(Area::Cluster, [("member", hex(r.id)), ("urls", r.peer_ur_ls.join(","))])
     };
     api::MemberPromoteRequest: |r| Subject::of(Area::Cluster, [("member", hex(r.id))]);
+    detcd_proto::raftpb::ConfChange: |r| {
+        let (member, action) = (r.member.clone().unwrap_or_default(), r.kind().as_str_name());
+        let (id, urls) = (hex(member.id), member.peer_urls.join(","));
+        Subject::of(Area::Cluster, [("action", action.into()), ("member", id), ("urls", urls)])
+    };
     api::MoveLeaderRequest: |r| Subject::of(Area::Cluster, [("member", hex(r.target_id))]);
     api::DowngradeRequest: |r| {
         let action = r.action().as_str_name().to_string();

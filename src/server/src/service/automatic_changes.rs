@@ -1,0 +1,87 @@
+//! Decides which changes of the members a leader makes for a server, without a user
+//! (`--auto-promote`, `--auto-join`).
+//!
+//! What the server says of itself proves nothing, and neither does the silence of a member. So the
+//! leader calls the peer URLs of the member that is to be added or removed. The process that asks
+//! must respond at each, and say that it has no data.
+
+use super::consensus::Consensus;
+use crate::member::{Settings, State};
+use crate::transport::streams::Peers;
+use detcd_config::settings::Automation;
+use detcd_env::Clock;
+use detcd_proto::raftpb::{ConfChange, ConfChangeKind, Joiner};
+use std::sync::Arc;
+
+/// The server that asks for a change.
+pub(crate) struct Sender {
+    /// Its member id; 0 if it has none.
+    pub(crate) id: u64,
+    /// Whether the peer port has verified a certificate of it.
+    pub(crate) has_certificate: bool,
+    pub(crate) joiner: Option<Joiner>,
+}
+
+/// The parts of the leader that the check uses.
+pub(crate) struct Leader<'a> {
+    pub(crate) clock: &'a dyn Clock,
+    pub(crate) settings: &'a Settings,
+    pub(crate) state: &'a State,
+    pub(crate) peers: &'a Peers,
+    pub(crate) consensus: &'a Arc<Consensus>,
+}
+
+/// Checks a change. The error is a text for the operator of the sender.
+pub(crate) async fn check(
+    Leader { clock, settings, state, peers, consensus }: Leader<'_>,
+    change: &ConfChange,
+    sender: &Sender,
+) -> Result<(), String> {
+    let kind = change.kind();
+    let (needed, flag) = match kind {
+        ConfChangeKind::Promote => (Automation::Promote, "--auto-promote"),
+        _ => (Automation::Join, "--auto-join"),
+    };
+    if settings.automation < needed {
+        return Err(format!("the leader runs without {flag}"));
+    }
+    // The members and the users below must be those of now.
+    consensus.linearizable_barrier().await.map_err(|error| error.to_string())?;
+    if state.read().auth.is_enabled() && !sender.has_certificate {
+        let text = "authentication is on, so it needs a certificate, and the leader needs \
+                    --peer-client-cert-auth (docs/tls.md)";
+        return Err(text.to_string());
+    }
+    let member = change.member.clone().unwrap_or_default();
+    let joiner = match (kind, &sender.joiner) {
+        (ConfChangeKind::Promote, _) if member.id == sender.id => return Ok(()),
+        (ConfChangeKind::AddLearner | ConfChangeKind::Remove, Some(joiner)) => joiner,
+        _ => return Err("only a user may ask for this change".to_string()),
+    };
+    if joiner.token != settings.join_token {
+        return Err("the leader has another --initial-cluster-token".to_string());
+    }
+    let listed = state.read().members.get(member.id).map(|it| it.peer_urls.clone());
+    let urls = match kind {
+        ConfChangeKind::Remove => listed.unwrap_or_default(),
+        _ => member.peer_urls,
+    };
+    if urls.is_empty() {
+        return Err("that member has no peer URL".to_string());
+    }
+    let (dialer, timeout) = (peers.dialer(), settings.request_timeout());
+    for url in &urls {
+        let found = dialer.empty_members(url, clock, timeout).await;
+        if !found.iter().any(|it| it.process == joiner.process) {
+            return Err(format!(
+                "the leader does not reach this process at {url}: check the URL, and what its \
+                 host name resolves to"
+            ));
+        }
+    }
+    // A name may have several addresses. A member that recovers its log counts as running too.
+    if member.id == settings.member_id || peers.connected_for(member.id).is_some() {
+        return Err(format!("member {:x} still runs", member.id));
+    }
+    Ok(())
+}

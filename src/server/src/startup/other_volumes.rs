@@ -1,0 +1,45 @@
+//! Keeps a StatefulSet from having two clusters, which would be behind one Service.
+//!
+//! A cluster begins by a bootstrap, by a restore, or by force. Each needs the proof that no other
+//! volume of the set has data: its claim does not exist, or its pod says that it is empty. A pod
+//! that does not respond proves nothing.
+
+use super::server_config::ServerConfig;
+use super::statefulset::StatefulSet;
+use detcd_env::Env;
+use detcd_state::membership::Members;
+use futures::future::join_all;
+use std::time::Duration;
+
+/// How long a name lookup or a request may take.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Succeeds if no other pod can have data, apart from the `members` of the cluster that begins. The
+/// error is a text for the operator.
+pub(crate) async fn check_empty(
+    set: &StatefulSet,
+    members: &Members,
+    config: &ServerConfig,
+    env: &Env,
+) -> Result<(), String> {
+    let mut others = set.others_with_volumes().await?;
+    others.retain(|(_, urls)| !members.iter().any(|member| member.peer_urls == *urls));
+    let unknown = others.iter().map(|(name, urls)| async move {
+        for url in urls {
+            let found = config.dialer.empty_members(url, &*env.clock, TIMEOUT).await;
+            if found.iter().any(|it| it.name == *name) {
+                return None;
+            }
+        }
+        Some(format!("data-{name}"))
+    });
+    let unknown: Vec<String> = join_all(unknown).await.into_iter().flatten().collect();
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "these claims may hold the data of a cluster: {}. Let their pods run, or delete the claims \
+         if their data is not wanted (docs/helm.md)",
+        unknown.join(", ")
+    ))
+}
