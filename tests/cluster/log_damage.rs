@@ -67,7 +67,8 @@ async fn a_follower_heals_any_damage_of_its_log() {
     let led = leader(&urls, LIMIT).await.expect("a leader");
     let victim = (led + 1) % 3;
     let dir = cluster.members[victim].dir.clone();
-    let damages: [(fn(&Path), &str); 5] = [
+    type Damage = fn(&Path);
+    let damages: [(Damage, &str); 5] = [
         (|dir| flip(dir, "value-20"), "does not campaign until"),
         (flip_last, "counts for no quorum"),
         (

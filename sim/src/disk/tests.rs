@@ -178,6 +178,8 @@ fn a_full_disk_refuses_growth_and_takes_the_rest() {
     assert_eq!(file.allocate(1001).expect_err("nor this").kind(), io::ErrorKind::StorageFull);
     file.write_at(850, &[2; 150]).expect("this fits");
     disk.remove(&path("a")).expect("it is healthy");
+    assert_eq!(disk.free_bytes(Path::new("/d")).expect("it is healthy"), 0, "it is still open");
+    drop(file);
     assert_eq!(disk.free_bytes(Path::new("/d")).expect("it is healthy"), 1000);
     assert_eq!(disk.counters().full, 2);
 }

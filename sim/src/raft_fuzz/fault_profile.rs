@@ -1,6 +1,8 @@
 //! The faults of a history, and how frequent they are.
 
+use crate::raft_fuzz::disk::Image;
 use crate::random::SimRng;
+use detcd_raft::NodeId;
 
 /// Which faults a history has. Each class is on or off for the whole history. So some histories
 /// have many kinds of faults, and others have few kinds but go deeper.
@@ -56,5 +58,25 @@ impl FaultProfile {
             loses_a_minority: rng.chance(300),
             hands_over: rng.chance(500),
         }
+    }
+}
+
+/// The losses of one history.
+pub(crate) struct Losses {
+    pub(crate) rng: SimRng,
+    /// The chance of an event at each step; 0 in most histories.
+    pub(crate) per_mille: u64,
+    /// An earlier copy of one disk.
+    pub(crate) copy: Option<(NodeId, Image)>,
+}
+
+impl Losses {
+    pub(crate) fn draw(mut rng: SimRng, founders: u64) -> Losses {
+        let per_mille = if founders >= 3 { *rng.pick(&[0, 0, 10, 40]) } else { 0 };
+        Losses { rng, per_mille, copy: None }
+    }
+
+    pub(crate) fn are_on(&self) -> bool {
+        self.per_mille > 0
     }
 }

@@ -1,31 +1,11 @@
 //! Disks that lose a part of the log, or go back to an earlier copy. The driver knows of the loss,
 //! as it does when a checksum fails.
 
-use detcd_raft::{Loss, NodeId};
+use detcd_raft::Loss;
 
 use crate::raft_fuzz::Group;
 use crate::raft_fuzz::disk::Image;
-use crate::random::SimRng;
-
-/// The losses of one history.
-pub(crate) struct Losses {
-    rng: SimRng,
-    /// The chance of an event at each step; 0 in most histories.
-    per_mille: u64,
-    /// An earlier copy of one disk.
-    copy: Option<(NodeId, Image)>,
-}
-
-impl Losses {
-    pub(crate) fn draw(mut rng: SimRng, founders: u64) -> Losses {
-        let per_mille = if founders >= 3 { *rng.pick(&[0, 0, 10, 40]) } else { 0 };
-        Losses { rng, per_mille, copy: None }
-    }
-
-    pub(crate) fn are_on(&self) -> bool {
-        self.per_mille > 0
-    }
-}
+use crate::raft_fuzz::fault_profile::Losses;
 
 impl Group {
     /// Copies a disk or damages one, but only one disk has a loss at a time.

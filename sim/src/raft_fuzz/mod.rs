@@ -25,8 +25,7 @@ use detcd_raft::{ConfState, Config, Index, Loss, Message, NodeId, Payload, RaftC
 
 use crate::raft_fuzz::checker::{BOOTSTRAP_INDEX, Checker};
 use crate::raft_fuzz::disk::Manifest;
-use crate::raft_fuzz::fault_profile::FaultProfile;
-use crate::raft_fuzz::losses::Losses;
+use crate::raft_fuzz::fault_profile::{FaultProfile, Losses};
 use crate::raft_fuzz::member::{Member, PendingInstall};
 use crate::raft_fuzz::network::Network;
 use crate::raft_fuzz::scenarios::Scenarios;

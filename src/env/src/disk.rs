@@ -75,8 +75,8 @@ pub trait Disk: Send + Sync {
     /// system has no size.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 
-    /// The bytes beyond `free_bytes` that this process may be able to write, because the file system
-    /// keeps them for root.
+    /// The bytes beyond `free_bytes` that this process may be able to write, because the file
+    /// system keeps them for root.
     fn privileged_bytes(&self, _dir: &Path) -> u64 {
         0
     }

@@ -4,43 +4,15 @@
 //! 2018), and the recovery protocol of Liskov and Cowling, "Viewstamped Replication Revisited"
 //! (2012), section 4.3. `docs/raft.md` argues why the rules are safe.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::message::{Index, Loss, NodeId, Payload, RejectHint, Term};
 use crate::quorum::majority;
-use crate::state::{Role, State};
+use crate::state::{Recovery, Role, State, Target, Voter};
 use crate::violation::Violation;
 
 /// For this many election timeouts no voter must be electable before a member gives up.
 const UNELECTABLE_TIMEOUTS: u32 = 3;
-
-/// One attempt to recover. It ends with the process, or when a further loss is proved.
-#[derive(Default)]
-pub(super) struct Recovery {
-    /// Responses to an earlier attempt carry another one.
-    nonce: u64,
-    /// The last response of each member, with the tick of its arrival. None if that member has
-    /// another configuration.
-    responses: BTreeMap<NodeId, (u64, Option<Voter>)>,
-    /// The entry that the newest leader has appended for this attempt.
-    target: Option<Target>,
-    unelectable_ticks: u32,
-}
-
-#[derive(Clone, Copy)]
-struct Target {
-    leader: NodeId,
-    term: Term,
-    index: Index,
-}
-
-/// What decides whom a member votes for.
-#[derive(Clone, Copy)]
-pub(super) struct Voter {
-    pub(super) loss: Loss,
-    /// The term and the index of its last entry.
-    pub(super) last: (Term, Index),
-}
 
 impl Voter {
     /// Whether a candidate's log is at least as new as all that this member may have acknowledged

@@ -7,7 +7,6 @@ use crate::message::{ConfState, Entry, HardState, Index, Loss, Message, NodeId, 
 use crate::progress::Progress;
 use crate::read_index::ReadQueue;
 use crate::ready::{ReadState, RoleKind, SnapshotOffer, SoftState};
-use crate::recovery::Recovery;
 use crate::violation::Violation;
 
 /// The settings of one member. Ticks are the driver's unit of time.
@@ -188,6 +187,34 @@ pub(super) struct State {
     pub(super) durable_vote: (Term, NodeId),
     pub(super) write_seq: u64,
     pub(super) soft_state_reported: SoftState,
+}
+
+/// One attempt to recover. It ends with the process, or when a further loss is proved.
+#[derive(Default)]
+pub(super) struct Recovery {
+    /// Responses to an earlier attempt carry another one.
+    pub(super) nonce: u64,
+    /// The last response of each member, with the tick of its arrival. None if that member has
+    /// another configuration.
+    pub(super) responses: BTreeMap<NodeId, (u64, Option<Voter>)>,
+    /// The entry that the newest leader has appended for this attempt.
+    pub(super) target: Option<Target>,
+    pub(super) unelectable_ticks: u32,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Target {
+    pub(super) leader: NodeId,
+    pub(super) term: Term,
+    pub(super) index: Index,
+}
+
+/// What decides whom a member votes for.
+#[derive(Clone, Copy)]
+pub(super) struct Voter {
+    pub(super) loss: Loss,
+    /// The term and the index of its last entry.
+    pub(super) last: (Term, Index),
 }
 
 impl State {

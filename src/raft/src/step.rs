@@ -3,8 +3,7 @@
 
 use crate::leader::ProposeRefused;
 use crate::message::{ConfChange, Message, Payload, RejectHint};
-use crate::recovery::Voter;
-use crate::state::{Role, State};
+use crate::state::{Role, State, Voter};
 use crate::violation::Violation;
 
 /// Larger terms and indexes can only come from a faulty peer. Below this limit sums can't overflow.

@@ -142,7 +142,8 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         deadlines, status, lifecycle, pending, checkpoints);
     let node = Node::new(core, node, outputs, config.membership);
     let log_writer = wire!(LogWriter from handles: clock, disk, recorder, settings, metrics,
-        lifecycle, inbox, space, peers; wal, votes, vote, jobs, put_off: Default::default(), full_warnings: RateLimiter::every(std::time::Duration::from_secs(60)),
+        lifecycle, inbox, space, peers; wal, votes, vote, jobs, put_off: Default::default(),
+        full_warnings: RateLimiter::every(std::time::Duration::from_secs(60)),
         damaged_dirs: vec![data_dir.wal_dir(), data_dir.checkpoint_dir()]);
     let applier = wire!(Applier from handles: clock, recorder, settings, metrics, state, status,
         lifecycle, quarantine, inbox, pending, space, authenticator, watchers, removal, checkpoints,
@@ -210,7 +211,8 @@ impl Handles {
         let consensus = Arc::new(wire!(Consensus: lifecycle, inbox));
         let permissions = Arc::new(wire!(Permissions: clock, state, status, authenticator,
             consensus));
-        let proposer = wire!(Proposer: clock, settings, metrics, state, status, lifecycle, pending, space, checkpoints, peers, consensus, permissions);
+        let proposer = wire!(Proposer: clock, settings, metrics, state, status, lifecycle,
+            pending, space, checkpoints, peers, consensus, permissions);
         let proposer = Arc::new(proposer);
         let lease_driver = Arc::new(wire!(LeaseDriver: clock, metrics, state, deadlines, status,
             lifecycle, consensus, proposer));

@@ -3,7 +3,7 @@
 use crate::directory;
 use crate::error::{StorageError, is_full};
 use crate::reserve::{self, Reserve};
-use crate::salvage::Salvage;
+
 use crate::segment;
 use crate::vote::VoteFiles;
 use crate::wal::Wal;
@@ -102,7 +102,7 @@ impl DataDir {
     pub fn check_log(&self, votes: &VoteFiles) -> Result<bool, StorageError> {
         let dir = self.wal_dir();
         let Some(vote) = votes.get() else {
-            let gone = Salvage::has_damaged(&*self.disk, &dir).then(|| {
+            let gone = directory::has_damaged(&*self.disk, &dir).then(|| {
                 StorageError::missing(
                     &self.beside_wal(),
                     "the vote files of a damaged log are gone",

@@ -44,3 +44,11 @@ fn has_no_sync(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidInput, Unsupported};
     matches!(error.kind(), InvalidInput | Unsupported)
 }
+
+/// The suffix of the files that a salvage has replaced.
+pub(crate) const DAMAGED: &str = ".damaged";
+
+/// Whether the repair of a log has set files aside in this directory.
+pub fn has_damaged(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.list(dir).is_ok_and(|names| names.iter().any(|name| name.ends_with(DAMAGED)))
+}

@@ -145,6 +145,9 @@ impl fmt::Display for StorageError {
                         "if another user has started or restored a member here, give the whole \
                          directory to the user of this process (chown -R)"
                     }
+                    io::ErrorKind::NotFound => {
+                        "check whether its directory was removed, emptied or replaced, or unmounted"
+                    }
                     _ => "check the device, its mount and the owner of the directory",
                 })
             }

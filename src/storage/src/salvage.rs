@@ -7,6 +7,7 @@
 use crate::checkpoint::Checkpoint;
 use crate::data_dir::DataDir;
 use crate::data_file_receiver::verify_file;
+use crate::directory::{DAMAGED, has_damaged};
 use crate::error::{StorageError, is_bad_inode};
 use crate::frame::Record;
 use crate::manifest::{self, Manifest};
@@ -18,9 +19,6 @@ use detcd_env::Disk;
 use detcd_raft::{ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Term};
 use detcd_state::apply::request;
 use std::path::{Path, PathBuf};
-
-/// The suffix of the files that a salvage has replaced.
-const DAMAGED: &str = ".damaged";
 
 /// What is left in a data directory.
 pub struct Salvage {
@@ -100,8 +98,7 @@ impl Salvage {
         }
         damage.extend(votes.corruption().map(|error| error.summary()));
         // The vote files may have recorded an earlier loss.
-        let had_files =
-            votes.corruption().is_some() || Salvage::has_damaged(&**dir.disk(), &wal_dir);
+        let had_files = votes.corruption().is_some() || has_damaged(&**dir.disk(), &wal_dir);
         if vote.is_none() && (!log.has_vote || (had_files && !is_whole_and_alone)) {
             loss = Loss::Unknown;
         }
@@ -163,11 +160,6 @@ impl Salvage {
         let batch = WalBatch { restart: Some(base), hard_state: Some(hard_state), entries };
         Wal::create_after(disk.clone(), &wal_dir, (metadata, end.0), options, batch).await?;
         set_aside(&**disk, &wal_dir, &segments).await
-    }
-
-    /// Whether `write` has set files aside in this directory.
-    pub fn has_damaged(disk: &dyn Disk, dir: &Path) -> bool {
-        disk.list(dir).is_ok_and(|names| names.iter().any(|name| name.ends_with(DAMAGED)))
     }
 
     /// Removes the files that `write` has set aside in these directories. They are useless once the

@@ -198,20 +198,40 @@ impl VoteFiles {
         failed.into_iter().chain(passing).next().map_or(Ok(()), Err)
     }
 
-    /// Reads both copies again. Returns the damage of one, if any. The next `store` replaces it.
-    pub async fn verify(&mut self) -> Option<StorageError> {
-        let mut damage = None;
-        for (file, name) in self.files.iter_mut().zip(NAMES).filter(|_| self.is_durable) {
-            let path = self.dir.join(name);
-            match read(&*self.disk, &path).await {
-                Ok(Some((_, sequence, vote))) if Some((sequence, vote)) == self.newest => {}
-                Err(error) if error.may_pass() => {}
-                Ok(_) | Err(_) => (*file, damage) = (None, Some(corrupt(&path))),
+    /// A check that both copies have what was stored last. It needs no access to these files, so a
+    /// read that stalls holds up no write. Its result is for `distrust`.
+    pub fn check(&self) -> impl Future<Output = Option<DamagedVote>> + Send + use<> {
+        let (disk, dir) = (self.disk.clone(), self.dir.clone());
+        let stored = self.newest.filter(|_| self.is_durable);
+        async move {
+            let (stored, mut copies) = (stored?, [false; 2]);
+            for (is_damaged, name) in copies.iter_mut().zip(NAMES) {
+                *is_damaged = match read(&*disk, &dir.join(name)).await {
+                    Ok(found) => found.is_none_or(|(_, sequence, vote)| (sequence, vote) != stored),
+                    Err(error) => !error.may_pass(),
+                };
             }
+            copies.contains(&true).then_some(DamagedVote { sequence: stored.0, copies })
         }
-        self.is_durable &= damage.is_none();
+    }
+
+    /// Has the next `store` replace the damaged copies, and returns the damage. `None` if they were
+    /// written during the check.
+    pub fn distrust(&mut self, damaged: DamagedVote) -> Option<StorageError> {
+        self.newest.filter(|(sequence, _)| *sequence == damaged.sequence)?;
+        let mut damage = None;
+        for copy in (0..NAMES.len()).filter(|copy| damaged.copies[*copy]) {
+            (self.files[copy], self.is_durable) = (None, false);
+            damage = Some(corrupt(&self.dir.join(NAMES[copy])));
+        }
         damage
     }
+}
+
+/// The copies that `VoteFiles::check` has found damaged.
+pub struct DamagedVote {
+    sequence: u64,
+    copies: [bool; 2],
 }
 
 fn corrupt(path: &Path) -> StorageError {

@@ -26,6 +26,7 @@ impl Terminal {
         let [rows, columns] = [rows, columns].map(|count| count.try_into().expect("it is not 0"));
         let parser = Arc::new(Mutex::new(vt100::Parser::new(rows, columns, 0)));
         let (mut output, shared) = (child.stdout.take().expect("a pipe"), parser.clone());
+        #[expect(clippy::disallowed_methods, reason = "it reads from a real process")]
         std::thread::spawn(move || {
             let mut bytes = [0; 1 << 16];
             while let Ok(count @ 1..) = output.read(&mut bytes) {

@@ -194,9 +194,9 @@ impl Session {
         }
     }
 
-    /// Whether every call has yet to read what has arrived, and has not begun its response. Then none
-    /// of them waits for anything that the client may send. On a narrow connection, a call that reads
-    /// wakes the driver.
+    /// Whether every call has yet to read what has arrived, and has not begun its response. Then
+    /// none of them waits for anything that the client may send. On a narrow connection, a call
+    /// that reads wakes the driver.
     pub fn is_all_unread(&self) -> bool {
         let is_unread = |stream: &Stream| !stream.received.is_empty() && !stream.has_responded;
         !self.streams.is_empty() && self.streams.values().all(is_unread)

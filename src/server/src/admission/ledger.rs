@@ -74,8 +74,8 @@ pub(super) struct Slot {
     pub(super) port: Option<Port>,
     /// The request of a call has not arrived.
     pub(super) is_unfinished: bool,
-    /// It gets less of what is idle, and after the other calls of its client. So events and writes do
-    /// not wait for a list that is read slowly.
+    /// It gets less of what is idle, and after the other calls of its client. So events and writes
+    /// do not wait for a list that is read slowly.
     pub(super) is_long_read: bool,
     /// Its client may leave its responses unread for long, so it begins none with the overdraft.
     pub(super) is_stream: bool,
@@ -326,7 +326,8 @@ impl Ledger {
         size: usize,
     ) -> bool {
         let (wanted, mut share) = (self.held(flow).of(pool) + more, self.share(flow, pool, size));
-        // Many idle clients make the shares small, so the largest holder must not keep all the rest.
+        // Many idle clients make the shares small, so the largest holder must not keep all the
+        // rest.
         if wanted > share && wanted <= self.used(pool) / LARGEST_PART {
             let proven = self.accounts.iter().filter(|(flow, _)| flow.client.is_proven());
             let largest = proven.map(|(_, account)| account.held.of(pool)).max();
@@ -493,7 +494,24 @@ impl Ledger {
                 self.evict(at);
             }
         }
-        let Some(at) = self.overdraft else { return };
+        // Streams that are not read may fill the pool without the overdraft.
+        let is_stalled = |at: &usize| {
+            self.slots[*at].as_ref().is_some_and(|slot| {
+                slot.is_stream
+                    && slot.flow.client.is_proven()
+                    && slot.held.of(Data) > 0
+                    && self.secs - slot.moved > STALLED_SECS
+            })
+        };
+        let stalled = (0..self.slots.len()).filter(|_| !self.waiting.is_empty()).find(is_stalled);
+        for at in [stalled, self.overdraft].into_iter().flatten() {
+            self.evict_if_in_the_way(at);
+        }
+    }
+
+    /// Evicts a call that holds memory for which a smaller client waits, or its connection if that
+    /// has stalled while another one waits.
+    fn evict_if_in_the_way(&mut self, at: usize) {
         let holder = self.slot(at);
         let held = self.held(&holder.flow).of(Data);
         let waiters = self.waiting.iter().filter(|(flow, _)| flow.client.is_proven());

@@ -70,7 +70,9 @@ fn one_call_may_overdraw_until_a_smaller_client_has_waited_for_that() {
     assert_eq!((&mut waiting).now_or_never(), None);
     pass(&admission, 2);
     assert!(is_evicted(&long));
-    assert_eq!((waiting.now_or_never(), own.now_or_never()), (Some(Ok(())), None));
+    drop(own);
+    drop(next);
+    assert_eq!(waiting.now_or_never(), Some(Ok(())));
 }
 
 #[test]
@@ -131,13 +133,21 @@ fn idle_clients_do_not_shrink_a_share_in_favour_of_the_largest_holder() {
 
 #[test]
 fn streams_that_are_not_read_leave_the_overdraft_to_other_calls() {
-    let connection = user(&admission(""), "a");
+    let admission = admission("");
+    let (connection, other) = (user(&admission, "a"), user(&admission, "a"));
     let watch = |_| connection.call(Kind::of("etcdserverpb.Watch/Watch"), 1000, false);
     let streams: Vec<Permit> = (0..60).filter_map(watch).collect();
     let mut waiting: Vec<_> = streams.iter().map(|it| it.wait_for(2 * MIB).boxed()).collect();
     waiting.retain_mut(|stream| stream.now_or_never().is_none());
     assert_eq!(waiting.len(), 22);
     assert_eq!(call(&connection).reserve(MIB).now_or_never(), Some(Ok(())));
+    pass(&admission, 40);
+    assert!(!is_evicted(&connection), "it holds up only itself");
+    let healthy = other.call(Kind::of("etcdserverpb.Watch/Watch"), 1000, false).expect("room");
+    let mut held_up = healthy.wait_for(2 * MIB).boxed();
+    assert_eq!((&mut held_up).now_or_never(), None);
+    pass(&admission, 1);
+    assert!(is_evicted(&connection) && !is_evicted(&other));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! is open. Here each frame has its own, and a stream waits while there is no memory for one.
 
 use crate::admission::{FREE_BYTES, Permit, Pool};
-use crate::http::framing::{self, PREFIX_BYTES};
+use crate::api::framing::{self, PREFIX_BYTES};
 use bytes::Bytes;
 use detcd_env::Threshold;
 use futures::future::BoxFuture;
@@ -37,7 +37,8 @@ impl Encoded {
     }
 }
 
-/// Moves the messages of a response into its extension [`Encoded`], if the call came through a port.
+/// Moves the messages of a response into its extension [`Encoded`], if the call came through a
+/// port.
 pub(crate) fn encoded<M: Message + 'static>(
     response: Response<Messages<M>>,
     permit: Permit,

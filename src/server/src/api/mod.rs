@@ -9,6 +9,7 @@ pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod election;
 pub(crate) mod encoder;
+pub(crate) mod framing;
 pub(crate) mod health;
 pub(crate) mod interceptor;
 pub(crate) mod kv;

@@ -117,7 +117,8 @@ impl SpaceDriver {
         }
     }
 
-    /// A learner must not stop the writes of the cluster, so it stops itself before its memory fills.
+    /// A learner must not stop the writes of the cluster, so it stops itself before its memory
+    /// fills.
     fn stop_without_checkpoints(&self) {
         let is_late = self.checkpoints.unwritten_bytes() > 2 * self.checkpoints.options.log_bytes;
         if is_late && self.space.is_only_data_full() {

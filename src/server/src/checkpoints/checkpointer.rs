@@ -31,7 +31,7 @@ use detcd_storage::data_file::{DataFile, DataFileMeta, Format};
 use detcd_storage::data_file_writer::{DataFileWriter, rewrite};
 use detcd_storage::manifest::{self, Manifest};
 use detcd_storage::record::RecordRevision;
-use detcd_storage::{Salvage, StorageError, record as stored, to_stored};
+use detcd_storage::{StorageError, has_damaged, record as stored, to_stored};
 use futures::StreamExt;
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
@@ -120,8 +120,7 @@ impl Checkpointer {
         };
         let (dir, evicted) = (handles.checkpoints.checkpoint_dir.clone(), Revision::default());
         let (begun, burst) = ((handles.clock.now(), 0), BURST);
-        let is_damaged =
-            handles.lifecycle.is_quarantined() || Salvage::has_damaged(&*handles.disk, &dir);
+        let is_damaged = handles.lifecycle.is_quarantined() || has_damaged(&*handles.disk, &dir);
         let (rewritten, reclaiming) = (false, Reclaiming::new(is_damaged));
         Checkpointer {
             handles,

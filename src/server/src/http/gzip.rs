@@ -5,7 +5,7 @@
 //! short steps, once `request_body` has memory for it, and other tasks run in between.
 
 use crate::admission::Permit;
-use crate::http::framing::{self, PREFIX_BYTES};
+use crate::api::framing::{self, PREFIX_BYTES};
 use crate::http::request_body::{self, Bounds};
 use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::yield_now;

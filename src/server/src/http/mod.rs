@@ -9,7 +9,6 @@
 mod calls;
 mod connection;
 mod deadline;
-pub(crate) mod framing;
 mod gateway;
 mod grpc;
 mod gzip;

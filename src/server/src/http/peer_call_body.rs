@@ -6,7 +6,7 @@
 //! only client certificates keep out an attacker (`SECURITY.md`).
 
 use crate::admission::{ClientId, Permit, Pool};
-use crate::http::framing::Unfinished;
+use crate::api::framing::Unfinished;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;

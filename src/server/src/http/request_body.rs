@@ -1,7 +1,7 @@
 //! Lets each message of a gRPC request in only when there is memory for what it decodes to.
 
 use crate::admission::Permit;
-use crate::http::framing::{PREFIX_BYTES, Unfinished};
+use crate::api::framing::{PREFIX_BYTES, Unfinished};
 use bytes::{Buf, Bytes};
 use detcd_proto::etcdserverpb::RequestOp;
 use detcd_proto::{Error, to_status};

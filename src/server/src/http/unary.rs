@@ -5,10 +5,10 @@
 //! library, so the library alone decides what is an error.
 
 use crate::admission::{FREE_BYTES, Permit, Work};
+use crate::api::framing::{self, PREFIX_BYTES};
 use crate::api::interceptor::LARGE_RESPONSE_BYTES;
 use crate::api::kv::Frequent;
 use crate::api::metadata::Metadata;
-use crate::http::framing::{self, PREFIX_BYTES};
 use crate::http::grpc::Services;
 use crate::http::gzip;
 use crate::http::request_body::operations;

@@ -1,7 +1,7 @@
 //! Slowly reads the log again and again, so that damage is repaired while its entries are still in
 //! memory.
 
-use super::log_writer::LogJob;
+use super::log_writer::{LogJob, VoteCheck};
 use crate::member::{Checkpointing, Event, RaftStatus};
 use crate::metrics::Metrics;
 use detcd_env::recorder::Recorder;
@@ -31,14 +31,20 @@ impl LogScrubber {
     /// Runs until the server stops.
     pub(crate) async fn run(self) {
         let options = self.checkpoints.options;
-        while options.scrub_bytes_per_second > 0 {
+        if options.scrub_bytes_per_second == 0 {
+            return;
+        }
+        loop {
             // The start has just read the whole log.
             self.clock.sleep(options.scrub_interval).await;
-            let Some(extents) = self.extents().await else { return };
+            let Some((extents, votes)) = self.extents().await else { return };
+            if let (Some(damaged), Some(log)) = (votes.await, self.log.upgrade()) {
+                let _stopping = log.send(LogJob::RepairVote(damaged));
+            }
             for extent in extents {
                 let Err(error) = self.verify(&extent).await else { continue };
                 // The segment may have been released meanwhile.
-                let Some(now) = self.extents().await else { return };
+                let Some((now, _)) = self.extents().await else { return };
                 if error.is_damage() && now.iter().any(|kept| kept.path == extent.path) {
                     self.repair(&error).await;
                     break;
@@ -48,7 +54,7 @@ impl LogScrubber {
     }
 
     /// None if the server is stopping.
-    async fn extents(&self) -> Option<Vec<Extent>> {
+    async fn extents(&self) -> Option<(Vec<Extent>, VoteCheck)> {
         let (reply, extents) = oneshot::channel();
         self.log.upgrade()?.send(LogJob::Scrub(reply)).ok()?;
         extents.await.ok()

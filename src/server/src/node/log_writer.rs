@@ -12,8 +12,8 @@ use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, Disk, RateLimiter, recorder};
 use detcd_raft::{Entry, HardState, Index, Loss, Term, Write};
-use detcd_storage::{Extent, StorageError, Vote, VoteFiles, Wal, WalBatch};
-use futures::future::join;
+use detcd_storage::{DamagedVote, Extent, StorageError, Vote, VoteFiles, Wal, WalBatch};
+use futures::future::{BoxFuture, join};
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,6 +21,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The most writes in one fsync, so that a long stall is not followed by one giant write.
 const BATCH_WRITES_MAX: Threshold = Threshold::new("log-writer/batch-writes-max", 1024, 2);
+
+pub(crate) type VoteCheck = BoxFuture<'static, Option<DamagedVote>>;
 
 /// A job for the log.
 pub(crate) enum LogJob {
@@ -31,8 +33,9 @@ pub(crate) enum LogJob {
     },
     /// This member has become the only voter, or ceases to be it with the next write.
     Alone(bool),
-    /// Check the vote files, and say what the segments must hold.
-    Scrub(oneshot::Sender<Vec<Extent>>),
+    /// Say what the segments must hold, and how to check the vote files.
+    Scrub(oneshot::Sender<(Vec<Extent>, VoteCheck)>),
+    RepairVote(DamagedVote),
     /// Replace a damaged log by `entries`, which follow the checkpoint at `base`.
     Rewrite {
         base: (Index, Term),
@@ -80,7 +83,13 @@ impl LogWriter {
                     self.vote.is_alone = is_alone;
                     Ok(())
                 }
-                LogJob::Scrub(reply) => self.scrub(reply).await,
+                LogJob::Scrub(reply) => {
+                    // If the scrub has ended, the server is stopping.
+                    let _stopping = reply.send((self.wal.extents(), Box::pin(self.votes.check())));
+                    // After a temporary failure, the next write or scrub tries again.
+                    passing(self.votes.store(self.vote).await).map(drop)
+                }
+                LogJob::RepairVote(damaged) => self.repair_vote(damaged).await,
                 LogJob::Rewrite { base, entries } => match self.wal.rewrite(base, entries).await {
                     Ok(damaged) => {
                         remover.remove(None, damaged);
@@ -103,14 +112,12 @@ impl LogWriter {
         }
     }
 
-    async fn scrub(&mut self, reply: oneshot::Sender<Vec<Extent>>) -> Result<(), StorageError> {
-        // If the scrub has ended, the server is stopping.
-        let _stopping = reply.send(self.wal.extents());
-        if let Some(damage) = self.votes.verify().await {
+    async fn repair_vote(&mut self, damaged: DamagedVote) -> Result<(), StorageError> {
+        if let Some(damage) = self.votes.distrust(damaged) {
             tracing::error!("{}; it is written again", damage.summary());
             self.metrics.scrub_damage_total.inc();
         }
-        // After a temporary failure, the next write tries again.
+
         passing(self.votes.store(self.vote).await).map(drop)
     }
 

@@ -96,7 +96,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     }
 
     // A removed member may still start, because others may need its vote (see `leave`).
-    if state.members.is_removed(member_id) && config.force_new_cluster {
+    if config.force_new_cluster && last_members(&state, &log).is_removed(member_id) {
         return Err(removed(member_id));
     }
     let is_corrupt = state.is_lost() || is_corrupt(&state, manifest.as_ref(), &data_dir)?;
@@ -139,6 +139,9 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     })
 }
 
+/// How often one start repairs the log.
+const REPAIRS_MAX: usize = 3;
+
 /// Creates the log if this is the first start, and repairs it if it is damaged. Returns the members
 /// of the cluster too, if this one joins it.
 async fn open_or_repair(
@@ -156,14 +159,19 @@ async fn open_or_repair(
         votes.check_end(&found.wal)?;
         Ok((found, remotes))
     };
-    match opened.await {
-        Err(StartError::Storage(damage)) if damage.is_damage() => {
-            damaged_log::repair(data_dir, votes, config, damage).await?;
-            env.recorder.record(&recorder::Event::LogRepaired);
-            Ok((open(data_dir, config, env).await?, Vec::new()))
+    let mut opened = opened.await;
+    // The new log may be damaged too before it is read.
+    for _ in 0..REPAIRS_MAX {
+        match opened {
+            Err(StartError::Storage(damage)) if damage.is_damage() => {
+                damaged_log::repair(data_dir, votes, config, damage).await?;
+                env.recorder.record(&recorder::Event::LogRepaired);
+                opened = open(data_dir, config, env).await.map(|found| (found, Vec::new()));
+            }
+            opened => return opened,
         }
-        opened => opened,
     }
+    opened
 }
 
 /// Opens the newest state and the log after it, or the log alone if no checkpoint is intact.
@@ -238,7 +246,12 @@ async fn check_neighbors(
         check_restored(config, env, log.metadata, &state.members).await?;
         if let Some(set) = &config.statefulset {
             let checked = other_volumes::check_empty(set, &state.members, config, env).await;
-            let refusal = |why| format!("this restored member would begin a new cluster: {why}");
+            let refusal = |why| {
+                format!(
+                    "this restored member would begin a new cluster. To join one that runs, unset \
+                     backup.restore, and delete this pod and its own claim. Otherwise: {why}"
+                )
+            };
             checked.map_err(|why| StartError::Config(refusal(why)))?;
         }
     }

@@ -39,7 +39,7 @@ pub struct HubOptions {
     pub queue_items_per_watcher: usize,
     /// Limit for the bytes of events that wait in a stream.
     pub queue_bytes: usize,
-    /// If all streams together have this many, each queues only one revision.
+    /// If all streams together have this many, each may have only its share of them.
     pub all_queues_bytes: usize,
     /// If this many replies wait, no more requests are read from the stream.
     pub queue_replies: usize,
@@ -576,14 +576,24 @@ impl Hub {
 
     // --- internals ---
 
+    /// The bytes that a stream may queue now.
+    fn queue_bytes(&self) -> usize {
+        let HubOptions { queue_bytes, all_queues_bytes, .. } = self.options;
+        if self.queued_bytes < all_queues_bytes {
+            return queue_bytes;
+        }
+        // With less, a revision would reach the watchers of a stream one by one.
+        (all_queues_bytes / self.stream_count.max(1)).max(queue_bytes.div_ceil(64)).min(queue_bytes)
+    }
+
     /// Queues the changes of a revision for a watcher, or parks the watcher if its stream is full.
     pub(super) fn offer(&mut self, slot: Slot, revision: i64, changes: &Arc<Vec<Change>>) {
+        let bytes_max = self.queue_bytes();
         let watcher = self.watchers[slot as usize].as_mut().expect("a watcher with hits");
         let stream = self.streams[watcher.stream as usize].as_mut().expect("its stream is open");
         let items_max =
             self.options.queue_items + self.options.queue_items_per_watcher * stream.ids.len();
-        let is_scarce = self.queued_bytes >= self.options.all_queues_bytes;
-        let bytes_max = if is_scarce { 1 } else { self.options.queue_bytes };
+
         if stream.queued >= items_max || stream.queued_bytes >= bytes_max {
             watcher.hits.clear();
             (watcher.state, watcher.next) = (State::Parked, revision);
@@ -604,9 +614,10 @@ impl Hub {
 
     /// Once half of a full queue is empty, the parked watchers of the stream continue from history.
     fn unpark(&mut self, id: StreamId) {
+        let bytes_max = self.queue_bytes();
         let stream = self.streams[id.0 as usize].as_mut().expect("the stream is open");
-        let has_space = stream.queued <= self.options.queue_items / 2
-            && stream.queued_bytes <= self.options.queue_bytes / 2;
+        let has_space =
+            stream.queued <= self.options.queue_items / 2 && stream.queued_bytes <= bytes_max / 2;
         if stream.parked.is_empty() || !has_space {
             return;
         }

@@ -1,8 +1,8 @@
 //! Converts messages between JSON, as protobuf defines it, and gRPC frames.
 
 use crate::admission::Permit;
+use crate::api::framing::{self, PREFIX_BYTES};
 use crate::http::deadline;
-use crate::http::framing::{self, PREFIX_BYTES};
 use crate::http::request_body::{Bounds, hold};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use detcd_env::Threshold;
