@@ -366,6 +366,11 @@ fn default_pending_max() -> usize {
 }
 
 impl Options {
+    /// Whether a greedy client can take the memory of a member.
+    pub(crate) fn has_little_memory(&self) -> bool {
+        self.limits.contains_key("memory_bytes") || self.flags.contains_key("memory-limit-bytes")
+    }
+
     /// The rate of a member's clock in thousandths. A member that is added later has a true clock.
     pub(crate) fn clock_rate(&self, member: usize) -> u64 {
         self.clock_rates.get(member).copied().unwrap_or(1000)

@@ -56,13 +56,7 @@ impl StorageError {
     /// Wraps an error from opening or reading a file that must exist. If the file is gone or too
     /// short, or the device or the file system has lost its bytes, that is `Corrupt`.
     pub fn reading(path: &Path, offset: u64, source: io::Error) -> StorageError {
-        use io::ErrorKind::{IsADirectory, NotFound, UnexpectedEof};
-        // File systems report bad metadata as EUCLEAN or EBADMSG, and devices bad media as ENODATA
-        // or EILSEQ.
-        let lost = [libc::EIO, libc::EUCLEAN, libc::EBADMSG, libc::ENODATA, libc::EILSEQ];
-        let is_lost = matches!(source.kind(), IsADirectory | NotFound | UnexpectedEof)
-            || source.raw_os_error().is_some_and(|code| lost.contains(&code));
-        match is_lost {
+        match is_lost(&source) {
             true => StorageError::corrupt(path, offset, format!("it can't be read ({source})")),
             false => StorageError::io(path, "reading", source),
         }
@@ -119,6 +113,16 @@ impl StorageError {
 /// Whether the disk is full, or the user's quota on it is used up.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Whether an error of a read means that the bytes are lost.
+pub(crate) fn is_lost(source: &io::Error) -> bool {
+    use io::ErrorKind::{IsADirectory, NotFound, UnexpectedEof};
+    // File systems report bad metadata as EUCLEAN or EBADMSG, and devices bad media as ENODATA
+    // or EILSEQ.
+    let lost = [libc::EIO, libc::EUCLEAN, libc::EBADMSG, libc::ENODATA, libc::EILSEQ];
+    matches!(source.kind(), IsADirectory | NotFound | UnexpectedEof)
+        || source.raw_os_error().is_some_and(|code| lost.contains(&code))
 }
 
 /// Whether the file system has lost what it knew of a file. Then only `fsck` can remove its name.

@@ -122,11 +122,19 @@ pub fn segments(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
         return Ok(found);
     }
     for name in disk.list(dir)?.into_iter().filter(|name| name.ends_with(".wal")) {
-        let file = disk.open_to_read(&dir.join(&name))?;
-        let mut bytes = vec![0; file.len()?.min(HEAD_BYTES) as usize];
-        file.read_at(0, &mut bytes)?;
-        if frame(&bytes).is_some_and(|(record, _)| record.kind == CHECKSUM) {
-            found.push(name);
+        let path = dir.join(&name);
+        let head = disk.open_to_read(&path).and_then(|file| {
+            let mut bytes = vec![0; file.len()?.min(HEAD_BYTES) as usize];
+            file.read_at(0, &mut bytes).map(|()| bytes)
+        });
+        match head {
+            Ok(bytes) if frame(&bytes).is_some_and(|(record, _)| record.kind == CHECKSUM) => {
+                found.push(name)
+            }
+            Ok(_) => {}
+            // A damaged segment is left to the repair of our own log.
+            Err(error) if crate::error::is_lost(&error) => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(found)

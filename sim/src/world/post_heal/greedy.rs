@@ -31,9 +31,11 @@ const READ: &[u8] = b"\0\0\0\0\x05\x0a\x01a\x38\x01";
 /// In the runs whose members have little memory.
 pub(super) async fn check(cluster: &Cluster, core: &[usize]) {
     let (plan, event_log) = (cluster.plan(), cluster.event_log());
-    let is_small = plan.options.limits.contains_key("memory_bytes")
-        || plan.options.flags.contains_key("memory-limit-bytes");
-    if !is_small || !sockets::carry_grpc() || !is_calm(cluster) || !is_whole(cluster, core) {
+    if !plan.options.has_little_memory()
+        || !sockets::carry_grpc()
+        || !is_calm(cluster)
+        || !is_whole(cluster, core)
+    {
         return;
     }
     wait_for_leader(cluster, core).await;

@@ -12,6 +12,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of tasks of an idle process: its own, and those of the streams between members.
 const TASKS_IDLE: usize = 40;
+/// Three quarters of the pool for calls of 64 MiB of memory, at 7 KiB a call.
+const GREEDY_CALLS_MAX: usize = (64 << 20) / 5 / 4 * 3 / (7 << 10);
 const TASKS_A_PEER: usize = 12;
 /// Those of its connections, if there is a wire.
 const TASKS_A_PEER_ON_WIRE: usize = 8;
@@ -142,5 +144,6 @@ fn limits(plan: &Plan) -> Limits {
     };
     let tasks_a_peer = TASKS_A_PEER + options.wire.map_or(0, |_| TASKS_A_PEER_ON_WIRE);
     let idle_tasks = TASKS_IDLE + tasks_a_peer * plan.slots();
-    Limits { busy, busy_tasks: idle_tasks + 3 * requests + 4 * streams, idle, idle_tasks }
+    let greedy = if options.has_little_memory() { GREEDY_CALLS_MAX } else { 0 };
+    Limits { busy, busy_tasks: idle_tasks + 3 * requests + 4 * streams + greedy, idle, idle_tasks }
 }

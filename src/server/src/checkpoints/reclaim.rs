@@ -97,8 +97,13 @@ impl Checkpointer {
 
     async fn reclaim(&mut self, part: u64, may_borrow: bool) -> Result<(), StorageError> {
         self.burst = if part == USUAL_PART { BURST } else { BUSY_BURST };
+        let handles = self.handles.clone();
+        let compacted = || handles.state.read().store.compact_revision();
+        let swept = Some(compacted()).filter(|revision| handles.removal.is_done(*revision));
         let done = self.rewrite_garbage(part, may_borrow).await;
-        self.reclaiming.left_bytes = self.garbage_bytes(part);
+        // The garbage of a compaction that came meanwhile has not been tried.
+        self.reclaiming.left_bytes =
+            if swept == Some(compacted()) { self.garbage_bytes(part) } else { 0 };
         done
     }
 

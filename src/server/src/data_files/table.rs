@@ -43,6 +43,8 @@ struct Inner {
     dropped_tombstones: Vec<(Revision, Bytes)>,
     /// Bytes of the dead records that are newer than the last checkpoint. Only the log has them.
     dead_in_log: u64,
+    /// The same between the two kept checkpoints. The log is kept back to the older one.
+    dead_in_older_log: u64,
     /// The last compaction whose sweep is complete.
     swept: i64,
 }
@@ -168,12 +170,14 @@ impl DataFileTable {
 
     /// Bytes of the dead records that only the log has.
     pub(crate) fn dead_in_log(&self) -> u64 {
-        self.lock().dead_in_log
+        let inner = self.lock();
+        inner.dead_in_log + inner.dead_in_older_log
     }
 
     /// Notes that a checkpoint has all records so far, without the dead ones.
     pub(crate) fn checkpointed(&self) {
-        self.lock().dead_in_log = 0;
+        let mut inner = self.lock();
+        inner.dead_in_older_log = std::mem::take(&mut inner.dead_in_log);
     }
 
     /// The number of open data files. Each uses a file descriptor.
