@@ -307,7 +307,12 @@ impl SimFile {
         }
         let mut blocks = self.blocks.lock().expect("no holder of this lock panics");
         let blocks = blocks.get_or_insert_with(|| WholeBlocks::new(self.file.get().cached.len()));
-        let read = |at, bytes: &mut [u8]| self.copy_out(at, bytes);
+        // A part of a bad sector can't be written, on any path.
+        let read = |at, bytes: &mut [u8]| {
+            let read = self.copy_out(at, bytes);
+            self.state()?.counters.failed_writes += u64::from(read.is_err());
+            read
+        };
         blocks.append((offset, data), read, |at, bytes| self.write_at(at, bytes))
     }
 

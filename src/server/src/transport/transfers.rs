@@ -28,6 +28,8 @@ const MICROS_PER_RECORD: u64 = 5;
 /// Up to a window of the chunks that were taken may still wait at the receiver. It gets one more
 /// second for each so many bytes of them.
 const BYTES_PER_SEC: u64 = 2 << 20;
+/// It also creates, syncs and renames each data file, however short that is.
+const FILE_TIME: Duration = Duration::from_millis(50);
 
 /// The checkpoints that are being sent, at most one to each member.
 #[derive(Default)]
@@ -50,7 +52,8 @@ impl Transfer {
     /// The time that the receiver may need without taking a chunk, because the state is large.
     fn extra_time(&self) -> Duration {
         let waiting = self.taken_bytes.min(detcd_net::MEMBER_WINDOW.into());
-        let to_write = Duration::from_secs(waiting / BYTES_PER_SEC);
+        let files = u32::try_from(self.checkpoint.manifest.files.len()).unwrap_or(u32::MAX);
+        let to_write = Duration::from_secs(waiting / BYTES_PER_SEC) + FILE_TIME * files;
         if !self.is_whole {
             return to_write;
         }
@@ -223,7 +226,7 @@ mod tests {
         let transfers = Transfers::default();
         transfers.enter(1, large.clone(), at(0), 0);
         transfers.finish(2, transfers.enter(2, large, at(0), 0));
-        for (secs, left) in [(14, 2), (15, 1), (64, 1), (65, 0)] {
+        for (secs, left) in [(15, 2), (16, 1), (65, 1), (66, 0)] {
             transfers.review(&input(secs, 0), |_, _| false);
             assert_eq!(transfers.count(), left, "after {secs} s");
         }
