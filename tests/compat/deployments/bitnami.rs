@@ -42,7 +42,8 @@ pub(super) fn run(site: &mut Site) -> Outcome {
 
     site.stop(3)?;
     fs::remove_dir_all(site.nodes[3].dir.join("member/wal")).map_err(text)?;
-    check(!restart(site, 3, &THREE)?, "a member without a log has kept its data")?;
+    let recovers = site.utl.ends_with("detcdutl");
+    check(restart(site, 3, &THREE)? == recovers, "only detcd recovers from a lost log")?;
     site.expect(&FOUR, "first")?;
 
     recover(site)?;
