@@ -429,8 +429,15 @@ impl Node {
         let transfers = &self.outputs.peers.transfers;
         if transfers.count() > 0 {
             let followers = self.core.progress();
+            // A receiver needs the log until it has all that would be released without it.
+            let options = &self.handles.checkpoints.options;
+            let point = self.core.compaction_point(
+                self.checkpoint.0,
+                options.keep_entries,
+                options.keep_bytes,
+            );
             let has_arrived = |to: NodeId, index: Index| {
-                followers.get(&to).is_none_or(|follower| follower.matched >= index)
+                followers.get(&to).is_none_or(|follower| follower.matched >= index.max(point))
             };
             let input = ReviewInput {
                 now,

@@ -141,8 +141,8 @@ impl Transfers {
     }
 
     /// Ends the transfers that are complete, and gives up those whose receivers hang or are too
-    /// slow. `has_arrived` says whether a member has reached the index of its checkpoint. Returns
-    /// the receivers that were given up, each with the reason.
+    /// slow. `has_arrived` says whether a member with that checkpoint needs no log that is kept for
+    /// it. Returns the receivers that were given up, each with the reason.
     pub(crate) fn review(
         &self,
         input: &ReviewInput,
