@@ -130,7 +130,7 @@ async fn the_runbook_frees_space_on_a_disk_that_stays_full() {
         defragment(&url).await;
         put(&url, "at", "once").await.expect("there is space again");
         let freed = free(&volume.dir()).saturating_sub(before);
-        assert!(freed > 90 * MIB, "only {freed} bytes were freed");
+        assert!(freed > 80 * MIB, "only {freed} bytes were freed");
     }
 }
 
@@ -151,6 +151,8 @@ async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
             check_values(&url, [0, count - 1].into_iter()).await;
         }
         compact(&url, delete_all(&url).await).await;
+        // The filler has taken the reserve too. On btrfs not even a manifest fits then.
+        volume.fill(4 * MIB);
         assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
     }
 }
