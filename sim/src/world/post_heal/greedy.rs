@@ -89,7 +89,7 @@ async fn ask(cluster: Cluster, member: usize) {
         let request = match number % 2 {
             0 => Request::Put(Put::of("quiet", format!("quiet-{number}"))),
             // It is too long to be part of the call itself.
-            _ => Request::Range(Range::of(Span::one(&"q".repeat(3000)))),
+            _ => Request::Range(Range::of(Span::one("q".repeat(3000)))),
         };
         let called = event_log.now();
         let outcome = caller.ask(member, request).await;
