@@ -150,28 +150,37 @@ async fn open_or_repair(
     config: &ServerConfig,
     env: &Env,
 ) -> Result<(Found, Vec<raftpb::Member>), StartError> {
-    let opened = async {
-        let remotes = match data_dir.check_log(votes)? {
-            true => Vec::new(),
-            false => create_log(config, env, &data_dir.wal_dir()).await?,
-        };
-        let found = open(data_dir, config, env).await?;
-        votes.check_end(&found.wal)?;
-        Ok((found, remotes))
-    };
-    let mut opened = opened.await;
+    let mut repairs = 0;
     // The new log may be damaged too before it is read.
-    for _ in 0..REPAIRS_MAX {
+    loop {
+        let opened = match repairs {
+            0 => open_or_create(data_dir, votes, config, env).await,
+            _ => open(data_dir, config, env).await.map(|found| (found, Vec::new())),
+        };
         match opened {
-            Err(StartError::Storage(damage)) if damage.is_damage() => {
+            Err(StartError::Storage(damage)) if damage.is_damage() && repairs < REPAIRS_MAX => {
                 damaged_log::repair(data_dir, votes, config, damage).await?;
                 env.recorder.record(&recorder::Event::LogRepaired);
-                opened = open(data_dir, config, env).await.map(|found| (found, Vec::new()));
             }
             opened => return opened,
         }
+        repairs += 1;
     }
-    opened
+}
+
+async fn open_or_create(
+    data_dir: &DataDir,
+    votes: &VoteFiles,
+    config: &ServerConfig,
+    env: &Env,
+) -> Result<(Found, Vec<raftpb::Member>), StartError> {
+    let remotes = match data_dir.check_log(votes)? {
+        true => Vec::new(),
+        false => create_log(config, env, &data_dir.wal_dir()).await?,
+    };
+    let found = open(data_dir, config, env).await?;
+    votes.check_end(&found.wal)?;
+    Ok((found, remotes))
 }
 
 /// Opens the newest state and the log after it, or the log alone if no checkpoint is intact.
