@@ -550,7 +550,9 @@ async fn a_client_that_opens_calls_without_end_is_refused_and_gets_all_back() {
             stream.write_all(&opens.collect::<Vec<u8>>()).await.expect("it reads");
             let reset = tokio::time::timeout(LIMIT, until(&mut stream, RST_STREAM)).await;
             assert_eq!(reset.expect("one is refused"), Ok(7_u32.to_be_bytes().to_vec()), "{path}");
-            assert!((1 << 19..2 << 20).contains(&admission.held_bytes()));
+            // Watch streams stop at five eighths of the pool, less one call.
+            let least = if path.ends_with("Watch") { 960 << 10 } else { 1 << 20 };
+            assert!((least..2 << 20).contains(&admission.held_bytes()));
             drop(stream);
             wait_until(|| admission.held_bytes() == 0).await;
         }
