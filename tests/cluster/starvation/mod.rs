@@ -281,10 +281,10 @@ async fn logins_that_are_wrong_or_cancelled_do_not_starve_a_real_one() {
     let mut target = Target::start(&[]).await;
     target.token = Some(enable(&target.url).await);
     let greedy = AuthClient::new(flood::channel(&target.url));
-    let login = |name: String, patience| {
+    let login = |name: String, limit| {
         let (mut auth, password) = (greedy.clone(), "wrong".to_string());
         async move {
-            timeout(patience, auth.authenticate(pb::AuthenticateRequest { name, password })).await
+            timeout(limit, auth.authenticate(pb::AuthenticateRequest { name, password })).await
         }
     };
     let flood = async {

@@ -26,7 +26,7 @@ from kubelet import NODE, Kubelet, make_network, sh
 CHART, BINARIES, ROOT = map(os.path.abspath, sys.argv[1:])
 NAMESPACE, NAME, API_PORT, TOKEN = "store", "db-detcd", 6443, "admin"
 CONTROLLERS = "statefulset,job,serviceaccount,garbagecollector,pvc-protection,disruption"
-PATIENCE_SECONDS = 300
+TIMEOUT_SECONDS = 300
 
 
 def api(method, path, body=None):
@@ -54,7 +54,7 @@ def spawn(name, line):
 
 def wait(what, done):
     """Calls `done` until it returns something true, and returns that."""
-    until, last = time.time() + PATIENCE_SECONDS, None
+    until, last = time.time() + TIMEOUT_SECONDS, None
     while time.time() < until:
         assert not (kubelet and kubelet.failures), kubelet.failures
         try:

@@ -25,7 +25,7 @@ const SEGMENT_BYTES: RangeInclusive<u64> = (32 << 10)..=(256 << 10);
 const SEGMENTS: u64 = 6;
 const VALUES_A_SEGMENT: u64 = 4;
 /// The time for checkpoints, rewrites and removals, and for transfers to be given up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const STEP: Duration = Duration::from_millis(250);
 
 pub(crate) async fn check(cluster: &Cluster) {
@@ -70,8 +70,8 @@ async fn await_all(
     otherwise: &str,
     is_done: impl Fn(usize) -> bool,
 ) -> Result<(), String> {
-    let patience = PATIENCE.as_nanos() as u64 + limit(&cluster.plan().options);
-    let until = cluster.event_log().now() + patience;
+    let timeout = TIMEOUT.as_nanos() as u64 + limit(&cluster.plan().options);
+    let until = cluster.event_log().now() + timeout;
     for member in members {
         let done = wait_until(cluster, until, STEP, || is_done(*member)).await;
         done.ok_or_else(|| format!("m{member} {otherwise}"))?;

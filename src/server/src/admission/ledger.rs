@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 /// The seconds that a stranger has to complete a request.
 const STRANGER_SECS: u32 = 20;
 /// After so many seconds, a call that waits for memory evicts one of a larger client.
-const PATIENCE_SECS: u32 = 2;
+const WAIT_SECS_MAX: u32 = 2;
 /// A connection that has moved no byte for so long can't keep other connections waiting.
 const STALLED_SECS: u32 = 30;
 /// Each client may have one part in so many of what the largest holder has.
@@ -518,7 +518,7 @@ impl Ledger {
         let mut waiters = waiters.flat_map(|(flow, all)| all.values().map(move |one| (flow, one)));
         let is_wronged = |(flow, waiter): (&Flow, &Waiter)| {
             flow.client != holder.flow.client
-                && self.secs - waiter.since >= PATIENCE_SECS
+                && self.secs - waiter.since >= WAIT_SECS_MAX
                 && self.held(flow).of(Data) < held / 2
         };
         if waiters.clone().any(is_wronged) {

@@ -42,11 +42,11 @@ impl Defragmenter {
     /// Waits until the records of the cluster's last compaction are out of memory. It gives up
     /// without a quorum, and on a reader that still needs them.
     async fn await_compaction(&self) {
-        let patience = || self.clock.sleep(self.settings.election_timeout);
+        let timeout = || self.clock.sleep(self.settings.election_timeout);
         tokio::select! {
             biased;
             _known_or_not = self.consensus.linearizable_barrier() => {}
-            () = patience() => {}
+            () = timeout() => {}
         }
         let compacted = self.state.read().store.compact_revision();
         let is_held = || self.removal.pins() > 0 || self.state.read().store.is_sweep_held();
@@ -55,7 +55,7 @@ impl Defragmenter {
             tokio::select! {
                 biased;
                 () = self.removal.wait_done(compacted) => return,
-                () = patience() => {}
+                () = timeout() => {}
             }
         }
     }
