@@ -136,6 +136,49 @@ async fn the_runbook_frees_space_on_a_disk_that_stays_full() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
+async fn the_runbook_heals_a_follower_whose_log_has_used_up_the_reserve() {
+    for volume in Volume::each() {
+        let (cluster, url) = volume.start(3, &[]).await;
+        let (urls, count) = (cluster.endpoints(), 60 * MIB / VALUE_BYTES);
+        move_leader(&urls, 1).await;
+        put_values(&urls[1], 0..count).await.expect("there is space");
+        defragment(&url).await;
+        volume.fill(20 * MIB);
+        put_values(&urls[1], count..4 * count).await.expect("two members are a quorum");
+        let log = || cluster.log(0).expect("it has a log");
+        until("the log is stuck", || async { log().contains("the log has no space left") }).await;
+        // What stays does not fit beside the follower's own files.
+        cluster.freeze(0).expect("it runs");
+        compact(&urls[1], delete_all(&urls[1]).await).await;
+        put_values(&urls[1], 0..count / 2).await.expect("two members are a quorum");
+        defragment(&urls[1]).await;
+        cluster.signal(0, "-CONT").expect("it runs");
+        assert!(wait_writable(&url, LIMIT).await, "{}", log());
+        check_values(&url, 0..count / 2).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn the_runbook_heals_a_follower_whose_checkpoint_does_not_fit() {
+    for volume in Volume::each() {
+        let (cluster, url) = volume.start(3, &[]).await;
+        let (urls, count) = (cluster.endpoints(), 120 * MIB / VALUE_BYTES);
+        move_leader(&urls, 1).await;
+        put_values(&urls[1], 0..count).await.expect("there is space");
+        defragment(&url).await;
+        volume.fill(18 * MIB);
+        delete_all(&urls[1]).await;
+        put_values(&urls[1], 0..count * 3 / 8).await.expect("two members are a quorum");
+        let revision = status(&urls[1]).await.expect("it runs").header.expect("one").revision;
+        compact(&urls[1], revision).await;
+        assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
+        check_values(&url, 0..count * 3 / 8).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
 async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(1, &[]).await;
@@ -207,6 +250,25 @@ async fn a_transfer_that_broke_off_leaves_no_files_in_the_way() {
         cluster.wait_ready(0, LIMIT).expect("it gets the other snapshot");
         check_values(&url, [0, count - 1].into_iter()).await;
         until("no file is left over", || async { bytes_in(&runs) < 85 * MIB }).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn a_snapshot_that_does_not_fit_beside_the_old_state_takes_its_place() {
+    for volume in Volume::each() {
+        let (mut cluster, url) = volume.start(3, &["--snapshot-catchup-entries=1"]).await;
+        let (urls, count) = (cluster.endpoints(), 120 * MIB / VALUE_BYTES);
+        move_leader(&urls, 1).await;
+        put_values(&urls[1], 0..count).await.expect("there is space");
+        defragment(&url).await;
+        cluster.kill(0).expect("it ends");
+        volume.fill(40 * MIB);
+        put_values(&urls[1], count..count + 10).await.expect("two members are a quorum");
+        defragment(&urls[1]).await;
+        restart(&mut cluster);
+        check_values(&url, [0, count + 9].into_iter()).await;
+        assert!(cluster.log(0).expect("it has a log").contains("fits only in the place"));
     }
 }
 

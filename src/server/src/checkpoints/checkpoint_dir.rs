@@ -4,6 +4,7 @@
 //! run at the same time.
 
 use super::checkpointer::Checkpointer;
+use super::reclaiming::Reclaiming;
 use super::{installer, reclaim};
 use crate::background::state_check::Rebuild;
 use crate::member::{Lifecycle, StopReason};
@@ -15,6 +16,9 @@ use tokio::sync::mpsc;
 /// A snapshot or a repair that does not fit is tried again sooner than this, if it is still needed.
 const AWAITED: Duration = Duration::from_secs(15);
 
+/// A member that has lacked space for so many election timeouts asks for a smaller state.
+const FULL_ELECTIONS: u32 = 3;
+
 /// Runs until the server stops or the disk fails.
 pub(crate) async fn run(
     mut owner: Checkpointer,
@@ -23,8 +27,10 @@ pub(crate) async fn run(
 ) {
     let handles = owner.handles.clone();
     let (mut next_look, mut lacked_space) = (handles.clock.now() + reclaim::INTERVAL, None);
+    let full_timeout = FULL_ELECTIONS * handles.settings.election_timeout;
+    let mut fetch_at = handles.clock.now() + full_timeout;
     loop {
-        let transferred = tokio::select! {
+        let mut transferred = tokio::select! {
             biased;
             offer = offers.recv() => {
                 let Some(offer) = offer else { return };
@@ -37,12 +43,20 @@ pub(crate) async fn run(
             () = handles.checkpoints.woken() => None,
             () = handles.clock.sleep_until(next_look) => None,
         };
+        if !handles.space.needs_smaller_state() || transferred.is_some() {
+            fetch_at = handles.clock.now() + full_timeout;
+        } else if handles.clock.now() >= fetch_at && is_intact(&owner) {
+            transferred = Some(installer::fetch_smaller(&mut owner).await);
+            fetch_at = handles.clock.now() + full_timeout;
+        }
         let is_transfer = transferred.is_some();
         let looks = is_transfer || handles.clock.now() >= next_look;
         let mut done = transferred.unwrap_or(Ok(()));
         if is_transfer {
             forget(&mut offers);
-            owner.reclaiming.lacks_space = is_no_space(&done);
+            let Reclaiming { lacks_space, refusals, .. } = &mut owner.reclaiming;
+            *lacks_space = is_no_space(&done);
+            *refusals = if *lacks_space { *refusals + 1 } else { 0 };
         }
         // The directory may not be this member's any more.
         if handles.lifecycle.stop_reason().is_some_and(|why| matches!(why, StopReason::Disk(_))) {

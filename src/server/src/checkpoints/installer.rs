@@ -45,6 +45,8 @@ enum Broken {
     Transfer(String),
     /// The sender's copy is corrupt. It will offer another one.
     Sender(String),
+    /// The checkpoint is longer than `Source::bytes_max`.
+    TooLong,
     /// This member's own disk failed.
     Storage(StorageError),
 }
@@ -75,7 +77,8 @@ pub(crate) async fn install(
     let handles = owner.handles.clone();
     handles.recorder.record(&recorder::Event::Transfer(Step::Accepted));
     handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
-    let source = Source { from: offer.from, index: offer.index, index_min: 0, is_offer: true };
+    let SnapshotOffer { from, index, .. } = offer;
+    let source = Source { from, index, index_min: 0, bytes_max: u64::MAX, is_of_leader: true };
     let done = install_from(owner, source).await;
     handles.recorder.record(&recorder::Event::Transfer(Step::Ended));
     done
@@ -107,17 +110,44 @@ pub(crate) async fn rebuild(
     owner: &mut Checkpointer,
     request: Rebuild,
 ) -> Result<(), StorageError> {
-    let handles = owner.handles.clone();
-    if !handles.lifecycle.is_quarantined() {
+    if !owner.handles.lifecycle.is_quarantined() {
         return Ok(());
     }
+    tracing::info!(
+        from = owner.handles.state.named(request.from),
+        "rebuilding the state from another member"
+    );
+    replace_state(owner, request.from, u64::MAX).await
+}
+
+/// Installs the leader's newest checkpoint, if it is smaller than this member's state. That is for
+/// a full disk. The log may have no space for the deletes that would make some, and only durable
+/// entries are applied. Or the checkpoint that would free the dead data files does not fit.
+///
+/// # Errors
+/// When this member's disk fails.
+pub(crate) async fn fetch_smaller(owner: &mut Checkpointer) -> Result<(), StorageError> {
+    let view = owner.handles.status.view();
+    if view.is_leader || view.leader == 0 {
+        return Ok(());
+    }
+    let own_bytes = owner.file_bytes() + owner.handles.checkpoints.unwritten_bytes();
+    replace_state(owner, view.leader, own_bytes / 8 * 7).await
+}
+
+/// Holds apply, and installs a checkpoint of `from` unless its data files exceed `bytes_max`.
+async fn replace_state(
+    owner: &mut Checkpointer,
+    from: NodeId,
+    bytes_max: u64,
+) -> Result<(), StorageError> {
+    let handles = owner.handles.clone();
     let (reply, held) = oneshot::channel();
     // If the consensus task has ended, the server is stopping.
     let _stopping = handles.inbox.send(Event::HoldApply { reply }).await;
     let Ok(Some(index_min)) = held.await else { return Ok(()) };
-    let from = || handles.state.named(request.from);
-    tracing::info!(from = from(), index_min, "rebuilding the state from another member");
-    let source = Source { from: request.from, index: index_min, index_min, is_offer: false };
+    let is_of_leader = bytes_max < u64::MAX;
+    let source = Source { from, index: index_min, index_min, bytes_max, is_of_leader };
     handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = rebuild_from(owner, source).await;
     handles.recorder.record(&recorder::Event::Transfer(Step::Ended));
@@ -129,7 +159,9 @@ pub(crate) async fn rebuild(
 
 /// Rebuilds the state. Returns whether a state was installed.
 async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, StorageError> {
-    let Some((received, metas)) = receive(owner, source, REBUILD_ATTEMPTS_MAX).await? else {
+    // An intact state can go on meanwhile.
+    let attempts = if source.is_of_leader { 1 } else { REBUILD_ATTEMPTS_MAX };
+    let Some((received, metas)) = receive(owner, source, attempts).await? else {
         return Ok(false);
     };
     let index = received.applied().index;
@@ -146,15 +178,17 @@ struct Source {
     from: NodeId,
     index: Index,
     index_min: Index,
-    /// The member has offered it as the leader.
-    is_offer: bool,
+    /// A checkpoint with longer data files is of no use.
+    bytes_max: u64,
+    /// The member is asked because it leads.
+    is_of_leader: bool,
 }
 
 impl Source {
     /// Whether another member leads by now. It will offer its own state, and it may need this
     /// member for a quorum.
     fn is_replaced(self, owner: &Checkpointer) -> bool {
-        self.is_offer && ![0, self.from].contains(&owner.handles.status.view().leader)
+        self.is_of_leader && ![0, self.from].contains(&owner.handles.status.view().leader)
     }
 
     /// Completes when the sender has been silent for `limit`. A replaced leader gets only an
@@ -201,6 +235,7 @@ async fn receive(
                 return Ok(into_state(transfer, &handles).map(|state| (state, metas)));
             }
             Err(Broken::Storage(error)) => return Err(error),
+            Err(Broken::TooLong) => return Ok(None),
             Err(broken @ (Broken::Transfer(_) | Broken::Sender(_))) => {
                 let reason = match broken {
                     Broken::Sender(reason) => {
@@ -208,7 +243,7 @@ async fn receive(
                         reason
                     }
                     Broken::Transfer(reason) => reason,
-                    Broken::Storage(_) => unreachable!("matched above"),
+                    Broken::Storage(_) | Broken::TooLong => unreachable!("matched above"),
                 };
                 metrics.snapshot_receive_failures.with_label_values(&from).inc();
                 if source.is_replaced(owner) {
@@ -238,11 +273,19 @@ struct Transfer {
 
 impl Transfer {
     /// Processes the next chunk.
-    async fn take(&mut self, owner: &Checkpointer, mut data: Bytes) -> Result<(), Broken> {
+    async fn take(
+        &mut self,
+        owner: &Checkpointer,
+        source: Source,
+        mut data: Bytes,
+    ) -> Result<(), Broken> {
         self.received += data.len() as u64;
         while !data.is_empty() {
             if self.manifest.is_none() {
                 if let Some(bytes) = self.take_head(&mut data, owner)? {
+                    if bytes > source.bytes_max {
+                        return Err(Broken::TooLong);
+                    }
                     owner.make_space_for(bytes).await?;
                 }
                 continue;
@@ -366,7 +409,7 @@ async fn fetch(
                 false => Err(Broken::Transfer("the sender ended early".to_string())),
             };
         }
-        if let Err(broken) = transfer.take(owner, data).await {
+        if let Err(broken) = transfer.take(owner, source, data).await {
             // Data that failed verification must be sent again.
             *transfer = Transfer::default();
             return Err(broken);

@@ -28,6 +28,9 @@ const GARBAGE_BYTES_MIN: Threshold = Threshold::new("reclaim/garbage-bytes-min",
 /// short or was asked for.
 const USUAL_PART: u64 = 2;
 const THOROUGH_PART: u64 = 32;
+/// After so many snapshots in a row that did not fit, the member's own state makes way. The log and
+/// the vote stay, as when its checkpoints are corrupt.
+const REFUSALS_MAX: u32 = 2;
 
 impl Checkpointer {
     /// Reclaims space if the garbage or the disk calls for it. Returns whether it tried.
@@ -247,15 +250,32 @@ impl Checkpointer {
         self.reclaiming.expect_leftovers();
         self.remove_leftovers().await?;
         self.reclaiming.expect_leftovers();
-        if self.check_space(bytes).is_ok() {
+        let handles = &self.handles;
+        handles.space.hold_log();
+        // Some file systems report more free space than they give.
+        let own = self.file_bytes();
+        let rest = bytes.saturating_sub(handles.space.lendable_bytes() + own);
+        let fits_instead = self.check_space(2 * bytes).is_err() && self.check_space(rest).is_ok();
+        if self.reclaiming.refusals >= REFUSALS_MAX && own > 0 && fits_instead {
+            tracing::warn!(bytes, "a snapshot fits only in the place of this member's state");
+
+            handles.quarantine.give_up_state();
+            handles.files.give_up();
+        } else if self.check_space(bytes).is_ok() {
             return Ok(());
         }
-        // The checkpoints of a member without a state are corrupt, and another member has one.
-        if self.handles.state.read().is_lost() {
+        // The checkpoints of a member without a state are useless, and another member has one.
+        if handles.state.read().is_lost() {
             remove_data_files(&*self.disk(), &self.dir, &[], &self.in_use()).await?;
         }
         self.await_freed().await?;
         self.borrow_for(bytes).await?;
         self.check_space(bytes)
+    }
+
+    /// The length of the data files of both checkpoints.
+    pub(super) fn file_bytes(&self) -> u64 {
+        let current: u64 = self.handles.files.metas().iter().map(|meta| meta.bytes).sum();
+        if current == 0 { 0 } else { current + self.reclaiming.superseded_bytes }
     }
 }

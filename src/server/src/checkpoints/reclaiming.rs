@@ -15,6 +15,8 @@ pub(super) struct Reclaiming {
     pub(super) left_bytes: u64,
     /// A snapshot or a repair did not fit.
     pub(super) lacks_space: bool,
+    /// The snapshots in a row that did not fit.
+    pub(super) refusals: u32,
     /// Space was short at the last look.
     pub(super) was_short: bool,
     /// There may be data files that no manifest names.

@@ -28,7 +28,7 @@ use crate::startup::lost_state::alone;
 use crate::transport::streams::Peers;
 use bytes::Bytes;
 use detcd_env::Threshold;
-use detcd_env::recorder::{Integrity, Recorder};
+use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, recorder, yield_now};
 use detcd_proto::raftpb::{FetchValuesRequest, FetchedValue, RecordRevision};
 use detcd_raft::NodeId;
@@ -120,8 +120,7 @@ impl Repairer {
         let what =
             "no member has a corrupt value any more: the whole state will come from another one";
         tracing::error!(index, damage = %corruption, "{what}");
-        self.repairs.write().lose();
-        self.quarantine.set_integrity(Integrity::Quarantined);
+        self.quarantine.give_up_state();
     }
 
     /// Fetches the unreadable values of one data file, and returns what is still missing.

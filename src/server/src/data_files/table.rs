@@ -22,7 +22,8 @@ const RECORD_OVERHEAD_BYTES: u64 = 12;
 ///
 /// Invariants:
 /// - `current` ascends: all revisions of a data file are before those of the next data file.
-/// - Every value that the store holds as cold is in a data file of `open`.
+/// - Every value that the store holds as cold is in a data file of `open`, unless the state was
+///   given up.
 pub struct DataFileTable {
     inner: Mutex<Inner>,
     /// The corruption found in the data files.
@@ -47,6 +48,7 @@ struct Inner {
     dead_in_older_log: u64,
     /// The last compaction whose sweep is complete.
     swept: i64,
+    is_given_up: bool,
 }
 
 /// Bytes of records that the sweep has removed from memory, as if nothing was compressed.
@@ -224,6 +226,7 @@ impl DataFileTable {
         inner.current = files.iter().map(|file| Counted::new(open(file))).collect();
         inner.dropped_tombstones.clear();
         inner.held.clear();
+        inner.is_given_up = false;
     }
 
     /// Replaces some data files by an open data file or by nothing. They stay readable until
@@ -236,6 +239,12 @@ impl DataFileTable {
         dead.tombstones -= dropped.tombstones;
         let new = id.map(|id| Counted { dead, ..Counted::new(&inner.open[&id]) });
         inner.current.splice(range, new);
+    }
+
+    /// Closes all data files, because the state is lost. Its values can't be read any more.
+    pub(crate) fn give_up(&self) {
+        *self.lock() = Inner { is_given_up: true, ..Inner::default() };
+        self.corruption.retain(|_| false);
     }
 
     /// Closes all data files that the state does not need.
@@ -317,8 +326,10 @@ impl DataFileTable {
 impl ColdValues for DataFileTable {
     fn read(&self, location: Location) -> Result<Bytes> {
         let (id, position) = (location.file, to_position(location));
-        let file = self.get(id);
-        let file = file.unwrap_or_else(|| panic!("a value is in the closed file {id}"));
+        let Some(file) = self.get(id) else {
+            assert!(self.lock().is_given_up, "a value is in the closed file {id}");
+            return Err(Error::Unreadable);
+        };
         self.reads.fetch_add(1, Ordering::Relaxed);
         let Some(number) = file.block_of(position) else { return Ok(Bytes::new()) };
         match self.blocks.now(&file, number) {

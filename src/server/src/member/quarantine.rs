@@ -52,6 +52,12 @@ impl Quarantine {
         }
     }
 
+    /// Stops using the state, until that of another member is installed.
+    pub(crate) fn give_up_state(&self) {
+        self.repairs.write().lose();
+        self.set_integrity(Integrity::Quarantined);
+    }
+
     /// Checks every value in memory against its digest, once per interval; runs until the server
     /// stops. Values on disk are checked whenever they are read.
     pub(crate) async fn recheck(self: Arc<Self>, interval: Duration) {

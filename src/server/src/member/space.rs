@@ -67,6 +67,8 @@ struct State {
     checkpoint_failed: bool,
     /// A snapshot or a repair waits for space. That refuses no write.
     is_awaited: bool,
+    /// A snapshot is arriving, and a log that waits must not take its space.
+    is_log_held: bool,
     /// A checkpoint is using the space of the reserve.
     is_lent: bool,
     /// The last log line on the disk said that it is full.
@@ -198,9 +200,19 @@ impl Space {
         spend(self.of_checkpoints())
     }
 
-    /// Lets `look_at_disk` restore the reserve again.
+    /// Keeps a log that waits for space waiting, until `end_loan`.
+    pub(crate) fn hold_log(&self) {
+        self.lock().is_log_held = self.data.is_none();
+    }
+
+    pub(crate) fn is_log_held(&self) -> bool {
+        self.lock().is_log_held
+    }
+
+    /// Lets `look_at_disk` restore the reserve again, and the log take what is free.
     pub(crate) fn end_loan(&self) {
-        self.lock().is_lent = false;
+        let mut state = self.lock();
+        (state.is_lent, state.is_log_held) = (false, false);
     }
 
     /// Notes whether the last checkpoint found the disk full.
@@ -217,6 +229,12 @@ impl Space {
     /// Whether a snapshot or a repair waits for space.
     pub(crate) fn is_awaited(&self) -> bool {
         self.lock().is_awaited
+    }
+
+    /// Whether the last checkpoint or write of the log did not fit, and a smaller state would help.
+    pub(crate) fn needs_smaller_state(&self) -> bool {
+        let state = self.lock();
+        state.checkpoint_failed || (state.log_failed && self.data.is_none())
     }
 
     pub(crate) fn has_checkpoint_failed(&self) -> bool {

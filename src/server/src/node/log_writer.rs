@@ -21,6 +21,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The most writes in one fsync, so that a long stall is not followed by one giant write.
 const BATCH_WRITES_MAX: Threshold = Threshold::new("log-writer/batch-writes-max", 1024, 2);
+/// The bytes in a batch of writes that have waited for space. All of them at once may never fit.
+const BACKLOG_BYTES: Threshold = Threshold::new("log-writer/backlog-bytes", 1 << 20, 256);
 
 pub(crate) type VoteCheck = BoxFuture<'static, Option<DamagedVote>>;
 
@@ -78,7 +80,14 @@ impl LogWriter {
                     remover.remove(Some(up_to), self.wal.detach(up_to));
                     Ok(())
                 }
-                LogJob::Write(first) => self.write_batch(first).await,
+                LogJob::Write(first) => {
+                    let written = self.write_batch(first).await;
+                    // A snapshot may have overtaken the entries that waited for space.
+                    if written.is_ok() && self.space.is_disk_full() {
+                        remover.remove(None, self.wal.detach(self.space.log_released.get()));
+                    }
+                    written
+                }
                 LogJob::Alone(is_alone) => {
                     self.vote.is_alone = is_alone;
                     Ok(())
@@ -130,11 +139,16 @@ impl LogWriter {
 
     /// The writes that wait behind `first` and can share its fsync.
     fn gather(&mut self, first: Write) -> Vec<Write> {
-        let mut batch = vec![first];
-        while batch.len() < BATCH_WRITES_MAX.get() {
+        let size = |write: &Write| write.entries.iter().map(|entry| entry.data.len()).sum();
+        let (mut bytes, mut batch): (usize, _) = (size(&first), vec![first]);
+        let most = if self.put_off.is_empty() { usize::MAX } else { BACKLOG_BYTES.get() };
+        while batch.len() < BATCH_WRITES_MAX.get() && bytes < most {
             let job = self.put_off.pop_front().or_else(|| self.jobs.try_recv().ok());
             match job {
-                Some(LogJob::Write(write)) => batch.push(write),
+                Some(LogJob::Write(write)) => {
+                    bytes += size(&write);
+                    batch.push(write);
+                }
                 Some(other) => {
                     self.put_off.push_front(other);
                     break;
@@ -210,16 +224,20 @@ impl LogWriter {
     async fn wait_for_space(&mut self, obstacle: StorageError) -> Result<(), StorageError> {
         if !matches!(obstacle, StorageError::NoSpace { .. }) {
             tracing::warn!(%obstacle, "cannot write to the log now; trying again");
-        } else if self.space.free_reserve_for_log() {
+        } else if self.wal.release(self.space.log_released.get()).await? > 0
+            || self.space.free_reserve_for_log()
+        {
             // There is space for another try.
             return Ok(());
         } else if self.full_warnings.allows(self.clock.now()).is_some() {
-            tracing::error!(
-                "the log has no space left. Free some, or compact and restart this member"
-            );
+            tracing::error!("the log has no space left. Free some, or delete keys and compact");
         }
-        let pause = self.clock.sleep(self.settings.election_timeout / 4);
-        let mut pause = std::pin::pin!(pause);
+        let mut pause = std::pin::pin!(async {
+            self.clock.sleep(self.settings.election_timeout / 4).await;
+            while self.space.is_log_held() {
+                self.clock.sleep(self.settings.election_timeout / 4).await;
+            }
+        });
         loop {
             tokio::select! {
                 biased;
