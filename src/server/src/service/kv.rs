@@ -181,6 +181,8 @@ impl KvService {
             // JSON takes several times the memory.
             let is_json = permit.kind().is_json;
             let weight = if is_json { 2 * response.memory_bytes() } else { response.bytes() };
+            // A shorter page costs only another call.
+            let weight = if reading == Reading::Page { 2 * weight } else { weight };
             if weight > self.settings.limits.max_response_bytes {
                 if reading == Reading::Whole {
                     permit.note_refusal();
