@@ -71,6 +71,11 @@ pub struct Cluster {
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     const FIRST: u32 = 10_240;
     const LAST: u32 = 32_767;
+    /// The last ports that tests of this process got. They may not have bound them yet.
+    static GIVEN: std::sync::Mutex<Vec<u16>> = std::sync::Mutex::new(Vec::new());
+    let mut given = GIVEN.lock().expect("no holder panics");
+    let old = given.len().saturating_sub(2000);
+    given.drain(..old);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.subsec_nanos());
     let mut draw = now ^ std::process::id().wrapping_mul(0x9E37_79B9);
     let mut held: Vec<(u16, TcpListener)> = Vec::new();
@@ -80,7 +85,10 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
         }
         draw = draw.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         let port = u16::try_from(FIRST + (draw >> 8) % (LAST - FIRST + 1)).expect("it is a port");
-        held.extend(TcpListener::bind(("127.0.0.1", port)).map(|listener| (port, listener)));
+        if !given.contains(&port) {
+            given.push(port);
+            held.extend(TcpListener::bind(("127.0.0.1", port)).map(|listener| (port, listener)));
+        }
     }
     if held.len() < count {
         return Err(io::Error::other("no ports are free"));
