@@ -27,6 +27,8 @@ const KEYS: u64 = 5000;
 /// What the quiet client does.
 const PUTS_PER_SECOND: u64 = 500;
 const PUTS: u64 = 5000;
+/// Puts that are left after this time count as failed, with the time that they have waited.
+const RUN_MAX: Duration = Duration::from_secs(20);
 const LEASES: u64 = 1000;
 const TTL_SECS: i64 = 6;
 
@@ -196,9 +198,15 @@ impl Quiet {
                     value: value(256),
                     ..Default::default()
                 };
-                match client.put(self.signed(put)).await {
-                    Ok(_) => sample.success(due.elapsed()),
-                    Err(status) => sample.failure(&status),
+                let put =
+                    tokio::time::timeout_at((begin + RUN_MAX).into(), client.put(self.signed(put)));
+                match put.await {
+                    Ok(Ok(_)) => sample.success(due.elapsed()),
+                    Ok(Err(status)) => sample.failure(&status),
+                    Err(_) => {
+                        sample.success(due.elapsed());
+                        sample.failure(&Status::deadline_exceeded("the run is over"));
+                    }
                 }
             }
             sample
