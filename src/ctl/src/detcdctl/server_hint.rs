@@ -52,7 +52,7 @@ const CURES: &[(Error, &str)] = &[
     (Error::ClusterIdMismatch, "Name only members of one cluster with --endpoints."),
     (
         Error::UnhealthyCluster,
-        "Members must have been connected for five seconds. Try again, or see `detcdctl doctor`.",
+        "Members must have been connected for some seconds. Try again, or see `detcdctl doctor`.",
     ),
     (Error::NotSupportedForLearner, "Name a voting member with --endpoints."),
     (Error::WrongDowngradeFormat, "Write the version as MAJOR.MINOR."),

@@ -26,7 +26,8 @@ pub struct MembershipOptions {
 
 impl Default for MembershipOptions {
     fn default() -> MembershipOptions {
-        let healthy_after = Duration::from_secs(5);
+        // etcd has five seconds, and scripts sleep for just that long after a member is ready.
+        let healthy_after = Duration::from_secs(4);
         MembershipOptions { strict: true, max_learners: 1, healthy_after }
     }
 }
