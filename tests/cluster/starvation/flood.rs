@@ -50,7 +50,7 @@ pub(super) const AGAIN: &[u8] = b"\x83\x86\xbf\xbe";
 
 /// The frames of a body, which does not end with them.
 pub(super) fn data(stream: usize, body: &[u8]) -> Vec<u8> {
-    body.chunks(16 << 10).flat_map(|part| frame(DATA, 0, stream, part)).collect()
+    Vec::from_iter(body.chunks(16 << 10).map(|part| frame(DATA, 0, stream, part))).concat()
 }
 
 /// A message with its prefix.

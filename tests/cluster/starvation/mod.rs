@@ -136,14 +136,13 @@ async fn unfinished_requests_hold_up_nobody_else() {
         let _unread = timeout(Duration::from_secs(2), stream.write_all(&request)).await;
         stream
     };
-    let puts = async |proves| {
-        let body = message(false, &vec![0; 1 << 20]);
-        let put = |id| {
-            [frame(HEADERS, END_HEADERS, id, &head("KV/Put")), data(id, &body[..1 << 20])].concat()
-        };
-        let frames: Vec<u8> = (0..size(20, 600)).flat_map(|n| put(2 * n + 3)).collect();
-        send(http2(&target.url, proves).await, &frames).await
+    // Making them takes long, and the quiet client has the same thread.
+    let body = message(false, &vec![0; 1 << 20]);
+    let put = |id| {
+        [frame(HEADERS, END_HEADERS, id, &head("KV/Put")), data(id, &body[..1 << 20])].concat()
     };
+    let frames = Vec::from_iter((0..size(20, 600)).map(|n| put(2 * n + 3))).concat();
+    let puts = async |proves| send(http2(&target.url, proves).await, &frames).await;
     let flood = async {
         (join_all((0..size(17, 100)).map(json)).await, puts(false).await, puts(true).await)
     };
