@@ -116,6 +116,20 @@ impl Client {
         (self.current, self.channel) = dial_any(&self.connectors, skipped, &self.config).await;
     }
 
+    /// Logs in again after a short pause, if `refusal` says that the token is stale and there is a
+    /// password. Returns whether the refused stream should be opened again.
+    pub async fn renew_token(&mut self, refusal: &str) -> bool {
+        let has_password = !self.config.user.is_empty() && self.config.token.is_empty();
+        if !has_password || !STALE_TOKEN.iter().any(|stale| refusal.contains(stale)) {
+            return false;
+        }
+        sleep(RETRY_PAUSE).await;
+        match self.log_in().await {
+            Err(Error::Login(status)) => status.code() == Code::Unavailable,
+            Ok(()) | Err(_) => true,
+        }
+    }
+
     /// The connector of the current endpoint.
     pub fn connector(&self) -> &Connector {
         &self.connectors[self.current]

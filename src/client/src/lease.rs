@@ -26,7 +26,11 @@ impl Client {
                     tokio::time::sleep(Duration::from_secs(response.ttl.unsigned_abs()) / 3).await;
                 }
                 Ok(None) => return,
-                Err(_) => self.reconnect().await,
+                Err(error) => {
+                    if !self.renew_token(&error.to_string()).await {
+                        self.reconnect().await;
+                    }
+                }
             }
         }
     }

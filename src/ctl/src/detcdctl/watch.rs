@@ -156,7 +156,10 @@ async fn follow(
                 client.reconnect().await;
                 continue;
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => match client.renew_token(&error.to_string()).await {
+                true => continue,
+                false => return Err(error.into()),
+            },
         };
         loop {
             let response = tokio::select! {
@@ -168,7 +171,13 @@ async fn follow(
                 }
                 response = responses.message() => response,
             };
-            let Ok(Some(response)) = response else { break };
+            let refusal = match &response {
+                Ok(Some(response)) => response.cancel_reason.clone(),
+                Ok(None) => String::new(),
+                Err(error) => error.to_string(),
+            };
+            let is_stale = client.renew_token(&refusal).await;
+            let Some(response) = response.ok().flatten().filter(|_| !is_stale) else { break };
             if response.canceled {
                 let reason = end_reason(&response);
                 eprintln!("watch was canceled ({reason})");
