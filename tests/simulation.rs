@@ -5,7 +5,7 @@ use std::env;
 use std::path::Path;
 
 /// Seeds of this set: half of them in the standard mode and half in the lite mode, and a tenth more
-/// in the modes whose faults spare a quorum.
+/// each in the modes whose faults spare a quorum, and with switches.
 const SEEDS: &str = "5000";
 
 #[test]

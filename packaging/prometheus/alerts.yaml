@@ -179,3 +179,11 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the descriptors of {{ $labels.instance }} are open."
           runbook: docs/runbooks/no-leader.md
+      - alert: detcdMigrationIsHeldUp
+        expr: |
+          max by (job) ({__name__=~"detcd_migration_(differs|held_up)", job=~".*(etcd|detcd).*"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} differs from the cluster that it follows, or can't work with it."
+          runbook: docs/runbooks/switch.md

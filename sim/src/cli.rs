@@ -76,7 +76,7 @@ enum Command {
 struct ModeArg {
     /// safety, liveness, partial-cut, slow-disk or lite; standard or idle (to measure speed);
     /// halves (standard and lite in turn); quorums (liveness, partial-cut and slow-disk in turn);
-    /// or any (drawn from the seed)
+    /// switches (two clusters); or any (drawn from the seed)
     #[arg(long = "mode", value_name = "MODE", default_value = "any")]
     plans: Plans,
 }
@@ -234,9 +234,11 @@ fn everyday(args: &SweepArgs, hash_file: Option<&str>) -> Result<(), String> {
     let seeds = args.seeds.count.unwrap_or(5000);
     let mut report = sweep(args, Plans::Halves, seeds)?;
     report.check()?;
-    let quorums = sweep(args, Plans::Quorums, seeds / 10)?;
-    quorums.check()?;
-    report.add(quorums);
+    for plans in [Plans::Quorums, Plans::Switches] {
+        let more = sweep(args, plans, seeds / 10)?;
+        more.check()?;
+        report.add(more);
+    }
     if report.totals.runs < seeds && report.totals.runs >= SEEDS_MIN {
         // Too few seeds for the rare coverage points.
         return Ok(());

@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 
 /// All coverage points, each with what it means.
 pub(crate) const ALL: &[(&str, &str)] = &[
+    ("switched and went back", "a copy served the clients of its source, and gave them back"),
+    ("switch or way back failed", "a command of a migration was refused or given up"),
+    ("write-back given up", "the source of a migration changed by itself, and was stopped"),
     ("stopped by a signal", "a daemon got a signal to stop, and exited"),
     ("upgrade rolled back", "members went back to the older build"),
     ("process with a wrong token started", "it had the name and the address of a member"),

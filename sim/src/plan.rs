@@ -27,6 +27,10 @@ pub struct Plan {
     pub(crate) actions: Vec<Action>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disaster: Option<Disaster>,
+    /// The run has two clusters, and switches between them (`world/switch`). It takes only the
+    /// seed, the network, the checkpoints and the thresholds from this plan.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) switches: bool,
 }
 
 /// The last part of some runs, after the checks of the healed cluster: a majority loses its disks,
@@ -92,8 +96,9 @@ impl Plan {
             Mode::PartialCut => 15_000,
             Mode::SlowDisk => 20_000,
         };
-        let (actions, disaster) = (Vec::new(), None);
-        let mut plan = Plan { seed, mode, duration_ms, options, workload, actions, disaster };
+        let (actions, disaster, switches) = (Vec::new(), None, false);
+        let mut plan =
+            Plan { seed, mode, duration_ms, options, workload, actions, disaster, switches };
         plan.options.flags =
             settings::draw_flags(seed, mode, &plan.options, plan.workload.api_clients > 0);
         plan.options.limits = settings::draw_limits(seed);

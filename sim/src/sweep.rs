@@ -38,6 +38,8 @@ pub(crate) enum Plans {
     Halves,
     /// The modes that heal only a quorum, or leave one undisturbed.
     Quorums,
+    /// Two clusters, between which an operator switches.
+    Switches,
 }
 
 impl Plans {
@@ -49,6 +51,7 @@ impl Plans {
             Plans::Idle => Plan::idle(seed),
             Plans::Halves if seed.is_multiple_of(2) => Plan::standard(seed),
             Plans::Halves => Plan::draw(seed, Some(Mode::Lite)),
+            Plans::Switches => Plan { switches: true, ..Plan::draw(seed, Some(Mode::Safety)) },
             Plans::Quorums => {
                 let modes = [Mode::Liveness, Mode::PartialCut, Mode::SlowDisk];
                 Plan::draw(seed, Some(modes[(seed % 3) as usize]))
@@ -72,6 +75,7 @@ impl Plans {
             Plans::Idle => "idle",
             Plans::Halves => "halves",
             Plans::Quorums => "quorums",
+            Plans::Switches => "switches",
         }
     }
 }
@@ -80,8 +84,8 @@ impl FromStr for Plans {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Plans, String> {
-        use Plans::{Any, Halves, Idle, Only, Quorums, Standard};
-        let others = [Any, Standard, Idle, Halves, Quorums];
+        use Plans::{Any, Halves, Idle, Only, Quorums, Standard, Switches};
+        let others = [Any, Standard, Idle, Halves, Quorums, Switches];
         let mut all = Mode::ALL.map(Only).into_iter().chain(others);
         all.find(|plans| plans.name() == name).ok_or(format!("there is no mode {name:?}"))
     }

@@ -37,6 +37,7 @@ mod side_channels;
 mod space;
 mod starvation;
 mod states;
+mod switch;
 mod versions;
 mod wal_dump;
 

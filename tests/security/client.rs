@@ -64,7 +64,7 @@ fn text(status: Status) -> String {
 impl Client {
     pub(crate) fn new(url: &str) -> Client {
         let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("descriptors");
-        let services = pool.services().filter(|service| service.name() != "Peer");
+        let services = pool.services().filter(|service| service.package_name() != "detcd.raft");
         let methods = services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
         let channel = Channel::from_shared(url.to_string()).expect("a URL").connect_lazy();
         Client { channel, token: None, methods }

@@ -20,6 +20,7 @@ pub(crate) mod refused;
 pub(crate) mod responsive;
 #[cfg(test)]
 mod search;
+pub(crate) mod switch;
 pub(crate) mod upgrade;
 pub(crate) mod values;
 pub(crate) mod watch;

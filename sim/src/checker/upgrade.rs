@@ -29,6 +29,7 @@ pub(crate) fn version_of(op: &Op) -> u32 {
         | Op::AuthRoleDelete(_)
         | Op::AuthRoleGrantPermission(_)
         | Op::AuthRoleRevokePermission(_) => 2,
+        Op::Migration(_) => 5,
     }
 }
 

@@ -109,6 +109,10 @@ fn run_clean(args: &Args) -> Result<Vec<Clean>, String> {
     let dir = Path::new(CACHE).join(format!("{:016x}", fnv1a(0, &binary)));
     let mut plans = read_corpus()?;
     plans.extend((0..args.seeds).map(|seed| Incident::of_seed(Plan::draw(seed, None))));
+    plans.extend((0..args.seeds / 10).map(|seed| Incident {
+        name: format!("switches-{seed}"),
+        ..Incident::of_seed(crate::sweep::Plans::Switches.draw(seed))
+    }));
     let next = AtomicUsize::new(0);
     let mut clean = on_threads(args.jobs, || {
         let mut clean = Vec::new();

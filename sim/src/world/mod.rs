@@ -14,6 +14,7 @@ pub(crate) mod harness;
 pub(crate) mod post_heal;
 pub(crate) mod probes;
 pub(crate) mod scenario;
+mod switch;
 
 use crate::api;
 use crate::checker::{Guarantee, Violation, backup, leadership, lease, linearizability, liveness};
@@ -52,8 +53,12 @@ const DOWN_MS: u64 = 200;
 /// Carries out a plan.
 pub(crate) fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     let thresholds = harness::lower_thresholds(plan.options.thresholds);
-    let mut outcome =
-        harness::runtime(plan, SIMULATED_MAX).block_on(simulate(plan.clone(), keep_trace));
+    let runtime = harness::runtime(plan, SIMULATED_MAX);
+    let mut outcome = match plan.switches {
+        true => runtime.block_on(switch::simulate(plan.clone(), keep_trace)),
+        false => runtime.block_on(simulate(plan.clone(), keep_trace)),
+    };
+    drop(runtime);
     let lowered = thresholds.take().into_iter();
     outcome.trace.extend(lowered.map(|(name, value)| format!("threshold {name} = {value}\n")));
     outcome

@@ -41,6 +41,8 @@ pub struct Config {
     pub on_warning: fn(&str),
     /// Gets `endpoint: outcome` for each attempt to connect.
     pub on_dial: fn(&str),
+    /// Only for the simulated build: makes the channel to an endpoint, with another transport.
+    pub open_channel: Option<fn(&str) -> detcd_proto::Channel>,
 }
 
 impl Default for Config {
@@ -63,6 +65,7 @@ impl Default for Config {
             max_recv_bytes: i32::MAX as usize,
             on_warning: |_| {},
             on_dial: |_| {},
+            open_channel: None,
         }
     }
 }

@@ -4,6 +4,7 @@ use crate::config::Config;
 use detcd_proto::Channel;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::*;
+use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationCommand, migration_client};
 use tonic::{Request, Response, Status};
 
 /// The request of a unary RPC of the services KV, Lease, Cluster, Maintenance and Auth.
@@ -63,6 +64,7 @@ rpcs! {
     maintenance.defragment(DefragmentRequest) -> DefragmentResponse, writes;
     maintenance.move_leader(MoveLeaderRequest) -> MoveLeaderResponse, writes;
     maintenance.downgrade(DowngradeRequest) -> DowngradeResponse, writes;
+    migration.migrate(MigrateRequest) -> MigrateResponse, asks_for_status;
     auth.auth_enable(AuthEnableRequest) -> AuthEnableResponse, writes;
     auth.auth_disable(AuthDisableRequest) -> AuthDisableResponse, writes;
     auth.auth_status(AuthStatusRequest) -> AuthStatusResponse, reads;
@@ -94,6 +96,14 @@ fn writes<R>(_: &R) -> bool {
 
 fn lists_alarms(request: &AlarmRequest) -> bool {
     request.action() == AlarmAction::Get
+}
+
+fn asks_for_status(request: &MigrateRequest) -> bool {
+    request.command() == MigrationCommand::NoCommand
+}
+
+fn migration(channel: Channel, _: &Config) -> migration_client::MigrationClient<Channel> {
+    migration_client::MigrationClient::new(channel)
 }
 
 pub(crate) fn kv(channel: Channel, config: &Config) -> kv_client::KvClient<Channel> {

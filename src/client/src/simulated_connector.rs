@@ -30,6 +30,9 @@ impl Connector {
 
     /// Opens a gRPC connection within the dial timeout ([`Error::Dial`]).
     pub async fn channel(&self, config: &Config) -> Result<Channel> {
+        if let Some(open) = config.open_channel {
+            return Ok(open(&self.address));
+        }
         let failed = |error: tonic::transport::Error| Error::Dial(error.to_string());
         let url = format!("http://{}", self.address.trim_start_matches("http://"));
         let endpoint = Endpoint::from_shared(url).map_err(failed)?;

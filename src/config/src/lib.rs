@@ -10,6 +10,7 @@ pub mod auth_token;
 mod automation;
 pub mod duration;
 pub mod flags;
+mod follow;
 mod gates;
 pub mod go_syntax;
 pub mod log;
@@ -23,5 +24,6 @@ pub mod url;
 pub mod user_limits;
 pub mod yaml;
 
+pub use follow::Follow;
 pub use security_warnings::security_warnings;
 pub use tls::{PortTls, SUITES, Tls, Version};

@@ -4,6 +4,7 @@
 use crate::auth_token::{self, AuthToken};
 use crate::duration;
 use crate::flags::Given;
+use crate::follow::Follow;
 use crate::gates;
 use crate::log::Log;
 use crate::raw::Raw;
@@ -154,6 +155,8 @@ pub struct Config {
     /// The feature gates that were set, by name.
     pub feature_gates: BTreeMap<String, bool>,
     pub log: Log,
+    /// `None` without `--follow`.
+    pub follow: Option<Follow>,
     /// `--metrics` is `extensive`.
     pub has_extensive_metrics: bool,
     /// Warnings for the operator, which are logged once the log is set up.
@@ -255,6 +258,7 @@ impl Config {
 
     fn warn_about_plain_urls(&mut self) {
         let clients = self.listen_client_urls.iter().chain(&self.listen_client_http_urls);
+        let clients = clients.chain(self.follow.iter().flat_map(|follow| &follow.front_urls));
         self.warnings.extend(self.tls.clients.warnings(clients, "client"));
         self.warnings.extend(self.tls.members.warnings(self.listen_peer_urls.iter(), "peer"));
     }
@@ -292,7 +296,8 @@ impl Config {
         let own = (self.name.as_str(), url::texts(&self.initial_advertise_peer_urls));
         let cluster = (&self.initial_cluster[..], &self.initial_cluster_token[..]);
         self.automation.check(own, cluster, (&self.wal_dir, self.force_new_cluster))?;
-        let clients = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
+        let fronts = self.follow.as_ref().map_or(&[][..], |follow| &follow.front_urls);
+        let clients = [&self.listen_client_urls, &self.listen_client_http_urls, fronts].concat();
         self.tls.check(&clients, &self.listen_peer_urls, &self.listen_metrics_urls)
     }
 }
@@ -302,8 +307,7 @@ impl Raw {
         self.check_cluster_flags()?;
         let advertised = self.urls("initial-advertise-peer-urls")?;
         let initial_cluster = self.initial_cluster(&advertised)?;
-        let quota_backend_bytes = self.quota_bytes();
-        let mut warnings = self.warnings(quota_backend_bytes);
+        let mut warnings = self.warnings(self.quota_bytes());
         let tls = Tls::read(self, &mut warnings)?;
         let (grpc_keepalive_interval, grpc_keepalive_timeout) = self.keepalive();
         let progress_interval = self.duration("watch-progress-notify-interval");
@@ -329,7 +333,7 @@ impl Raw {
             snapshot_catchup_entries: self.uint("snapshot-catchup-entries"),
             resident_bytes: self.uint("resident-bytes"),
             scrub_bytes_per_second: self.uint("scrub-bytes-per-second"),
-            quota_backend_bytes,
+            quota_backend_bytes: self.quota_bytes(),
             auto_compaction: self.auto_compaction()?,
             disk_reserve_bytes: self.uint("disk-reserve-bytes"),
             disk_reserve_bytes_min: self.reserve_bytes_min(),
@@ -361,6 +365,7 @@ impl Raw {
             feature_gates: gates::parse(self.text("feature-gates"))?,
             tls,
             log: Log::read(self)?,
+            follow: Follow::read(self)?,
             has_extensive_metrics: self.text("metrics") == "extensive",
             data_dir: self.data_dir(),
             name: self.text("name").to_string(),

@@ -9,6 +9,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub trait Listen: Send + Sync {
     /// Waits for the next connection. Dropping the future loses none.
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>>;
+
+    /// Like `accept`, but the connection passes its bytes on as they are, even those of TLS.
+    fn accept_raw(&self) -> BoxFuture<'_, io::Result<Accepted>> {
+        self.accept()
+    }
 }
 
 /// The bytes of a connection.

@@ -99,6 +99,9 @@ pub enum Error {
     DowngradeInProcess,
     NoInflightDowngrade,
 
+    /// This cluster follows another, or writes back to it. The text says what that forbids.
+    Migrating(&'static str),
+
     /// The call is not implemented yet. The text names it.
     Unimplemented(&'static str),
 }

@@ -117,6 +117,7 @@ pub fn to_status(error: Error) -> Status {
         }
         Error::OverLimit => over_limit(Duration::from_secs(1)),
         Error::PasswordTooLong => Status::new(Unknown, "bcrypt: password length exceeds 72 bytes"),
+        Error::Migrating(text) => Status::new(Unavailable, format!("etcdserver: {text}")),
         Error::Unimplemented(call) => {
             Status::new(Code::Unimplemented, format!("{call} is not there yet"))
         }
@@ -184,8 +185,15 @@ mod tests {
     fn every_failure_has_exactly_one_response() {
         let mut rows: Vec<String> = TABLE.iter().map(|(e, _, _)| format!("{e:?}")).collect();
         rows.extend(
-            ["UnknownEnum", "Unimplemented", "NoPasswordUser", "PasswordTooLong", "OverLimit"]
-                .map(str::to_string),
+            [
+                "UnknownEnum",
+                "Migrating",
+                "Unimplemented",
+                "NoPasswordUser",
+                "PasswordTooLong",
+                "OverLimit",
+            ]
+            .map(str::to_string),
         );
         let set: BTreeSet<String> = rows.iter().cloned().collect();
         assert_eq!(set.len(), rows.len(), "a failure stands twice in the table");

@@ -7,6 +7,7 @@ use crate::member::{
     State, Watchers, Writer,
 };
 use crate::metrics::Metrics;
+use crate::migration::migrator::Migrator;
 use crate::service::{
     Abandoned, AuthService, Backups, ClusterService, Consensus, ElectionService, KeepAlives,
     KvService, LeaseService, LockService, MaintenanceService, WatchService,
@@ -66,6 +67,8 @@ pub struct Handle {
     pub admission: Arc<Admission>,
     /// What metrics and checkers look at, and where the simulator injects faults.
     pub internals: Arc<Internals>,
+    /// `None` without `--follow`.
+    pub(crate) migrator: Option<Arc<Migrator>>,
 }
 
 /// The queues and files of a server.

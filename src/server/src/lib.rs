@@ -15,6 +15,7 @@
 //! | `service`, `api` | the services that clients call, and their gRPC adapters |
 //! | `background` | what a member does by itself: alarms, versions, compactions, comparisons |
 //! | `checkpoints` | writes, sends, receives and repairs checkpoints |
+//! | `migration` | follows another cluster, and takes its clients over |
 //! | `startup`, `wiring` | recovery and joining; then each task gets the handles that it uses |
 
 mod admission;
@@ -27,6 +28,7 @@ mod handle;
 pub mod http;
 mod member;
 mod metrics;
+mod migration;
 mod node;
 mod peer_service;
 mod server;
@@ -47,7 +49,7 @@ pub use peer_service::PeerService;
 pub use server::{Server, peer_http_service, serve_peers};
 pub use startup::statefulset::{Kubernetes, StatefulSet};
 pub use startup::{server_config::ServerConfig, start_error::StartError};
-pub use transport::dialer::Dialer;
+pub use transport::{dialer::Dialer, source::SourceConfig};
 
 // To call it.
 pub use handle::Handle;

@@ -30,7 +30,8 @@ const SERVER_STREAM: &str = "server_stream";
 const BIDI_STREAM: &str = "bidi_stream";
 
 /// All calls of the API. Their `grpc_server_*` metrics start at 0, so that a rate always exists.
-const METHODS: [(&str, &str, &[&str]); 14] = [
+const METHODS: [(&str, &str, &[&str]); 15] = [
+    ("detcd.raft.Migration", UNARY, &["Migrate"]),
     ("etcdserverpb.KV", UNARY, &["Range", "Put", "DeleteRange", "Txn", "Compact"]),
     ("etcdserverpb.KV", SERVER_STREAM, &["RangeStream"]),
     ("etcdserverpb.Watch", BIDI_STREAM, &["Watch"]),
@@ -530,6 +531,11 @@ impl Metrics {
         let about = HistogramOpts::new("grpc_server_handling_seconds", "How long a call takes.");
         let make = || Registrar(&self.registry).add(HistogramVec::new(about, &BY_METHOD));
         self.grpc.handling_seconds.get_or_init(make);
+    }
+
+    /// Adds a gauge that not every member has.
+    pub(crate) fn add_gauge(&self, name: &str, help: &str) -> IntGauge {
+        Registrar(&self.registry).add(IntGauge::new(name, help))
     }
 
     /// Lets a counter show the lines that these queues lose.

@@ -40,6 +40,7 @@
 //! | `admission` | ends calls that have had their time, and logs who is limited |
 //! | `background/quorum` | logs which members are missing; only the daemon starts it |
 //! | `daemon/scaling` | with `--statefulset`: removes the members that were scaled away |
+//! | `migration/` | three tasks, only with `--follow`: see its `mod.rs` |
 //! | `system/directories` | stops the member if its directories are removed or replaced |
 //!
 //! Some short tasks come and go: one writes the key of a Lock or Campaign call, one asks why a

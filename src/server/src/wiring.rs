@@ -23,6 +23,7 @@ use crate::member::{
     SpaceParts, State, Throttler, Tokens, Volume, Watchers, Writer,
 };
 use crate::metrics::Metrics;
+use crate::migration::{self, migrator::Migrator};
 use crate::node::applier::Applier;
 use crate::node::compactor::Compactor;
 use crate::node::leave::Leave;
@@ -41,6 +42,7 @@ use crate::startup::recovery::Recovery;
 use crate::startup::server_config::ServerConfig;
 use crate::transport::peer_log;
 use crate::transport::prober::Prober;
+use crate::transport::source::Source;
 use crate::transport::streams::{PeerHandles, Peers};
 use detcd_config::settings::Automation;
 use detcd_env::Threshold;
@@ -120,7 +122,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         peers.set(remote.id, &remote.peer_urls);
     }
     let core = RaftCore::new(config.core_config(handles.settings.member_id, env.seed), core);
-    let (services, peer_service) = handles.services();
+    let (services, peer_service) = handles.services(&data_dir);
 
     let (log, jobs) = mpsc::unbounded_channel();
     let (apply, apply_jobs) = mpsc::unbounded_channel();
@@ -163,6 +165,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         tasks.push(tokio::spawn(promoter.run()));
     }
     tasks.extend(handles.spawn_background(config, &services, rebuilds));
+    tasks.extend(services.migrator.iter().flat_map(migration::spawn));
     let quorum_log = wire!(QuorumLog from handles: clock, settings, state, status, lifecycle,
         peers);
     Running { handle: services, peer_service, quorum_log, tasks, data_dir }
@@ -210,9 +213,10 @@ impl Handles {
         let throttler = Arc::new(wire!(Throttler: clock, status, checkpoints));
         let consensus = Arc::new(wire!(Consensus: lifecycle, inbox));
         let permissions = Arc::new(wire!(Permissions: clock, state, status, authenticator,
-            consensus));
+            consensus; follows: config.source.is_some()));
+        let source = config.source.clone().map(|to| Arc::new(Source::new(to, settings.cluster_id)));
         let proposer = wire!(Proposer: clock, settings, metrics, state, status, lifecycle,
-            pending, space, checkpoints, peers, consensus, permissions);
+            pending, space, checkpoints, peers, consensus, permissions; source);
         let proposer = Arc::new(proposer);
         let lease_driver = Arc::new(wire!(LeaseDriver: clock, metrics, state, deadlines, status,
             lifecycle, consensus, proposer));
@@ -225,7 +229,7 @@ impl Handles {
     }
 
     /// The services for clients, and the one for the other members.
-    fn services(&self) -> (Handle, PeerService) {
+    fn services(&self, data_dir: &DataDir) -> (Handle, PeerService) {
         let kv = Arc::new(wire!(KvService from self: clock, settings, metrics, state, status,
             lifecycle, removal, files, consensus, proposer));
         let lease = Arc::new(wire!(LeaseService from self: clock, settings, rng, state, status,
@@ -254,9 +258,16 @@ impl Handles {
         let internals = Arc::new(wire!(Internals from self: repairs, status, inbox, pending,
             watchers, removal, checkpoints, files, space, peers, keep_alives, abandoned, backups;
             #[cfg(all(test, feature = "shuttle"))] quarantine: self.quarantine.clone()));
+        let migrator = self.proposer.source.clone().map(|source| {
+            Arc::new(wire!(Migrator from self: clock, disk, settings, metrics, rng, inbox, space,
+                state, status,
+                lifecycle, files, consensus, permissions, proposer; kv: kv.clone(), source,
+                front: Arc::default(), observed: Signal::default(), wal_dir: data_dir.beside_wal(),
+                data_dir: data_dir.root().into()))
+        });
         let handle = wire!(Handle from self: clock, settings, metrics, state, status, lifecycle,
             consensus, admission; kv, lease, watch, cluster, maintenance, auth, lock, election,
-            internals);
+            internals, migrator);
         (handle, peer_service)
     }
 

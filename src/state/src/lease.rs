@@ -454,6 +454,11 @@ impl Lessor {
         self.leases.iter().map(|(id, lease)| (*id, lease.ttl, lease.remaining_ttl))
     }
 
+    /// The granted TTL of a lease, in seconds.
+    pub fn ttl(&self, id: i64) -> Option<i64> {
+        self.leases.get(&id).map(|lease| lease.ttl)
+    }
+
     /// The keys that are attached to a lease, in order.
     pub fn keys(&self, id: i64) -> impl Iterator<Item = &Bytes> {
         self.leases.get(&id).into_iter().flat_map(|lease| &lease.keys)

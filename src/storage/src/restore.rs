@@ -450,10 +450,6 @@ impl DataFiles {
             self.close().await?;
         }
         self.last = main;
-        if record.version == 0 && !record.tombstone {
-            // This record only raises the revision, which is also in the manifest.
-            return Ok(());
-        }
         let value = match &record.value {
             Value::Resident(value) => value.clone(),
             Value::Cold(position) => panic!("a record of a backup is cold at {position:?}"),

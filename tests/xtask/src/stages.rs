@@ -139,6 +139,8 @@ pub(crate) const NIGHTLY: &[Stage] = &[
         Ok(cmd!(sh, "{checker} {dir}").run()?)
     }),
     stage("disk-faults", 40, |sh| compat(sh, "disk_faults")),
+    // Ten switches each way between a real etcd and detcd, under Kubernetes and under Patroni.
+    stage("switch", 90, switch),
     stage("partitions", 25, partitions),
     stage("file-systems", 40, |sh| {
         require_binaries(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs"]);
@@ -221,6 +223,27 @@ fn chart(sh: &Shell) -> Result {
     cmd!(sh, "cargo build --bins --test ctl").run()?;
     let (script, chart, dir) = ("tests/compat/python/chart.py", release::CHART, work("chart"));
     Ok(cmd!(sh, "unshare {UNSHARE...} python3 -B {script} {chart} target/debug {dir}").run()?)
+}
+
+fn switch(sh: &Shell) -> Result {
+    let (dir, packages) = (work("switch"), ["kubernetes-server", "postgresql"]);
+    require(cmd!(sh, "micromamba create -q -y -p {dir} -c conda-forge {packages...}"));
+    let tools = dir.join("bin");
+    let python = tools::python(sh, "patroni", &["patroni[etcd3,psycopg2-binary]"]);
+    let patroni = python.with_file_name("patroni");
+    for version in ["v3.5.30", "v3.7.1"] {
+        let etcd = tools::etcd_release(sh, version)?;
+        let test = cmd!(sh, "cargo test --test cluster switch::");
+        test.env("DETCD_SOURCE", etcd.join("etcd")).run()?;
+        for clients in ["kubernetes", "patroni"] {
+            let script = cmd!(sh, "python3 tests/compat/python/switch.py --detcd target/debug");
+            let options = [("etcd", &etcd), ("kubernetes", &tools), ("postgres", &tools)];
+            let options = options.into_iter().chain([("patroni", &patroni)]);
+            let options = options.map(|(name, path)| format!("--{name}={}", path.display()));
+            script.args(options).arg(clients).run()?;
+        }
+    }
+    Ok(())
 }
 
 fn rust_client(sh: &Shell) -> Result {

@@ -75,6 +75,16 @@ pub(crate) fn etcd(sh: &Shell) -> Result {
     Ok(())
 }
 
+/// Builds a release of etcd, such as `v3.7.1`, from its Go module. Returns its directory.
+pub(crate) fn etcd_release(sh: &Shell, version: &str) -> Result<PathBuf> {
+    let (dir, server) = (sh.create_dir(work(version))?, "go.etcd.io/etcd/server/v3");
+    let _dir = sh.push_dir(&dir);
+    sh.write_file("go.mod", "module release\n")?;
+    require(cmd!(sh, "go get {server}@{version}"));
+    cmd!(sh, "go build -buildvcs=false -o etcd {server}").run()?;
+    Ok(dir)
+}
+
 /// Creates a Python environment with these arguments of `pip install`. Returns its interpreter.
 pub(crate) fn python(sh: &Shell, name: &str, packages: &[&str]) -> PathBuf {
     let dir = work(name);

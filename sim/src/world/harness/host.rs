@@ -1,7 +1,7 @@
 //! A simulated machine, on which the shipped daemon runs from its command line to its exit.
 
 use super::addresses::{client_address, peer_address};
-use super::sockets::{self, SimListener};
+use super::sockets::{self, SimListener, SimSocket};
 use super::{host_names, http};
 use crate::options::Options;
 use crate::settings::{self, CONFIG_FILE, CommandLine, Flags};
@@ -14,7 +14,7 @@ use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, MemDisk, ProcessSignal, ProcessSignals, SeededSecrets};
 use detcd_net::{Connect, Listen, Route};
 use detcd_proto::{Channel, HttpService};
-use detcd_server::daemon::{self, Host, Logs, Ports};
+use detcd_server::daemon::{self, DialSource, FrontPorts, Host, Logs, Ports};
 use detcd_server::{Dialer, Server, ServerConfig, peer_http_service, serve_clients, serve_peers};
 use futures::future::BoxFuture;
 use madsim::runtime::NodeHandle;
@@ -97,6 +97,15 @@ impl Machine {
         (code, self.last_line.into_inner().expect("no holder of this lock panics"))
     }
 
+    async fn front(&self, config: &Config) -> Result<Option<FrontPorts>, String> {
+        let Some(follow) = &config.follow else { return Ok(None) };
+        let to = address(&follow.forward_url.as_ref().expect("it stands in front").text);
+        let dial: DialSource = Arc::new(move || {
+            Box::pin(async move { Ok(Box::new(SimSocket::connect(to).await?) as _) })
+        });
+        Ok(Some(FrontPorts { listeners: self.bind(&follow.front_urls).await?, dial }))
+    }
+
     async fn bind(&self, urls: &[Url]) -> Result<Vec<Box<dyn Listen>>, String> {
         let mut listeners: Vec<Box<dyn Listen>> = Vec::new();
         for url in urls {
@@ -162,13 +171,17 @@ impl Host for Machine {
                     true => Dialer::new(Arc::new(OverTcp), resolver),
                     false => Dialer::plain(resolver),
                 },
+                front: self.front(config).await?,
                 descriptors: DESCRIPTORS,
                 observes_process: false,
             })
         })
     }
 
-    fn fit(&self, _: &Config, server: ServerConfig) -> Result<ServerConfig, String> {
+    fn fit(&self, _: &Config, mut server: ServerConfig) -> Result<ServerConfig, String> {
+        if let Some(source) = &mut server.source {
+            source.client.open_channel = Some(|url| http::channel(address(url), None));
+        }
         Ok(settings::fit(&self.options, self.is_old, server))
     }
 
@@ -190,6 +203,10 @@ impl Host for Machine {
     fn print_last(&self, text: &str) {
         *self.last_line.lock().expect("no holder of this lock panics") = text.to_string();
     }
+}
+
+fn address(url: &str) -> SocketAddr {
+    url.trim_start_matches("http://").parse().expect("a URL with an IP address")
 }
 
 /// Spawns a task on a node, although its future may not move between threads.

@@ -6,6 +6,7 @@ use crate::backups::table::size;
 use crate::finding::Severity::{Advice, Broken, Warning};
 use crate::finding::{Finding, Report};
 use crate::metrics::Metrics;
+use crate::migration_metrics::Migration;
 use crate::probe::{Responses, Seen};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +49,8 @@ pub(crate) fn diagnose(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Ve
             resources(one.name(), metrics, now, &mut report);
         }
     }
+    let migrations = seen.iter().filter_map(|one| Migration::of(one.metrics.as_ref()?));
+    Migration::worst(migrations).iter().for_each(|migration| migration.report(&mut report));
     differences(seen, &mut report);
     two_leaders(seen, &mut report);
     size_of_cluster(seen, &mut report);
@@ -89,6 +92,10 @@ fn errors(seen: &[Seen], report: &mut Report) {
     for one in seen {
         let name = one.name();
         let mut errors = one.responses.iter().flat_map(|responses| &responses.status.errors);
+        if errors.clone().any(|error| error.contains("needs --follow")) {
+            let what = format!("{name}: it has no --follow, but the migration is not finished.");
+            report.add(Broken, "docs/switch.md", what, "Give it the flags again.");
+        }
         let is_full = one.metrics.as_ref().and_then(|m| m.value("detcd_disk_full")) == Some(1.0);
         if is_full || errors.any(|error| error.contains("disk of this member is full")) {
             let remedy = "Make space on the file system of its data directory.";

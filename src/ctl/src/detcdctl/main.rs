@@ -32,6 +32,9 @@ mod lease;
 mod local_hint;
 mod lock;
 mod metrics;
+mod migrate;
+mod migrate_check;
+mod migration_metrics;
 mod mirror;
 mod options;
 mod output;
@@ -104,7 +107,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         ],
     ),
     ("Users", &["auth", "user", "role"]),
-    ("Backups and copies", &["backup", "snapshot", "make-mirror"]),
+    ("Backups and copies", &["backup", "snapshot", "migrate", "make-mirror"]),
     ("This program", &["completion", "options", "version"]),
 ];
 
@@ -168,6 +171,8 @@ enum Cli {
     #[command(subcommand)]
     Check(check::Check),
     MakeMirror(mirror::MakeMirror),
+    #[command(subcommand)]
+    Migrate(migrate::Migrate),
     Backup(backup::Backup),
     Doctor(doctor::Doctor),
     Top(top::Top),
@@ -236,6 +241,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::Role(args) => auth::role(args, &options()?).await,
         Cli::Check(args) => check::check(args, &options()?).await,
         Cli::MakeMirror(args) => mirror::mirror(args, &options()?).await,
+        Cli::Migrate(args) => migrate::run(args, &options()?).await,
         Cli::Backup(args) => backup::backup(args, &options()?).await,
         Cli::Doctor(args) => doctor::doctor(args, &options()?).await,
         Cli::Top(args) => top::top(args, &options()?).await,

@@ -4,6 +4,7 @@ use detcd_proto::{Error, to_status};
 
 const ANOTHER_MEMBER: &str = "Try again, and name all members with --endpoints.";
 const LOG_IN_AGAIN: &str = "Log in again, with --user or a new --auth-jwt-token.";
+const MIGRATING: &str = "`detcdctl migrate status` shows which cluster serves: docs/switch.md";
 const CORRUPT: &str =
     "Use another member. `detcdctl doctor` names the corrupt one: docs/runbooks/corruption.md";
 
@@ -101,8 +102,8 @@ const CURES: &[(Error, &str)] = &[
 /// The cause of a `check` that has failed.
 pub(crate) const TOO_SLOW: &str = "the cluster is too slow for this load";
 
-/// Errors that have no variant: those of gRPC, and of sessions.
-const OTHERS: [(&str, &str); 7] = [
+/// Errors that have no variant: those of gRPC, of sessions, and of migrations.
+const OTHERS: [(&str, &str); 9] = [
     (TOO_SLOW, "`detcdctl doctor` finds slow disks and links. See also docs/sizing.md"),
     ("encoded message length too large", "Write less at once, or raise --max-request-bytes."),
     ("decoded message length too large", "Read in pages (--limit), or raise --max-recv-bytes."),
@@ -113,6 +114,8 @@ const OTHERS: [(&str, &str); 7] = [
         "Its lease has ended. See `detcdctl doctor`, and run the command again.",
     ),
     ("Active Alarm(s): ", "`detcdctl doctor` says what ends each alarm."),
+    ("migrat", MIGRATING),
+    (" source", MIGRATING),
 ];
 
 const TOO_MANY: &str = "Wait, and try again. `detcdctl top` shows the load. See docs/limits.md";
@@ -132,7 +135,8 @@ mod tests {
 
     #[test]
     fn each_error_of_the_server_has_a_cure() {
-        let examined = ["NoLeader", "NotServing", "Timeout", "Unimplemented", "UnknownEnum"];
+        let examined =
+            ["NoLeader", "NotServing", "Timeout", "Unimplemented", "UnknownEnum", "Migrating"];
         let source = include_str!("../../../proto/src/error.rs");
         let body = source.split("pub enum Error {").nth(1).expect("the enum is there");
         let lines = body.lines().skip(1).take_while(|line| *line != "}").map(str::trim);

@@ -183,6 +183,7 @@ pub(crate) fn request(op: &Op) -> Shown {
             fields([("enabled", set.enabled.into()), ("ver", (&set.target_version).into())]),
         ),
         Op::MemberUpdate(change) => one("member_update", conf_change(change)),
+        Op::Migration(step) => one("migration", fields([("epoch", step.epoch.into())])),
         other => one("auth", operations::of(other).name.into()),
     }
 }

@@ -86,6 +86,16 @@ impl Listener {
 
 impl Listen for Listener {
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
+        self.accept_with(self.tls.clone())
+    }
+
+    fn accept_raw(&self) -> BoxFuture<'_, io::Result<Accepted>> {
+        self.accept_with(None)
+    }
+}
+
+impl Listener {
+    fn accept_with(&self, tls: Option<Arc<Server>>) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async {
             let (detached, from) = match &self.bound {
                 Bound::Tcp(listener) => {
@@ -96,7 +106,7 @@ impl Listen for Listener {
                     (Detached::Unix(listener.accept().await?.0.into_std()?), None)
                 }
             };
-            let (tls, allows_plain) = (self.tls.clone(), self.allows_plain);
+            let (may_have_tls, allows_plain) = (tls.is_some(), self.allows_plain);
             let open = move |prefers_http2| -> BoxFuture<'static, Result<Opened, Refusal>> {
                 Box::pin(async move {
                     let attached = detached.attach(tls, allows_plain).await;
@@ -109,7 +119,7 @@ impl Listen for Listener {
                     Ok(Opened { socket: Box::new(stream), is_secure: true, names })
                 })
             };
-            Ok(Accepted { from, may_have_tls: self.tls.is_some(), open: Box::new(open) })
+            Ok(Accepted { from, may_have_tls, open: Box::new(open) })
         })
     }
 }

@@ -17,6 +17,7 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod metadata;
+pub(crate) mod migration;
 pub(crate) mod watch;
 
 use crate::api::auth::AuthApi;

@@ -125,6 +125,14 @@ impl AutoCompactor {
         if !self.status.view().is_leader {
             return false;
         }
+        let is_copied = {
+            let migration = &self.state.read().migration;
+            migration.check_serving().is_err() || migration.written().is_some()
+        };
+        // Until a migration is finished, the source compacts by its own setting.
+        if is_copied {
+            return false;
+        }
         self.recorder.record(&recorder::Event::AutoCompaction { revision });
         let request = CompactionRequest { revision, physical: false };
         match self.kv.compact(&Caller::server(), request).await {

@@ -2,6 +2,7 @@
 
 use super::logs::Logs;
 use crate::http::Threads;
+use crate::migration::front::FrontPorts;
 use crate::server::Server;
 use crate::startup::server_config::ServerConfig;
 use crate::transport::dialer::Dialer;
@@ -105,6 +106,8 @@ pub struct Ports {
     pub peers: Vec<Box<dyn Listen>>,
     /// Those of `--listen-metrics-urls`.
     pub probes: Vec<Box<dyn Listen>>,
+    /// `None` without `--listen-front-urls`.
+    pub front: Option<FrontPorts>,
     /// Opens connections to the other members.
     pub dialer: Dialer,
     /// The most files and sockets that may be open.

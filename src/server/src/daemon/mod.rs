@@ -5,6 +5,7 @@
 //! The tasks of the server share one thread, as they do in the simulator. On machines with more
 //! than two cores, further threads serve clients (`http/threads.rs`).
 
+mod follow;
 mod host;
 mod log_format;
 mod logs;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
+pub use crate::migration::front::{DialSource, FrontPorts};
 pub use host::{Host, Ports};
 pub use logs::Logs;
 
@@ -147,7 +149,8 @@ async fn serve(
         env.recorder = Arc::new(Both(env.recorder, flight.recorder.clone()));
     }
     let (dialer, version) = (ports.dialer.clone(), host.version());
-    let server_config = ServerConfig { dialer, version, ..server_config(config) };
+    let source = follow::source(config, host)?;
+    let server_config = ServerConfig { dialer, version, source, ..server_config(config) };
     let server_config = host.fit(config, server_config)?;
     let scaling = Scaling::new(&server_config, &env);
     let policy = HostPolicy::new(&config.cors, &config.host_whitelist);
@@ -367,12 +370,13 @@ struct OpenPorts {
 impl OpenPorts {
     fn open(
         server: &Server,
-        listeners: Ports,
+        mut listeners: Ports,
         options: Options,
         config: &Config,
         host: &dyn Host,
     ) -> OpenPorts {
         let handle = server.handle();
+        follow::open_front(&handle, &mut listeners);
         let probes = HttpListener::probes(&handle, options.clone());
         let peers = HttpListener::peers(&handle, host.started(server), options.clone());
         let threads = host.connection_threads(config);

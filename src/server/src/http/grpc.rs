@@ -12,6 +12,7 @@ use crate::api::lease::LeaseApi;
 use crate::api::lock::LockApi;
 use crate::api::maintenance::MaintenanceApi;
 use crate::api::max_message_bytes;
+use crate::api::migration::MigrationApi;
 use crate::api::watch::WatchApi;
 use crate::handle::Handle;
 use crate::http::offload;
@@ -23,6 +24,7 @@ use detcd_proto::etcdserverpb::lease_server::LeaseServer;
 use detcd_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use detcd_proto::etcdserverpb::watch_server::WatchServer;
 use detcd_proto::health::health_server::HealthServer;
+use detcd_proto::raftpb::migration_server::MigrationServer;
 use detcd_proto::v3electionpb::election_server::ElectionServer;
 use detcd_proto::v3lockpb::lock_server::LockServer;
 use detcd_proto::{Error, HttpService, to_status};
@@ -47,6 +49,7 @@ pub struct Services {
     lock: HttpService,
     election: HttpService,
     health: HttpService,
+    migration: Option<HttpService>,
     pub(crate) bounds: Bounds,
 }
 
@@ -66,6 +69,10 @@ impl Services {
         let lock = LockServer::new(LockApi::new(interceptor.clone(), handle));
         let election = ElectionServer::new(ElectionApi::new(interceptor.clone(), handle));
         let lease = LeaseServer::new(LeaseApi::new(interceptor.clone(), handle));
+        let migration = handle.migrator.clone().map(|migrator| {
+            let server = MigrationServer::new(MigrationApi::new(interceptor.clone(), migrator));
+            HttpService::new(server.max_decoding_message_size(bytes), bytes)
+        });
         let health = HealthServer::new(HealthApi::new(interceptor));
         Services {
             kv: HttpService::new(kv.max_decoding_message_size(bytes), bytes),
@@ -78,6 +85,7 @@ impl Services {
             lock: HttpService::new(lock.max_decoding_message_size(bytes), bytes),
             election: HttpService::new(election.max_decoding_message_size(bytes), bytes),
             health: HttpService::new(health.max_decoding_message_size(bytes), bytes),
+            migration,
             bounds: Bounds { bytes_max: bytes, operations_max },
         }
     }
@@ -105,6 +113,9 @@ pub async fn respond(services: &Services, request: Request<Body>) -> Response<Bo
         "v3lockpb.Lock" => services.lock.call(request).await,
         "v3electionpb.Election" => services.election.call(request).await,
         "grpc.health.v1.Health" => services.health.call(request).await,
+        "detcd.raft.Migration" if let Some(service) = &services.migration => {
+            service.call(request).await
+        }
         unknown => {
             let text = format!("unknown service {unknown}");
             return Status::new(Code::Unimplemented, text).into_http();

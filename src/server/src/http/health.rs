@@ -8,6 +8,7 @@ use crate::service::{Caller, KvService};
 use detcd_env::Clock;
 use detcd_proto::etcdserverpb::{AlarmType, RangeRequest};
 use detcd_proto::to_status;
+use detcd_state::migration::IS_IMPORTING;
 use std::sync::Arc;
 
 /// What the probes and the other plain HTTP pages read.
@@ -101,7 +102,9 @@ async fn read(pages: &Pages, serializable: bool) -> Option<String> {
     let request =
         RangeRequest { key, limit: 1, keys_only: true, serializable, ..Default::default() };
     let response = pages.kv.range(&Caller::server(), request).await;
-    response.err().map(|error| to_status(error).message().to_string())
+    // A restart would only make an import begin again.
+    let error = response.err().filter(|error| !serializable || *error != IS_IMPORTING);
+    error.map(|error| to_status(error).message().to_string())
 }
 
 /// The result of `/health`: the first problem, if there is one.

@@ -188,11 +188,11 @@ impl Applier {
             hashes.clear();
             hashes.note(applied.index, state.state_hash());
             let mut hub = self.watchers.hub();
-            if self.lifecycle.is_trusted() {
+            if self.lifecycle.is_trusted() && state.migration.check_imported().is_ok() {
                 hub.snapshot_installed(state.store.revision());
             } else {
                 // The corrupt state may have been at a later revision, so its watchers can't
-                // continue.
+                // continue. An import has no events.
                 hub.end_all(state.store.revision());
             }
             hub.authorize_all(&state.auth);
@@ -337,6 +337,9 @@ impl Applier {
         if !outcome.revisions.is_empty() {
             self.watchers.publish(&outcome.revisions);
         }
+        if outcome.imported {
+            self.watchers.hub().end_all(state.store.revision());
+        }
         if outcome.compacted {
             self.removal.wake();
             self.watchers.wake();
@@ -375,7 +378,7 @@ impl Applier {
                 return self.authenticator.tokens.add(user, token.clone(), age, self.clock.now());
             }
             AuthFact::SignedOut(user) => self.authenticator.tokens.end(user),
-            AuthFact::Disabled => self.authenticator.tokens.end_all(),
+            AuthFact::Disabled | AuthFact::Replaced => self.authenticator.tokens.end_all(),
             AuthFact::Changed => {}
         }
         self.authenticator.changes.update(|changes| *changes += 1);

@@ -151,6 +151,7 @@ impl PinnedState {
     async fn pin(backups: &Arc<Backups>) -> Result<PinnedState> {
         let counted = Counted::enter(backups)?;
         let state = backups.state.between_entries().await;
+        state.migration.check_imported()?;
         Ok(PinnedState {
             small: small_buckets(&state),
             revision: state.store.revision(),

@@ -10,10 +10,12 @@ use crate::metrics::Metrics;
 use detcd_env::Clock;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::{ResponseHeader, request_op, response_op};
+use detcd_proto::raftpb::MigrationPhase;
 use detcd_proto::{Error, Result, etcdserverpb as api, mvccpb};
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
 use detcd_state::apply::{Response, StateMachine, admission};
+use detcd_state::auth::Identity;
 use detcd_state::mvcc::{PendingResponse, RangeCursor};
 use std::sync::Arc;
 
@@ -292,9 +294,45 @@ impl KvService {
         }
         if !serializable {
             self.consensus.linearizable_barrier().await?;
+            if caller.who != Identity::Server && self.is_copy()? {
+                // The source is asked as root.
+                self.state.read().authorizer(&caller.who).check(&Needs::User)?;
+                Box::pin(self.await_source()).await?;
+            }
         }
         next_step(&*self.clock, &caller.who).await;
         Ok(())
+    }
+
+    /// Whether the newest writes are on the source of this cluster.
+    fn is_copy(&self) -> Result<bool> {
+        if self.proposer.source.is_some() {
+            self.proposer.check_begun()?;
+        }
+        let phase = self.state.read().migration.phase();
+        Ok(matches!(phase, MigrationPhase::Following | MigrationPhase::Closing))
+    }
+
+    /// Waits until the copy has what the source has now.
+    async fn await_source(&self) -> Result<()> {
+        const PAUSE: std::time::Duration = std::time::Duration::from_millis(5);
+        const BEHIND: Error =
+            Error::Migrating("this copy can't catch up with its source; read with --consistency=s");
+        self.state.read().migration.check_imported()?;
+        let caught_up = self.clock.within(self.settings.election_timeout * 2, async {
+            let mut link = loop {
+                match self.proposer.source.as_ref()?.shared() {
+                    Some(link) => break link,
+                    None => self.clock.sleep(PAUSE).await,
+                }
+            };
+            let revision = link.revision().await.ok()?;
+            while self.state.revision() < revision {
+                self.clock.sleep(PAUSE).await;
+            }
+            self.state.read().migration.get()?.divergence.is_empty().then_some(())
+        });
+        caught_up.await.flatten().ok_or(BEHIND)
     }
 
     /// Writes one key. After `Timeout` the outcome of any write is unknown.

@@ -52,7 +52,8 @@ impl LeaseDriver {
     /// Revokes expired leases while this member leads; runs until the server stops.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            let pause = match self.lead() {
+            let serves = self.state.read().migration.check_serving().is_ok();
+            let pause = match self.lead().filter(|_| serves) {
                 Some(term) => {
                     self.expire(term).await;
                     self.save_remaining_ttls(term).await;
@@ -155,6 +156,7 @@ impl LeaseDriver {
             if self.lead() != Some(term) {
                 return Err(Error::LeaderChanged);
             }
+            deadlines.migration.check_serving()?;
             let now = self.clock.now().since_start();
             for &id in ids {
                 ttls.push(match deadlines.renew(id, now) {
@@ -194,6 +196,7 @@ impl LeaseDriver {
         if self.lead() != Some(term) || !state.lessor.is_primary() {
             return Err(Error::LeaderChanged);
         }
+        state.migration.check_serving()?;
         Ok(state.lessor.time_to_live(id, self.clock.now().since_start()))
     }
 }

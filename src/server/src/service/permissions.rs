@@ -44,6 +44,8 @@ pub(crate) struct Permissions {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) consensus: Arc<Consensus>,
+    /// This member has `--follow`.
+    pub(crate) follows: bool,
 }
 
 impl Permissions {
@@ -69,12 +71,23 @@ impl Permissions {
     /// A member that lags behind may not know that a token or a role is gone, so it catches up
     /// first. Without a leader it decides by what it knows: a backup must be possible then.
     pub(crate) async fn check_admin(&self, caller: &Caller) -> Result<()> {
+        self.check_users_known(caller)?;
         if matches!(caller.who, Identity::User(_)) && self.status.has_leader() {
             let caught_up = Box::pin(self.consensus.linearizable_barrier()).await;
             caught_up
                 .or_else(|error| if self.status.has_leader() { Err(error) } else { Ok(()) })?;
         }
         self.check(caller, |authorizer| authorizer.check(&Needs::Admin)).await
+    }
+
+    /// Refuses until a copy has the users of its source. Having none is not "authentication is
+    /// off".
+    pub(crate) fn check_users_known(&self, caller: &Caller) -> Result<()> {
+        let is_known = || self.state.read().migration.get().is_some_and(|state| state.has_users);
+        if self.follows && caller.who != Identity::Server && !is_known() {
+            return Err(detcd_state::migration::IS_IMPORTING);
+        }
+        Ok(())
     }
 
     /// Checks that the caller is a user. Passes if authentication is off.

@@ -10,6 +10,7 @@ use crate::member::{
     Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Settings, Space, State,
 };
 use crate::metrics::Metrics;
+use crate::transport::source::Source;
 use crate::transport::streams::Peers;
 use detcd_env::{Clock, Mono};
 use detcd_proto::raftpb::{ClusterVersion, InfoRequest};
@@ -19,9 +20,11 @@ use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
 use detcd_state::apply::{Authorizer, Response, StateMachine, admission, operations, request};
 use detcd_state::auth::Identity;
+use detcd_state::migration;
 use futures::future::join_all;
 use prost::Message;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Puts requests into the log.
@@ -38,6 +41,8 @@ pub struct Proposer {
     pub(crate) peers: Arc<Peers>,
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) permissions: Arc<Permissions>,
+    /// The cluster of `--follow`.
+    pub(crate) source: Option<Arc<Source>>,
 }
 
 /// Counts a failed proposal when it is dropped. As in etcd, one whose caller gives up has failed.
@@ -88,6 +93,9 @@ impl Proposer {
             Box::pin(self.clock.within(self.settings.election_timeout, next)).await;
         }
         next_step(&*self.clock, &caller.who).await;
+        if self.source.is_some() {
+            Box::pin(self.admit_beside_source(caller, &op)).await?;
+        }
         if let Op::Txn(request) = &op {
             self.check_compares(&self.state.read(), request)?;
         }
@@ -111,6 +119,33 @@ impl Proposer {
             }
         }
         Ok(())
+    }
+
+    /// Keeps a new cluster empty for its copy, and lets a compaction wait for the write-back.
+    async fn admit_beside_source(&self, caller: &Caller, op: &Op) -> Result<()> {
+        const PAUSE: Duration = Duration::from_millis(50);
+        // Anybody may list the alarms, and log in.
+        if !matches!(operations::of(op).needs, Needs::Nothing | Needs::User) {
+            self.permissions.check_users_known(caller)?;
+        }
+        if operations::of(op).touches_data || operations::changes_users(op) {
+            self.check_begun()?;
+        }
+        let until = self.clock.now() + self.settings.request_timeout();
+        while let Op::Compaction(request) = op
+            && self.state.read().is_unwritten(request.revision)
+            && self.clock.now() < until
+        {
+            self.clock.sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Refuses while a cluster with `--follow` is empty, and has not begun to copy.
+    pub(crate) fn check_begun(&self) -> Result<()> {
+        let state = self.state.read();
+        let is_new = state.migration.get().is_none() && state.store.revision() == 1;
+        if is_new && self.source.is_some() { Err(migration::IS_IMPORTING) } else { Ok(()) }
     }
 
     /// Proposes a request of this member itself, without the checks of `propose` for learners,
@@ -147,7 +182,8 @@ impl Proposer {
         }
         let bytes = raftpb::Request { id: u64::MAX, op: None, ..Default::default() }.encoded_len()
             + op.encoded_len();
-        if bytes > self.settings.limits.max_request_bytes {
+        // A revision of the source may have any size, and must not be split.
+        if bytes > self.settings.limits.max_request_bytes && !matches!(op, Op::Migration(_)) {
             return Err(Error::RequestTooLarge);
         }
         let (id, response) = self.enter(bytes, turn)?;

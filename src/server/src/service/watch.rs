@@ -64,6 +64,9 @@ impl WatchService {
             return Err(Error::NoLeader);
         }
         let (stream, generation) = {
+            // An import that begins later ends this stream too.
+            let state = self.state.read();
+            state.migration.check_imported()?;
             let mut hub = self.watchers.hub();
             // A quarantine that begins later ends this stream too.
             self.lifecycle.check_trusted()?;

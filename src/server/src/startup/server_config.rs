@@ -4,6 +4,7 @@ use super::statefulset::StatefulSet;
 use crate::member::{CheckpointOptions, Limits};
 use crate::node::reconfig_check::MembershipOptions;
 use crate::transport::dialer::Dialer;
+use crate::transport::source::SourceConfig;
 use detcd_config::settings::AutoCompaction;
 use detcd_config::settings::Automation;
 use detcd_state::apply::operations;
@@ -90,6 +91,8 @@ pub struct ServerConfig {
     pub initial_corrupt_check: bool,
     /// How often the values in memory are checked against their digests; zero turns this off.
     pub corrupt_check_interval: Duration,
+    /// The cluster that this one follows.
+    pub source: Option<SourceConfig>,
 }
 
 impl ServerConfig {
@@ -148,6 +151,7 @@ impl Default for ServerConfig {
             dialer: Dialer::default(),
             initial_corrupt_check: false,
             corrupt_check_interval: Duration::ZERO,
+            source: None,
         }
     }
 }

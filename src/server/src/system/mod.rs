@@ -10,7 +10,7 @@ mod memory;
 mod outputs;
 mod signals;
 
-use crate::daemon::{self, Host, Logs, Ports};
+use crate::daemon::{self, DialSource, FrontPorts, Host, Logs, Ports};
 use crate::http::Threads;
 use crate::member::Limits;
 use crate::server::{Server, peer_http_service};
@@ -150,6 +150,7 @@ impl Host for System {
                 peers: boxed(Listener::bind_all(peers, of_members, timed, "members").await?),
                 clients: boxed(Listener::bind_all(&clients, of_clients, usual, "clients").await?),
                 probes: boxed(Listener::bind_all(probes, of_clients, usual, "metrics").await?),
+                front: open_front(config, of_clients, usual).await?,
                 dialer: Dialer::new(tls.dialer, Resolver::default()),
                 observes_process: true,
             })
@@ -211,6 +212,27 @@ impl Host for System {
     fn print_last(&self, text: &str) {
         print_last(text, FLUSH);
     }
+}
+
+/// Binds the sockets of `--listen-front-urls`.
+async fn open_front(
+    config: &Config,
+    tls: Option<&Arc<tls::Server>>,
+    options: SocketOptions,
+) -> Result<Option<FrontPorts>, String> {
+    let Some(follow) = &config.follow else { return Ok(None) };
+    let Some(url) = &follow.forward_url else { return Ok(None) };
+    // Only its sockets are used, so it needs no CA.
+    let unchecked = detcd_client::Config { insecure_skip_tls_verify: true, ..Default::default() };
+    let connector = detcd_client::Connector::new(&url.text, &unchecked);
+    let connector = connector.map_err(|error| format!("--forward-url: {error}"))?;
+    let dial: DialSource = Arc::new(move || {
+        let connector = connector.clone();
+        Box::pin(async move { Ok(Box::new(connector.socket().await?) as _) })
+    });
+    let whom = "the clients of the source";
+    let listeners = boxed(Listener::bind_all(&follow.front_urls, tls, options, whom).await?);
+    Ok(Some(FrontPorts { listeners, dial }))
 }
 
 fn boxed(listeners: Vec<Listener>) -> Vec<Box<dyn Listen>> {

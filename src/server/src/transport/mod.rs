@@ -6,6 +6,7 @@ pub(crate) mod dialer;
 pub(crate) mod outbox;
 pub(crate) mod peer_log;
 pub(crate) mod prober;
+pub(crate) mod source;
 pub(crate) mod streams;
 pub(crate) mod transfers;
 pub(crate) mod wire;

@@ -9,7 +9,7 @@ use crate::alarm::Alarms;
 use crate::auth::stored::{StoredAuth, StoredItem};
 use crate::lease::{Grant, Lessor};
 use crate::membership::Members;
-use crate::mvcc::record::{Record, RecordRef, Value};
+use crate::mvcc::record::{Record, RecordRef, Value, is_bump};
 use crate::mvcc::revision::{Revision, stored_key};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
@@ -163,6 +163,9 @@ pub fn record_key(revision: Revision, tombstone: bool) -> ([u8; 18], usize) {
 
 /// Writes the part of a record's encoded `KeyValue` that comes before the value's bytes.
 pub fn put_record_head(record: &RecordRef, out: &mut Vec<u8>) {
+    if is_bump(record.key, record.value, record.tombstone) {
+        return;
+    }
     // The same as `encoding::bytes::encode`, without a clone.
     if !record.key.is_empty() {
         prost::encoding::encode_key(1, WireType::LengthDelimited, out);
@@ -191,6 +194,9 @@ pub fn put_record_tail(lease: i64, out: &mut Vec<u8>) {
 
 /// The length of the whole encoded `KeyValue`.
 pub fn record_value_len(record: &RecordRef) -> usize {
+    if is_bump(record.key, record.value, record.tombstone) {
+        return 0;
+    }
     let number = |tag, number: i64| match number {
         0 => 0,
         number => prost::encoding::int64::encoded_len(tag, &number),
@@ -241,8 +247,9 @@ pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, String> {
         return Ok(tombstone(kv.key));
     }
     if value.is_empty() {
-        // etcd writes this record for a restore with `--bump-revision`.
-        return Ok(Record { tombstone: false, ..tombstone(Bytes::new()) });
+        // etcd writes this record for a restore with `--bump-revision`, and hashes it for good.
+        let nameless = tombstone(Bytes::new());
+        return Ok(Record { tombstone: false, create_revision: main, version: 1, ..nameless });
     }
     if kv.mod_revision != main || kv.version < 1 || !(1..=main).contains(&kv.create_revision) {
         let KeyValue { create_revision, mod_revision, version, .. } = kv;

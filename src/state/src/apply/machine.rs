@@ -9,10 +9,13 @@ use crate::auth::identity::Identity;
 use crate::auth::users::AuthStore;
 use crate::lease::{Grant, Lessor};
 use crate::membership::Members;
+use crate::migration::Migration;
+use crate::mvcc::change::Change;
 use crate::mvcc::store::Store;
 use crate::mvcc::txn::{Transaction, Written};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
+use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::{Error, Result, etcdserverpb as api, raftpb};
 use detcd_raft::{Entry, EntryKind, Index, Term};
 use prost::Message;
@@ -46,6 +49,15 @@ enum Work {
     ConfChange(raftpb::ConfChange),
     Write(Box<Transaction>),
     EndLeases(EndLeases),
+    Copy(Copying),
+}
+
+/// Records of another cluster that are still to be written, each with its sub revision.
+pub(super) struct Copying {
+    pub(super) records: IntoIter<(KeyValue, u32)>,
+    /// The changes of the revision that is under way.
+    pub(super) changes: Vec<Change>,
+    pub(super) is_import: bool,
 }
 
 /// Leases that end one after the other. The keys of each are deleted in a revision of their own.
@@ -72,6 +84,8 @@ pub struct StateMachine {
     pub alarms: Alarms,
     /// Users, roles and permissions.
     pub auth: AuthStore,
+    /// Whether this cluster follows another.
+    pub migration: Migration,
     applied: Position,
     is_lost: bool,
     /// An entry is applied partly.
@@ -101,6 +115,7 @@ impl StateMachine {
             members,
             alarms,
             auth,
+            migration: Migration::default(),
             applied,
             is_lost: false,
             is_within_entry: false,
@@ -149,6 +164,7 @@ impl StateMachine {
             hash.update(alarm.alarm.to_be_bytes());
         }
         hash.update(self.auth.to_stored().encode_to_vec());
+        self.migration.get().into_iter().for_each(|state| hash.update(state.encode_to_vec()));
         let digest = hash.finalize();
         self.cluster_hash =
             u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 has twenty bytes"));
@@ -233,8 +249,8 @@ impl StateMachine {
             None => {
                 self.applied = before;
                 // Compares change nothing, even if they have to wait for a value.
-                self.is_within_entry =
-                    self.store.is_writing() || matches!(applying.work, Work::EndLeases(_));
+                self.is_within_entry = self.store.is_writing()
+                    || matches!(applying.work, Work::EndLeases(_) | Work::Copy(_));
                 return Ok(None);
             }
             Some(result) => result,
@@ -262,7 +278,8 @@ impl StateMachine {
         if self.alarms.is_raised(AlarmType::Nospace) && operation.cost.bytes() > 0 {
             return Err(Error::NoSpace);
         }
-        self.authorizer(who).check(&operation.needs)
+        self.authorizer(who).check(&operation.needs)?;
+        self.check_phase(op)
     }
 
     /// Decides what a caller may do now.
@@ -270,8 +287,9 @@ impl StateMachine {
         Authorizer { auth: &self.auth, lessor: &self.lessor, who }
     }
 
-    /// Refuses reads while the alarm CORRUPT is raised.
+    /// Refuses reads while the alarm CORRUPT is raised, and during an import.
     pub fn check_readable(&self) -> Result<()> {
+        self.migration.check_imported()?;
         if self.alarms.is_raised(AlarmType::Corrupt) { Err(Error::Corrupt) } else { Ok(()) }
     }
 
@@ -302,8 +320,12 @@ impl StateMachine {
                 let ids = self.expired(expire).into_iter();
                 *work = Work::EndLeases(EndLeases { ids, ending: None, expired: true });
             }
+            Work::Op(Op::Migration(step)) => match self.migrate(step, *now, outcome)? {
+                Some(copying) => *work = Work::Copy(copying),
+                None => return Ok(Some(Response::Done)),
+            },
             Work::Op(op) => return self.apply_op(op, *now, outcome).map(Some),
-            under_way @ (Work::Write(_) | Work::EndLeases(_)) => *work = under_way,
+            under_way @ (Work::Write(_) | Work::EndLeases(_) | Work::Copy(_)) => *work = under_way,
         }
         match work {
             Work::Write(transaction) => {
@@ -312,6 +334,9 @@ impl StateMachine {
                 Ok(written.map(|written| self.written(written, outcome)))
             }
             Work::EndLeases(leases) => Ok(self.end_leases(leases, outcome, budget)),
+            Work::Copy(copying) => {
+                Ok(self.copy_on(copying, *now, outcome, budget).then_some(Response::Done))
+            }
             Work::Nothing | Work::Op(_) | Work::ConfChange(_) => unreachable!("done above"),
         }
     }
@@ -366,7 +391,9 @@ impl StateMachine {
         outcome: &mut Outcome,
     ) -> Result<Response> {
         self.auth.password_of(&asked.username)?;
-        let token = format!("{}.{}", asked.token, self.applied.index);
+        // etcd would wait for this index in its own log. It refuses a token of three parts at once.
+        let mark = if self.migration.written().is_some() { "detcd." } else { "" };
+        let token = format!("{mark}{}.{}", asked.token, self.applied.index);
         let (user, issued_at_ms) = (asked.username, asked.issued_at_ms);
         outcome.auth = Some(AuthFact::SignedIn { user, token: token.clone(), issued_at_ms });
         Ok(Response::Token(token))

@@ -13,6 +13,7 @@
 //! - `request`: encodes a request as the bytes of a log entry, and decodes it.
 //! - `outcome`: the result of an entry: a response, changes for watchers, a new membership.
 //! - `machine`: the state machine, `StateMachine`.
+//! - `migration`: the steps with which a cluster follows another, and takes its clients over.
 //! - `snapshot`: saves the state machine in a checkpoint, and restores it.
 //! - `buckets`: writes the state machine as etcd's database, for backups, and reads it.
 //!
@@ -22,6 +23,7 @@
 pub mod admission;
 pub mod buckets;
 pub(crate) mod machine;
+mod migration;
 pub mod operations;
 pub(crate) mod outcome;
 pub(crate) mod permission;
@@ -29,6 +31,7 @@ pub mod request;
 pub(crate) mod snapshot;
 
 pub use machine::{Applying, Position, StateMachine};
+pub use migration::UNKNOWN_TTL_SECS;
 pub use outcome::{AuthFact, LeaseFact, Outcome, Response, RevisionChanges};
 pub use permission::Authorizer;
 pub use snapshot::{BadSection, Image, encode_sections, recorded_hash, recorded_members};

@@ -11,7 +11,9 @@ use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 /// The newest feature version that this build knows. It grows when operations are added, when an
 /// old one gets another effect, or when members treat each other's messages or files in a new way.
 /// Nothing of a feature version is used before every member has it.
-pub const FEATURE_VERSION: u32 = 4;
+pub const FEATURE_VERSION: u32 = 5;
+/// The feature version of the operations on users and roles, and of no others.
+const USERS: u32 = 2;
 /// The feature version at which checkpoints may be compressed.
 pub const COMPRESSED_CHECKPOINTS: u32 = 3;
 /// The feature version at which a leader ignores a proposal that was sent to it in an earlier term.
@@ -109,7 +111,13 @@ pub fn of(op: &Op) -> Operation<'_> {
         Op::AuthRoleRevokePermission(_) => auth_op("AuthRoleRevokePermission", Needs::Admin),
         // The member that proposes it has checked the password.
         Op::AuthToken(_) => auth_op("Authenticate", Needs::Nothing),
+        Op::Migration(_) => Operation { feature_version: 5, ..cluster("Migration", Needs::Admin) },
     }
+}
+
+/// Whether an operation changes users, roles or permissions.
+pub fn changes_users(op: &Op) -> bool {
+    of(op).feature_version == USERS && !matches!(op, Op::AuthToken(_))
 }
 
 fn data<'a>(name: &'static str, cost: Cost<'a>, needs: Needs<'a>) -> Operation<'a> {
@@ -123,5 +131,5 @@ fn cluster<'a>(name: &'static str, needs: Needs<'a>) -> Operation<'a> {
 
 /// An operation on users and roles.
 fn auth_op<'a>(name: &'static str, needs: Needs<'a>) -> Operation<'a> {
-    Operation { feature_version: 2, ..cluster(name, needs) }
+    Operation { feature_version: USERS, ..cluster(name, needs) }
 }

@@ -53,6 +53,8 @@ pub enum AuthFact {
     Changed,
     /// Permissions are no longer checked, and all tokens end.
     Disabled,
+    /// All users and roles were replaced, and all tokens end.
+    Replaced,
     /// A user has authenticated.
     SignedIn {
         /// The user's name.
@@ -85,6 +87,8 @@ pub struct Outcome {
     pub auth: Option<AuthFact>,
     /// The compact revision has changed, so physical removal has work to do.
     pub compacted: bool,
+    /// The store has imported a part of a snapshot. It has no events, so all watchers must end.
+    pub imported: bool,
     /// An accepted change of membership, for the consensus core and the transport.
     pub conf_change: Option<raftpb::ConfChange>,
 }
@@ -101,6 +105,7 @@ impl Outcome {
             leases: Vec::new(),
             auth: None,
             compacted: false,
+            imported: false,
             conf_change: None,
         }
     }

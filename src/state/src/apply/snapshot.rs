@@ -10,6 +10,7 @@ use crate::membership::Members;
 use crate::mvcc::store::{STATE_HASH_VERSION, Store};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::AlarmResponse;
+use detcd_proto::raftpb::MigrationState;
 use detcd_raft::ConfState;
 use prost::Message;
 use std::fmt;
@@ -19,6 +20,8 @@ const MEMBERS: &str = "members";
 const ALARMS: &str = "alarms";
 /// Only present if there are users or roles.
 const AUTH: &str = "auth";
+/// Only present if this cluster has ever followed another.
+const MIGRATION: &str = "migration";
 /// The state hash, to compare a loaded state with the state that was saved: the version of the hash
 /// in four bytes and the hash in eight, little-endian.
 const HASH: &str = "state-hash";
@@ -62,6 +65,9 @@ impl StateMachine {
         let alarms = AlarmResponse { header: None, alarms: self.alarms.to_checkpoint() };
         let mut sections =
             encode_sections(&self.lessor, &self.members, &alarms, &self.auth.to_stored());
+        if let Some(migration) = self.migration.get() {
+            sections.push((MIGRATION.to_string(), Bytes::from(migration.encode_to_vec())));
+        }
         let hash = [&STATE_HASH_VERSION.to_le_bytes()[..], &self.state_hash().to_le_bytes()];
         sections.push((HASH.to_string(), Bytes::from(hash.concat())));
         Image {
@@ -97,6 +103,11 @@ impl StateMachine {
         if let Ok(auth) = section(sections, AUTH) {
             let kept = StoredAuth::decode(auth.clone()).map_err(|error| bad(AUTH, error))?;
             machine.auth = AuthStore::from_stored(&kept).map_err(|error| bad(AUTH, error))?;
+            machine.hash_cluster();
+        }
+        if let Ok(migration) = section(sections, MIGRATION) {
+            let state = MigrationState::decode(migration.clone());
+            machine.migration.0 = Some(state.map_err(|error| bad(MIGRATION, error))?);
             machine.hash_cluster();
         }
         Ok(machine)

@@ -10,7 +10,7 @@
 use crate::mvcc::crc::append_crc;
 use crate::mvcc::hash_cursor::{HashCursor, HashResult};
 use crate::mvcc::log::Version;
-use crate::mvcc::record::Value;
+use crate::mvcc::record::{Value, is_bump};
 use crate::mvcc::revision::stored_key;
 use crate::mvcc::store::Store;
 use detcd_proto::mvccpb::KeyValue;
@@ -113,6 +113,9 @@ impl Store {
     fn append_record(&self, crc: u32, record: &Version) -> u32 {
         let (key, len) = stored_key(record.main, u64::from(record.sub), record.tombstone());
         let crc = crc32c::crc32c_append(crc, &key[..len]);
+        if is_bump(self.keys.key(record.key), &record.value, record.tombstone()) {
+            return crc;
+        }
         let numbers = self.log.numbers(record);
         let mut fields = KeyValue { key: self.keys.bytes(record.key), ..KeyValue::default() };
         if !record.tombstone() {

@@ -13,6 +13,7 @@
 //!   operations of a store.
 //! - `txn` writes and `response` reads in bounded steps; `pins` keep the versions that are being
 //!   read.
+//! - `copy` writes the records of another cluster.
 //! - `work` counts the records and keys that all this looks at, for the simulator.
 //! - `crc` combines checksums, so that `hash` needs no value from disk.
 //! - Values may be in memory or on disk (`record`); callers of `store` see no difference.
@@ -23,6 +24,7 @@ mod branch;
 pub(crate) mod change;
 mod compact;
 mod compare;
+mod copy;
 mod crc;
 mod digest;
 mod hash;

@@ -54,6 +54,13 @@ impl Value {
     }
 }
 
+/// Whether this is the record with which etcd raises the revision after a restore with
+/// `--bump-revision`. The store holds it as a put of the empty key, which no request can name. In
+/// etcd's database and in HashKV it has no fields at all.
+pub(crate) fn is_bump(key: &[u8], value: &Value, tombstone: bool) -> bool {
+    key.is_empty() && value.is_empty() && !tombstone
+}
+
 /// Reads the values that are not in memory.
 ///
 /// An implementation verifies what it reads, and never waits for the disk.

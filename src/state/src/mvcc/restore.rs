@@ -57,13 +57,6 @@ impl BorrowedRecord<'_> {
             Numbers { create_revision, version, lease }
         }
     }
-
-    /// Whether this is the record that etcd writes to raise the revision after a restore with
-    /// `--bump-revision`: neither a put nor a tombstone. The empty key alone does not prove it: an
-    /// earlier release may have written a real key with that name.
-    fn only_raises_revision(&self) -> bool {
-        self.key.is_empty() && self.version == 0 && !self.tombstone
-    }
 }
 
 fn small(sub: i64) -> u32 {
@@ -100,9 +93,6 @@ impl Restore {
         let main = record.revision.main;
         assert!(main >= store.revision, "record {main} after revision {}", store.revision);
         store.revision = main;
-        if record.only_raises_revision() {
-            return;
-        }
         let sub = small(record.revision.sub);
         let mark = Mark { main, sub, tombstone: record.tombstone };
         let id = match store.index.find_near(&mut self.cursor, &store.keys, record.key) {

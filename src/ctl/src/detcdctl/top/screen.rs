@@ -5,6 +5,7 @@ use super::members::Cluster;
 use super::rates::Rates;
 use super::table::Table;
 use super::units::{bytes, count, time};
+use crate::migration_metrics::Migration;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Rect};
@@ -131,6 +132,7 @@ impl Screen {
 
     fn members(&mut self, cluster: &Cluster<'_>, width: u16) -> Vec<Line<'static>> {
         let mut lines = vec![summary(cluster), alarms(cluster)];
+        lines.extend(migration(cluster));
         lines.extend(self.table.lines(cluster, width.into()));
         lines.extend([clients(cluster), Line::default()]);
         lines
@@ -216,6 +218,14 @@ fn clients(cluster: &Cluster<'_>) -> Line<'static> {
         action.map_or(Span::from(text.clone()), |action| format!("{text} {action}").yellow())
     });
     Line::from_iter(title.into_iter().chain(shown))
+}
+
+/// The lag and the last comparison, if the cluster follows another.
+fn migration(cluster: &Cluster<'_>) -> Option<Line<'static>> {
+    let all = cluster.samples().filter_map(|one| Migration::of(one.seen.metrics.as_ref()?));
+    let Migration { summary, differs, is_held_up } = Migration::worst(all)?;
+    let line = Line::from(format!("migration: {summary}"));
+    Some(if differs || is_held_up { line.red().bold() } else { line })
 }
 
 fn busiest(keys: &Keys, width: u16, key_count: usize) -> Vec<Line<'static>> {

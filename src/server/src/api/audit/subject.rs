@@ -7,6 +7,7 @@ use detcd_proto::authpb::permission::Type;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{RequestOp, TxnRequest};
 use detcd_proto::health::HealthCheckRequest;
+use detcd_proto::raftpb::{MigrateRequest, MigrationCommand};
 use detcd_proto::{etcdserverpb as api, prefix_end, v3electionpb as election, v3lockpb as lock};
 use serde::Serialize;
 
@@ -228,6 +229,10 @@ subjects! {
             ("alarm", r.alarm().as_str_name().to_string()),
             ("member", hex(r.member_id)),
         ]),
+    };
+    MigrateRequest: |r| match r.command() {
+        MigrationCommand::NoCommand => Subject::looks(),
+        command => Subject::of(Area::Cluster, [("command", command.as_str_name().to_string())]),
     };
     api::MemberListRequest: |_r| Subject::looks();
     api::StatusRequest: |_r| Subject::looks();

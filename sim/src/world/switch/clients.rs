@@ -1,0 +1,175 @@
+//! The clients of a run with switches. They know nothing of a switch. Most have the public
+//! addresses, and two the own port of a member of the copy.
+
+use super::World;
+use super::machines::{COPY, SOURCE, own_address, public_address};
+use crate::checker::Guarantee;
+use crate::checker::switch::{Call, Event};
+use crate::random::SimRng;
+use crate::timer::{sleep, timeout};
+use crate::world::harness::http;
+use detcd_proto::Channel;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use detcd_proto::mvccpb::event::EventType;
+use futures::{Stream, StreamExt, stream};
+use std::time::Duration;
+use tonic::{Response, Status};
+
+pub(super) type Task = tokio::task::JoinHandle<()>;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+const TTL_SECS: i64 = 4;
+
+/// Starts all clients. Returns all but the watcher.
+pub(super) fn start(world: &World) -> Vec<Task> {
+    let node = |number: usize| world.machines.client_node(number as u8 + 1);
+    let mut tasks: Vec<_> = SOURCE.map(|n| node(n).spawn(call(world.clone(), n))).collect();
+    tasks.push(node(SOURCE.end).spawn(hold_leases(world.clone())));
+    node(SOURCE.end + 1).spawn(watch(world.clone()));
+    let of_copy = COPY.start + (world.seed % 3) as usize;
+    tasks.push(node(COPY.end).spawn(call(world.clone(), of_copy)));
+    tasks.push(node(COPY.end + 1).spawn(watch_copy(world.clone(), of_copy)));
+    tasks
+}
+
+fn any_channel(rng: &mut SimRng) -> Channel {
+    http::channel(public_address(rng.index(SOURCE.len())), None)
+}
+
+async fn bounded<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Option<T> {
+    timeout(TIMEOUT, call).await.ok()?.ok().map(Response::into_inner)
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// Stays with one address, so that a member which is cut off has a client too.
+async fn call(world: World, member: usize) {
+    let mut rng = SimRng::new(world.seed, &format!("switch/client/{member}"));
+    let address = if COPY.contains(&member) { own_address(member) } else { public_address(member) };
+    let mut kv = KvClient::new(http::channel(address, None));
+    for number in 0.. {
+        // Bursts put writes into the moment of a switch.
+        let least = if world.is_calm.load(std::sync::atomic::Ordering::Relaxed) { 500 } else { 1 };
+        sleep(Duration::from_millis(rng.log_between(least, 600))).await;
+        let (key, called) = (format!("k{}", rng.below(6)), world.event_log.now());
+        let name = key.clone().into();
+        let done = match rng.weighted(&[50, 30, 15, 3]) {
+            0 => {
+                let value = format!("{member}/{number}");
+                let put =
+                    pb::PutRequest { key: name, value: value.clone().into(), ..Default::default() };
+                bounded(kv.put(put)).await.map(|response| (response.header, true, Some(value)))
+            }
+            1 => {
+                let read = bounded(kv.range(pb::RangeRequest { key: name, ..Default::default() }));
+                let value = |read: &pb::RangeResponse| read.kvs.first().map(|kv| text(&kv.value));
+                read.await.map(|read| (read.header, false, value(&read)))
+            }
+            2 => {
+                let delete = pb::DeleteRangeRequest { key: name, ..Default::default() };
+                bounded(kv.delete_range(delete))
+                    .await
+                    .map(|done| (done.header, done.deleted > 0, None))
+            }
+            _ => {
+                let revision = world.history().watched();
+                bounded(kv.compact(pb::CompactionRequest { revision, physical: false })).await;
+                None
+            }
+        };
+        if let Some((Some(header), is_write, value)) = done {
+            let (returned, revision) = (world.event_log.now(), header.revision);
+            let call = Call { called, returned, revision, is_write, event: (key, value) };
+            world.event_log.line(format_args!("{call:?} by {:x}", header.cluster_id));
+            world.history().calls.push(call);
+        }
+    }
+}
+
+/// Holds one lease after the other, each with a key.
+async fn hold_leases(world: World) {
+    let mut rng = SimRng::new(world.seed, "switch/leases");
+    for id in 1.. {
+        let (channel, mut renewed) = (any_channel(&mut rng), world.event_log.now());
+        let grant = pb::LeaseGrantRequest { id, ttl: TTL_SECS };
+        if bounded(LeaseClient::new(channel.clone()).lease_grant(grant)).await.is_none() {
+            sleep(Duration::from_millis(100)).await;
+            continue;
+        }
+        let (key, value) = (format!("lease{id}").into(), format!("lease{id}").into());
+        let put = pb::PutRequest { key, value, lease: id, ..Default::default() };
+        bounded(KvClient::new(channel).put(put)).await;
+        for _ in 0..rng.log_between(1, 60) {
+            sleep(Duration::from_millis(rng.between(100, 900))).await;
+            let (mut leases, called) =
+                (LeaseClient::new(any_channel(&mut rng)), world.event_log.now());
+            let renewal = timeout(TIMEOUT, async {
+                let opened =
+                    leases.lease_keep_alive(stream::iter([pb::LeaseKeepAliveRequest { id }]));
+                opened.await.ok()?.into_inner().message().await.ok()?
+            });
+            let Ok(Some(response)) = renewal.await else { continue };
+            if response.ttl == TTL_SECS {
+                renewed = called;
+                continue;
+            }
+            let age = Duration::from_nanos(world.event_log.now() - renewed);
+            if response.ttl != 0 || age < Duration::from_secs(TTL_SECS.unsigned_abs()) {
+                let text = format!("lease {id} has TTL {} {age:?} after a renewal", response.ttl);
+                world.violated(Guarantee::LeaseLower, text);
+            }
+            break;
+        }
+    }
+}
+
+fn watch_from(start_revision: i64) -> impl Stream<Item = pb::WatchRequest> {
+    let (key, range_end) = ("\0".into(), "\0".into());
+    let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    stream::iter([request]).chain(stream::pending())
+}
+
+fn events_of(response: pb::WatchResponse) -> impl Iterator<Item = (i64, Event)> {
+    response.events.into_iter().map(|event| {
+        let is_put = event.r#type() == EventType::Put;
+        let kv = event.kv.expect("an event has a key");
+        (kv.mod_revision, (text(&kv.key), is_put.then(|| text(&kv.value))))
+    })
+}
+
+/// Notes the revisions as the copy has them. An import or a crash may leave gaps.
+async fn watch_copy(world: World, member: usize) {
+    loop {
+        sleep(Duration::from_millis(200)).await;
+        let mut client = WatchClient::new(http::channel(own_address(member), None));
+        let Some(mut responses) = bounded(client.watch(watch_from(0))).await else { continue };
+        while let Ok(Ok(Some(response))) = timeout(2 * TIMEOUT, responses.message()).await {
+            world.history().copied.extend(events_of(response));
+        }
+    }
+}
+
+/// Watches all keys, and resumes at another address whenever its stream ends or is silent.
+async fn watch(world: World) {
+    let mut rng = SimRng::new(world.seed, "switch/watcher");
+    loop {
+        sleep(Duration::from_millis(20)).await;
+        let start_revision = world.history().watched() + 1;
+        let (mut client, requests) =
+            (WatchClient::new(any_channel(&mut rng)), watch_from(start_revision));
+        let Some(mut responses) = bounded(client.watch(requests)).await else { continue };
+        while let Ok(Ok(Some(response))) = timeout(2 * TIMEOUT, responses.message()).await {
+            if response.canceled {
+                world
+                    .violated(Guarantee::Resumable, format!("from {start_revision}: {response:?}"));
+            }
+            world.history().events.extend(events_of(response));
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The settings with which a cluster follows another (`docs/switch.md`).
+
+use crate::raw::Raw;
+use crate::url::Url;
+
+/// `--follow` and the flags that belong to it. An empty text means "not set".
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Follow {
+    /// Client URLs of the source; at least one.
+    pub urls: Vec<Url>,
+    /// The CAs of the source's certificates.
+    pub trusted_ca_file: String,
+    /// The certificate that is shown to the source.
+    pub cert_file: String,
+    /// Its private key.
+    pub key_file: String,
+    /// The user to log in as.
+    pub user: String,
+    /// The file with this user's password.
+    pub password_file: String,
+    /// The addresses at which the clients of the source arrive.
+    pub front_urls: Vec<Url>,
+    /// Where their connections go until the switch. It is set exactly if there are such addresses.
+    pub forward_url: Option<Url>,
+}
+
+const DEPENDENT: [&str; 7] = [
+    "follow-trusted-ca-file",
+    "follow-cert-file",
+    "follow-key-file",
+    "follow-user",
+    "follow-password-file",
+    "listen-front-urls",
+    "forward-url",
+];
+
+impl Follow {
+    pub(crate) fn read(raw: &Raw) -> Result<Option<Follow>, String> {
+        let urls = raw.urls("follow")?;
+        if urls.is_empty() {
+            let given = DEPENDENT.iter().find(|flag| !raw.text(flag).is_empty());
+            return given.map_or(Ok(None), |flag| Err(format!("--{flag} needs --follow")));
+        }
+        for (one, other) in [
+            ("follow-cert-file", "follow-key-file"),
+            ("follow-user", "follow-password-file"),
+            ("listen-front-urls", "forward-url"),
+        ] {
+            if raw.text(one).is_empty() != raw.text(other).is_empty() {
+                return Err(format!("--{one} and --{other} must be given together"));
+            }
+        }
+        let (front_urls, mut forward) = (raw.urls("listen-front-urls")?, raw.urls("forward-url")?);
+        if forward.len() > 1 {
+            return Err("--forward-url takes one URL: that of the source on this machine".into());
+        }
+        for front in &front_urls {
+            front.check_bindable()?;
+            if let Some(to) = forward.iter().find(|to| to.is_secure() != front.is_secure()) {
+                return Err(format!(
+                    "{} is forwarded to {}, so both must have TLS, or neither",
+                    front.text, to.text
+                ));
+            }
+            let is_front = |url: &&Url| {
+                let is_local = |url: &Url| {
+                    url.host == "localhost" || url.ip().is_some_and(|ip| ip.is_loopback())
+                };
+                let is_wildcard = front.ip().is_some_and(|ip| ip.is_unspecified());
+                let has_name = [&front.host, &url.host].iter().any(|host| *host == "localhost");
+                let is_same = is_local(url) && (is_wildcard || has_name && is_local(front));
+                url.port == front.port && (url.host == front.host || is_same)
+            };
+            if let Some(url) = urls.iter().chain(&forward).find(is_front) {
+                return Err(format!(
+                    "{} is in --listen-front-urls: --follow and --forward-url need the private \
+                     address of the source",
+                    url.text
+                ));
+            }
+        }
+        let text = |flag| raw.text(flag).to_string();
+        Ok(Some(Follow {
+            urls,
+            trusted_ca_file: text("follow-trusted-ca-file"),
+            cert_file: text("follow-cert-file"),
+            key_file: text("follow-key-file"),
+            user: text("follow-user"),
+            password_file: text("follow-password-file"),
+            front_urls,
+            forward_url: forward.pop(),
+        }))
+    }
+}

@@ -1,0 +1,199 @@
+//! `migrate`: moves the clients of another cluster to this one, and back (`docs/switch.md`).
+//!
+//! A command only asks: the leader does it. So it goes on if this program ends, and can be
+//! repeated.
+
+use crate::failure::{Failure, Result};
+use crate::migrate_check;
+use crate::options::Options;
+use crate::output::{Format, json};
+use clap::Subcommand;
+use detcd_client::{Client, Error};
+use detcd_proto::raftpb::MigrationCommand::{self, NoCommand};
+use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Following, Returning, Serving};
+use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationState};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// How often the result of a command is asked for.
+const POLL: Duration = Duration::from_millis(50);
+/// How long that goes on. The leader's own limits add up to less.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(300);
+const REPEAT: &str = "{}; the command may still be done: see `migrate status`, or repeat it";
+
+/// Moves the clients of a running etcd to this cluster, and back.
+#[derive(Subcommand)]
+pub(crate) enum Migrate {
+    /// Says whether an etcd can be followed, and how. Changes nothing.
+    Check {
+        /// The client URLs of etcd, separated by commas.
+        #[arg(long, required = true, value_delimiter = ',', value_name = "URLS")]
+        from: Vec<String>,
+    },
+    /// Shows who serves, the lag, and the last comparison.
+    Status,
+    /// Compares the hashes of both clusters now. Meanwhile one member of etcd applies no writes.
+    Compare,
+    /// Stops the source, and lets this cluster serve its clients.
+    Switch {
+        /// Serve even if the source is lost, or its clients do not pass this cluster. There is no
+        /// way back.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Lets the source serve again.
+    Back,
+    /// Stops writing back, and stops the source for good.
+    Finish,
+}
+
+pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
+    options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+    let (command, plan) = match command {
+        Migrate::Check { from } => return migrate_check::check(from, options).await,
+        Migrate::Status => (NoCommand, ""),
+        Migrate::Compare => (MigrationCommand::Compare, "Comparing the hashes of both clusters."),
+        Migrate::Switch { force: false } => (
+            MigrationCommand::Switch,
+            "Checking and comparing both clusters. Then clients are cut off from the source, and \
+             go on here.",
+        ),
+        Migrate::Switch { force: true } => (
+            MigrationCommand::Force,
+            "This cluster will serve, without a way back. The source gets the alarm CORRUPT as \
+             soon as it responds.",
+        ),
+        Migrate::Back => (
+            MigrationCommand::Back,
+            "Writing the rest back. Then clients are cut off from this cluster, and go on at the \
+             source.",
+        ),
+        Migrate::Finish => (
+            MigrationCommand::Finish,
+            "Ending the write-back. The source gets the alarm CORRUPT, and may be removed.",
+        ),
+    };
+    let mut client = options.connect().await?;
+    let status = ask(&mut client, NoCommand).await?;
+    if command == NoCommand {
+        let is_json = options.output.format == Format::Json;
+        println!("{}", if is_json { to_json(&status) } else { describe(&status) });
+        return Ok(());
+    }
+    println!("{plan}");
+    let mut state = status.state.unwrap_or_default();
+    if state.command() != command || !matches!(state.phase(), Closing | Returning) {
+        let asked = ask(&mut client, command).await.map_err(|failure| failure.within(REPEAT))?;
+        state = asked.state.unwrap_or_default();
+    }
+    await_result(&mut client, state).await
+}
+
+async fn ask(client: &mut Client, command: MigrationCommand) -> Result<MigrateResponse> {
+    match client.call(MigrateRequest { command: command.into() }).await {
+        Err(Error::Status(status)) if status.code() == tonic::Code::Unimplemented => {
+            Err(Failure::of(format!(
+                "{} follows no cluster: --endpoints must be the --listen-client-urls of a detcd \
+                 with --follow",
+                client.connector().address()
+            )))
+        }
+        Ok(response) if response.state.is_none() => Err(Failure::of(
+            "this cluster has not begun to follow: it must be empty, and all its members must run",
+        )),
+        response => Ok(response?),
+    }
+}
+
+/// Shows the phases of the command that `asked` has, and its result.
+async fn await_result(client: &mut Client, asked: MigrationState) -> Result<()> {
+    let (begun, epoch, mut shown) = (Instant::now(), asked.command_epoch, asked.phase());
+    while begun.elapsed() < RESULT_TIMEOUT {
+        let status = ask(client, NoCommand).await.map_err(|failure| failure.within(REPEAT))?;
+        let state = status.state.unwrap_or_default();
+        if state.command_epoch > epoch {
+            return Err(Failure::of("another command has taken its place: see `migrate status`"));
+        }
+        // Another member may respond, and lag behind.
+        if state.command_epoch == epoch {
+            match &state.result {
+                Some(result) if result.has_failed => {
+                    return Err(Failure::of(format!("{}. {}", result.text, who_serves(&state))));
+                }
+                Some(result) => {
+                    println!("{}", result.text);
+                    return Ok(());
+                }
+                None if state.phase() != shown => println!("{}", who_serves(&state)),
+                None => {}
+            }
+            shown = state.phase();
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Err(Failure::of("the leader does not act; it needs --follow").within(REPEAT))
+}
+
+fn who_serves(state: &MigrationState) -> &'static str {
+    match state.phase() {
+        Following => "The source serves.",
+        Closing => "Clients wait for the switch.",
+        Serving if state.divergence.is_empty() => "This cluster serves, and writes back.",
+        Serving => "This cluster serves, and no longer writes back.",
+        Returning => "Clients wait for the way back.",
+        Finished => "This cluster serves.",
+    }
+}
+
+fn describe(status: &MigrateResponse) -> String {
+    let state = status.state.clone().unwrap_or_default();
+    let phase = state.phase().as_str_name().to_lowercase();
+    let mut rows = vec![("phase", format!("{phase}. {}", who_serves(&state)))];
+    let part = if state.is_importing { ", in an import that is not complete" } else { "" };
+    rows.push(("revision", format!("{}{part}", status.revision)));
+    let source = format!("cluster {:x}", state.source_cluster_id);
+    if state.is_fenced {
+        rows.push(("source", format!("{source}, stopped by the alarm CORRUPT")));
+    } else if status.source_revision > 0 {
+        rows.push(("source", format!("{source}, last seen at {}", status.source_revision)));
+        let is_known = status.source_error.is_empty();
+        rows.push((
+            "lag",
+            if is_known { format!("{} revisions", status.lag) } else { "unknown".into() },
+        ));
+    }
+    let compared = state.comparison.map_or("not yet".to_string(), |last| {
+        let at = UNIX_EPOCH + Duration::from_millis(last.at_ms);
+        let secs = SystemTime::now().duration_since(at).unwrap_or_default().as_secs();
+        let verdict = if last.is_equal { "equal" } else { "DIFFERENT" };
+        format!("{verdict} at revision {}, {secs} s ago", last.revision)
+    });
+    rows.push(("compared", compared));
+    if state.command() != NoCommand {
+        rows.push(("under way", state.command().as_str_name().to_lowercase()));
+    }
+    let problem = if state.problem.is_empty() { &status.source_error } else { &state.problem };
+    rows.push(("problem", problem.clone()));
+    if !state.divergence.is_empty() {
+        rows.push(("diverged", format!("{} (docs/runbooks/switch.md)", state.divergence)));
+    }
+    let shown = rows.iter().filter(|(_, text)| !text.is_empty());
+    shown.map(|(name, text)| format!("{name:10} {text}")).collect::<Vec<_>>().join("\n")
+}
+
+fn to_json(status: &MigrateResponse) -> String {
+    let state = status.state.clone().unwrap_or_default();
+    let comparison = state.comparison.unwrap_or_default();
+    json::object(&[
+        ("phase", json::string(&state.phase().as_str_name().to_lowercase())),
+        ("revision", status.revision.to_string()),
+        ("source_revision", status.source_revision.to_string()),
+        ("lag", status.lag.to_string()),
+        ("importing", state.is_importing.to_string()),
+        ("compared_revision", comparison.revision.to_string()),
+        ("equal", comparison.is_equal.to_string()),
+        ("fenced", state.is_fenced.to_string()),
+        ("problem", json::string(&state.problem)),
+        ("source_error", json::string(&status.source_error)),
+        ("divergence", json::string(&state.divergence)),
+    ])
+}

@@ -1,0 +1,325 @@
+//! Copies the source in the phase *following*: its revisions from a watch, and the rest by polling.
+
+use super::session::Session;
+use crate::transport::source::{Failure, Link, Outcome};
+use detcd_client::Watch;
+use detcd_env::{Mono, Threshold};
+use detcd_proto::etcdserverpb as api;
+use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::mvccpb::event::EventType;
+use detcd_proto::raftpb::migration_step::Step;
+use detcd_proto::raftpb::{CopiedLease, CopiedLeases, CopiedRecord, CopiedRecords};
+use detcd_proto::raftpb::{MigrationCommand, MigrationPhase};
+use futures::FutureExt;
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The records in one entry, unless one revision has more.
+pub(super) const ENTRY_BYTES: Threshold = Threshold::new("copy/entry-bytes", 512 << 10, 1);
+/// A revision is one entry, and a longer one would hold up the heartbeats.
+const REVISION_BYTES_MAX: usize = 64 << 20;
+/// How often leases and compactions are looked for.
+const POLL: Duration = Duration::from_secs(1);
+/// The same for users. This call goes through the log of the source.
+const USERS_POLL: Duration = Duration::from_secs(5);
+/// How long the session waits for events before it looks for a new epoch.
+const WAIT: Duration = Duration::from_millis(50);
+/// A watch that brings nothing for this time, although the source is ahead, is opened again.
+const SILENCE: Duration = Duration::from_secs(10);
+/// The most leases whose TTL one poll asks for.
+const TTLS_PER_POLL: usize = 256;
+/// etcd has the hash of a compaction once that is complete. Before, it would stop its writes to
+/// compute one. So the comparison waits for two seconds, and for one more for each so many bytes.
+const COMPACTED_BYTES_PER_SECOND: u64 = 16 << 20;
+
+/// The connection from which the leader copies.
+pub(super) struct Copier {
+    pub(super) link: Link,
+    watch: Watch,
+    /// The store has the revisions up to this one.
+    pub(super) revision: i64,
+    /// Events that are not proposed yet. Only the last revision may be incomplete.
+    records: Vec<CopiedRecord>,
+    /// The length of the records of the last revision.
+    open_bytes: usize,
+    /// The granted TTLs that the source has told.
+    ttls: BTreeMap<i64, i64>,
+    /// The last compaction, and when its hashes are compared.
+    comparison: Option<(i64, Mono)>,
+}
+
+impl Session {
+    /// Does the command, and copies until the next epoch.
+    pub(super) async fn follow(&mut self, command: MigrationCommand) -> Outcome {
+        let migration = self.migration();
+        match command {
+            MigrationCommand::NoCommand => {}
+            MigrationCommand::Back => self.succeed("The source serves already.").await?,
+            MigrationCommand::Finish => {
+                return Err("the source serves: `migrate switch` comes first".to_string().into());
+            }
+            _ if !migration.divergence.is_empty() => return Err(migration.divergence.into()),
+            _ if migration.is_importing => {
+                return Err("the copy is not complete yet (migrate status)".to_string().into());
+            }
+            MigrationCommand::Switch => return self.switch().await,
+            MigrationCommand::Force => return self.force().await,
+            MigrationCommand::Compare => {
+                let revision = self.compare_copy(&mut self.open().await?).await?;
+                return self
+                    .succeed(&format!("The hashes at revision {revision} are equal."))
+                    .await;
+            }
+        }
+        if !migration.divergence.is_empty() {
+            self.disarm(&mut self.connect().await?).await?;
+            self.migrator.until(|| self.is_over()).await;
+            return Ok(());
+        }
+        let (mut copier, clock) = (self.open().await?, &self.migrator.clock);
+        let (mut poll_at, mut users_at, mut progress) = (clock.now(), clock.now(), clock.now());
+        while !self.is_over() && self.migration().divergence.is_empty() {
+            self.check_space(&mut copier.link).await?;
+            if self.receive(&mut copier).await? {
+                progress = clock.now();
+            }
+            if clock.now() >= users_at {
+                self.copy_users(&mut copier.link).await?;
+                users_at = clock.now() + USERS_POLL;
+            }
+            if clock.now() >= poll_at {
+                if self.poll(&mut copier).await? <= copier.revision {
+                    progress = clock.now();
+                } else if clock.now() - progress > SILENCE {
+                    return Err("the source is ahead, and sends no events".to_string().into());
+                }
+                self.clear_problem().await?;
+                poll_at = clock.now() + POLL;
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses while the disk is full, which the source may share. Compactions go on.
+    async fn check_space(&self, link: &mut Link) -> Outcome {
+        if !self.migrator.space.is_disk_full() {
+            return Ok(());
+        }
+        let revision = self.migrator.state.revision();
+        if link.is_readable(revision).await? {
+            self.copy_compaction(link, revision).await?;
+        } else {
+            self.drop_history().await?;
+        }
+        Err("the disk of the leader is full: free space, or compact the source".to_string().into())
+    }
+
+    /// Compacts all history. The source must have compacted past the copy.
+    async fn drop_history(&self) -> Outcome {
+        let revision = self.migrator.state.revision();
+        if self.migrator.state.read().store.compact_revision() < revision {
+            self.step(Step::Compaction(revision)).await?;
+        }
+        Ok(())
+    }
+
+    /// Connects, makes sure that the source continues the copy, and opens the watch.
+    pub(super) async fn open(&self) -> Outcome<Copier> {
+        let (mut link, migration) = (self.connect().await?, self.migration());
+        let revision = self.migrator.state.revision();
+        let (source_revision, alarms) = self.disarm(&mut link).await?;
+        if migration.source_cluster_id == 0 {
+            // Another cluster may have taken its clients over, and then its data is old.
+            if alarms.iter().any(|alarm| alarm.alarm() == api::AlarmType::Corrupt) {
+                return Err("the source has the alarm CORRUPT, so it is not copied"
+                    .to_string()
+                    .into());
+            }
+            self.step(Step::SourceClusterId(link.cluster_id)).await?;
+        }
+        if source_revision < revision {
+            return Err(Failure::Diverged(format!(
+                "the source is at revision {source_revision}, and the copy at {revision}: it was \
+                 restored or replaced"
+            )));
+        }
+        if migration.is_importing {
+            self.import(&mut link).await?;
+        } else {
+            self.compare_last_change(&mut link, revision).await?;
+        }
+        let (watch, revision) = self.watch(&link).await?;
+        let (records, ttls) = (Vec::new(), BTreeMap::new());
+        Ok(Copier { link, watch, revision, records, open_bytes: 0, ttls, comparison: None })
+    }
+
+    /// Watches all keys, from the revision that the store has. A watch from the next one might
+    /// begin at the compact revision, of which etcd has only a part.
+    async fn watch(&self, link: &Link) -> Outcome<(Watch, i64)> {
+        let start_revision = self.migrator.state.revision();
+        let (key, range_end, fragment) = ("\0".into(), "\0".into(), true);
+        let request = api::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            fragment,
+            ..Default::default()
+        };
+        let opened = async { Ok(link.client.watch(request).await?) };
+        Ok((self.within(SILENCE, "the source opens no watch", opened).await?, start_revision))
+    }
+
+    /// Waits a moment for events, and copies the revisions that are complete. Returns whether
+    /// anything has arrived.
+    async fn receive(&self, copier: &mut Copier) -> Outcome<bool> {
+        let mut next = self.migrator.clock.within(WAIT, copier.watch.message()).await;
+        let (has_arrived, mut whole, mut bytes) = (next.is_some(), 0, 0);
+        while let Some(message) = next {
+            let response = message?.ok_or("the source has ended the watch".to_string())?;
+            if response.compact_revision > 0 {
+                let (compacted, revision) = (response.compact_revision, copier.revision);
+                tracing::warn!(compacted, revision, "the source has compacted past the copy");
+                self.drop_history().await?;
+                self.import(&mut copier.link).await?;
+                (copier.watch, copier.revision) = self.watch(&copier.link).await?;
+                copier.records.clear();
+                return Ok(true);
+            }
+            if response.canceled {
+                return Err(format!("the source ends the watch: {}", response.cancel_reason).into());
+            }
+            copier.link.revision_of(response.header)?;
+            bytes += response.encoded_len();
+            let is_end = !response.fragment && !response.events.is_empty();
+            response.events.into_iter().for_each(|event| copier.push(event));
+            check_size(copier.open_bytes)?;
+            if is_end {
+                whole = copier.records.len();
+            }
+            next = (bytes < ENTRY_BYTES.get())
+                .then(|| copier.watch.message().now_or_never())
+                .flatten();
+        }
+        let (mut entry, mut bytes) = (Vec::new(), 0);
+        let mut records = copier.records.drain(..whole).collect::<Vec<_>>().into_iter();
+        while let Some(record) = records.next() {
+            let revision = revision_of(&record);
+            bytes += record.encoded_len();
+            entry.push(record);
+            if records
+                .as_slice()
+                .first()
+                .is_none_or(|next| next.sub == 0 && bytes >= ENTRY_BYTES.get())
+            {
+                let (after, records) = (copier.revision, std::mem::take(&mut entry));
+                self.step(Step::Records(CopiedRecords { after, is_import: false, records }))
+                    .await?;
+                (copier.revision, bytes) = (revision, 0);
+            }
+        }
+        Ok(has_arrived)
+    }
+
+    /// Copies up to a revision that the source has reached.
+    pub(super) async fn catch_up(&self, copier: &mut Copier, revision: i64) -> Outcome {
+        while copier.revision < revision {
+            self.receive(copier).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies leases and compactions. Returns the revision of the source.
+    pub(super) async fn poll(&self, copier: &mut Copier) -> Outcome<i64> {
+        let (link, now) = (&mut copier.link, self.migrator.clock.now());
+        let status = link.call(api::StatusRequest {}).await?;
+        if !status.errors.is_empty() {
+            // The alarm of an attempt that was given up may arrive late.
+            self.disarm(link).await?;
+        }
+        let listed: BTreeSet<i64> = link.leases().await?.into_iter().collect();
+        copier.ttls.retain(|id, _| listed.contains(id));
+        let unknown = listed.iter().filter(|id| !copier.ttls.contains_key(id)).take(TTLS_PER_POLL);
+        for id in unknown.copied().collect::<Vec<_>>() {
+            let ttl = link.call(api::LeaseTimeToLiveRequest { id, keys: false }).await?.granted_ttl;
+            copier.ttls.extend(Some((id, ttl)).filter(|_| ttl > 0));
+        }
+        self.copy_leases(&listed, &copier.ttls).await?;
+        if let Some((revision, _)) = copier.comparison.take_if(|(_, at)| *at <= now) {
+            self.compare_compaction(link, revision).await?;
+        }
+        if let Some(revision) = self.copy_compaction(link, copier.revision).await? {
+            let secs = 2 + status.db_size.unsigned_abs() / COMPACTED_BYTES_PER_SECOND;
+            copier.comparison = Some((revision, now + Duration::from_secs(secs)));
+        }
+        link.revision_of(status.header)
+    }
+
+    /// Compacts as the source has, if that is not after `revision`. Returns the compact revision.
+    pub(super) async fn copy_compaction(&self, link: &mut Link, to: i64) -> Outcome<Option<i64>> {
+        let known = self.migrator.state.read().store.compact_revision();
+        let found = link.compaction(known, to).await?;
+        if let Some(revision) = found {
+            self.step(Step::Compaction(revision)).await?;
+        }
+        Ok(found)
+    }
+
+    /// Makes the leases those that are `listed`, with their TTLs as far as these are known.
+    pub(super) async fn copy_leases(
+        &self,
+        listed: &BTreeSet<i64>,
+        ttls: &BTreeMap<i64, i64>,
+    ) -> Outcome {
+        let leases = {
+            let state = self.migrator.state.read();
+            let own: BTreeMap<_, _> = state.lessor.grants().map(|(id, ttl, _)| (id, ttl)).collect();
+            let new = ttls.iter().filter(|(id, ttl)| **id > 0 && own.get(id) != Some(ttl));
+            let is_exact = state.migration.phase() == MigrationPhase::Closing;
+            let may_end = |id: &i64| is_exact || state.lessor.keys(*id).next().is_none();
+            CopiedLeases {
+                granted: new.map(|(&id, &ttl)| CopiedLease { id, ttl }).collect(),
+                ended: own
+                    .keys()
+                    .copied()
+                    .filter(|id| !listed.contains(id) && may_end(id))
+                    .collect(),
+            }
+        };
+        if leases == CopiedLeases::default() {
+            Ok(())
+        } else {
+            self.step(Step::Leases(leases)).await
+        }
+    }
+}
+
+impl Copier {
+    fn push(&mut self, event: detcd_proto::mvccpb::Event) {
+        let is_delete = event.r#type() == EventType::Delete;
+        let Some(kv) = event.kv.filter(|kv| kv.mod_revision > self.revision) else { return };
+        let last = self.records.last().filter(|last| revision_of(last) == kv.mod_revision);
+        let sub = last.map_or(0, |last| last.sub + 1);
+        let kv = if is_delete { tombstone(kv.key, kv.mod_revision) } else { kv };
+        let record = CopiedRecord { kv: Some(kv), sub };
+        self.open_bytes = record.encoded_len() + if sub == 0 { 0 } else { self.open_bytes };
+        self.records.push(record);
+    }
+}
+
+/// Refuses records that are too long for one entry.
+pub(super) fn check_size(bytes: usize) -> Outcome {
+    if bytes <= REVISION_BYTES_MAX {
+        return Ok(());
+    }
+    let text = "the source has changed more than 64 MiB at once, which can't be copied";
+    Err(Failure::Diverged(format!("{text}: compact it, and begin again")))
+}
+
+pub(super) fn tombstone(key: bytes::Bytes, mod_revision: i64) -> KeyValue {
+    KeyValue { key, mod_revision, ..KeyValue::default() }
+}
+
+pub(super) fn revision_of(record: &CopiedRecord) -> i64 {
+    record.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}

@@ -1,0 +1,296 @@
+//! The sockets of `--listen-front-urls`. Their connections are forwarded to the source byte by
+//! byte, wait in the kernel's backlog, or are served. A change between these cuts all that are
+//! open.
+
+use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_env::{Clock, Mono, RateLimiter, Signal};
+use detcd_net::{Accepted, Listen, Opened, Socket};
+use futures::future::BoxFuture;
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::io;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::sync::oneshot;
+
+/// The pause after accepting a connection failed, usually because no file descriptor was free.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long the source may take to accept a connection.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The buffer for each direction of a forwarded connection.
+const BUFFER_BYTES: usize = 32 << 10;
+
+/// Opens a connection to `--forward-url`, without TLS.
+pub type DialSource =
+    Arc<dyn Fn() -> BoxFuture<'static, io::Result<Box<dyn Socket>>> + Send + Sync>;
+
+/// The sockets of a member that stands in front of the source.
+pub struct FrontPorts {
+    /// Those of `--listen-front-urls`.
+    pub listeners: Vec<Box<dyn Listen>>,
+    /// Reaches the source.
+    pub dial: DialSource,
+}
+
+/// Where connections go.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Mode {
+    #[default]
+    Hold,
+    Forward,
+    Serve,
+}
+
+/// The mode of this member, and its forwarded connections.
+#[derive(Default)]
+pub(crate) struct Front {
+    /// With the number of its changes.
+    mode: Signal<(Mode, u64)>,
+    forwarded: Signal<u64>,
+    /// The forwarded connections of each address: the silent ones first, and then by age. Dropping
+    /// a sender cuts one.
+    cuts: Mutex<Cuts>,
+    numbers: AtomicU64,
+    /// When and why the last connection could not be forwarded.
+    failure: Signal<Option<(Mono, String)>>,
+}
+
+type Cuts = BTreeMap<Option<IpAddr>, BTreeMap<(bool, u64), oneshot::Sender<()>>>;
+
+/// Counts a forwarded connection until it is dropped.
+struct Forwarded(Arc<Front>, Option<IpAddr>, u64);
+
+impl Forwarded {
+    /// Passes bytes on until one side ends. Fails if the source can't be reached.
+    async fn relay(
+        &self,
+        accepted: Accepted,
+        dial: DialSource,
+        clock: &dyn Clock,
+    ) -> io::Result<()> {
+        let Forwarded(front, from, number) = self;
+        let Ok(Opened { mut socket, .. }) = (accepted.open)(false).await else { return Ok(()) };
+        let Ok(first) = socket.read_u8().await else { return Ok(()) };
+        if let Some(of_address) = front.cuts().get_mut(from) {
+            let cut = of_address.remove(&(false, *number));
+            of_address.extend(cut.map(|cut| ((true, *number), cut)));
+        }
+        let dialed = clock.within(DIAL_TIMEOUT, dial()).await;
+        let dialed = dialed.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
+        let failure = dialed.as_ref().err().map(|error| format!("--forward-url: {error}"));
+        front.failure.set(failure.map(|text| (clock.now(), text)));
+        let mut source = dialed?;
+        if source.write_u8(first).await.is_ok() {
+            use tokio::io::copy_bidirectional_with_sizes as copy;
+            let _reset = copy(&mut socket, &mut source, BUFFER_BYTES, BUFFER_BYTES).await;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Forwarded {
+    fn drop(&mut self) {
+        self.0.cut(self.1, self.2);
+        self.0.forwarded.update(|count| *count -= 1);
+    }
+}
+
+impl Front {
+    /// Changes the mode. Unless it is `Forward`, nothing is forwarded any more when this completes.
+    pub(crate) async fn set(&self, mode: Mode) {
+        let (before, changes) = self.mode.get();
+        if before != mode {
+            tracing::info!(?mode, "the clients of the source are treated in another way");
+            self.mode.set((mode, changes + 1));
+        }
+        if mode != Mode::Forward {
+            self.forwarded.wait_for(|count| *count == 0).await;
+        }
+    }
+
+    pub(crate) fn forwarded(&self) -> u64 {
+        self.forwarded.get()
+    }
+
+    /// Why connections are not forwarded, if one has failed lately and none has succeeded since.
+    pub(crate) fn failure(&self, now: Mono) -> Option<String> {
+        self.failure.get().filter(|(at, _)| now - *at < 2 * DIAL_TIMEOUT).map(|(_, text)| text)
+    }
+
+    fn cuts(&self) -> MutexGuard<'_, Cuts> {
+        self.cuts.lock().expect("no holder of this lock panics and goes on")
+    }
+
+    fn cut(&self, from: Option<IpAddr>, number: u64) {
+        if let Entry::Occupied(mut of_address) = self.cuts().entry(from) {
+            of_address.get_mut().remove(&(false, number));
+            of_address.get_mut().remove(&(true, number));
+            if of_address.get().is_empty() {
+                of_address.remove();
+            }
+        }
+    }
+
+    /// Counts a new connection. On a full port it takes the place of the first one of the address
+    /// with most. The receiver completes when it must make way itself.
+    fn enter(
+        self: &Arc<Self>,
+        from: Option<IpAddr>,
+        most: u64,
+    ) -> (Forwarded, oneshot::Receiver<()>) {
+        if self.forwarded() >= most {
+            let largest = self
+                .cuts()
+                .iter()
+                .max_by_key(|(_, all)| all.len())
+                .and_then(|(from, all)| Some((*from, all.first_key_value()?.0.1)));
+            largest.into_iter().for_each(|(from, number)| self.cut(from, number));
+        }
+        let (number, (cut, is_cut)) =
+            (self.numbers.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        self.cuts().entry(from).or_default().insert((false, number), cut);
+        self.forwarded.update(|count| *count += 1);
+        (Forwarded(self.clone(), from, number), is_cut)
+    }
+
+    /// Accepts a connection while the mode is `wanted`. Also returns the number of changes.
+    async fn accept(&self, listener: &dyn Listen, wanted: Mode) -> io::Result<(Accepted, u64)> {
+        loop {
+            let (_, changes) = self.mode.wait_for(|(mode, _)| *mode == wanted).await;
+            let is_raw = wanted == Mode::Forward;
+            let accepted = if is_raw { listener.accept_raw() } else { listener.accept() };
+            tokio::select! {
+                biased;
+                () = self.changed(changes) => {}
+                accepted = accepted => return Ok((accepted?, changes)),
+            }
+        }
+    }
+
+    async fn changed(&self, changes: u64) {
+        self.mode.wait_for(|(_, now)| *now != changes).await;
+    }
+
+    /// Forwards the connections of a listener while the mode says so, at most `connections_max` of
+    /// all listeners at once. This never completes.
+    pub(crate) async fn forward(
+        self: Arc<Self>,
+        listener: Arc<dyn Listen>,
+        dial: DialSource,
+        clock: Arc<dyn Clock>,
+        connections_max: u64,
+    ) {
+        let failures = Arc::new(RateLimiter::default());
+        let warn = move |error: io::Error, clock: &dyn Clock| {
+            if let Some(others) = failures.allows(clock.now()) {
+                tracing::warn!(%error, others, "cannot forward a connection to --forward-url");
+            }
+        };
+        loop {
+            let (accepted, changes) = match self.accept(&*listener, Mode::Forward).await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    warn(error, &*clock);
+                    clock.sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let (counted, is_cut) = self.enter(accepted.from, connections_max);
+            let (dial, clock, warn) = (dial.clone(), clock.clone(), warn.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = counted.0.changed(changes) => {}
+                    _ = is_cut => {}
+                    relayed = counted.relay(accepted, dial, &*clock) => {
+                        relayed.unwrap_or_else(|error| warn(error, &*clock));
+                    }
+                }
+            });
+        }
+    }
+}
+
+/// A socket of the front, as the client port sees it: it has connections only in the mode `Serve`.
+pub(crate) struct Served(pub(crate) Arc<Front>, pub(crate) Arc<dyn Listen>);
+
+impl Listen for Served {
+    fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
+        Box::pin(async {
+            let (accepted, changes) = self.0.accept(&*self.1, Mode::Serve).await?;
+            let (Accepted { from, may_have_tls, open }, front) = (accepted, self.0.clone());
+            let open = move |prefers_http2| -> BoxFuture<'static, _> {
+                Box::pin(async move {
+                    let opened: Opened = open(prefers_http2).await?;
+                    let cut = Some(Box::pin(async move { front.changed(changes).await }) as _);
+                    Ok(Opened {
+                        socket: Box::new(Cuttable { socket: opened.socket, cut }),
+                        ..opened
+                    })
+                })
+            };
+            Ok(Accepted { from, may_have_tls, open: Box::new(open) })
+        })
+    }
+}
+
+/// A connection that fails once the mode changes.
+struct Cuttable {
+    socket: Box<dyn Socket>,
+    /// `None` after that.
+    cut: Option<BoxFuture<'static, ()>>,
+}
+
+impl Cuttable {
+    fn socket(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut Box<dyn Socket>>> {
+        self.cut.take_if(|cut| cut.as_mut().poll(cx).is_ready());
+        match self.cut {
+            Some(_) => Ok(Pin::new(&mut self.socket)),
+            None => Err(io::ErrorKind::ConnectionAborted.into()),
+        }
+    }
+}
+
+impl AsyncRead for Cuttable {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.get_mut().socket(cx)?.poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Cuttable {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().socket(cx)?.poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().socket(cx)?.poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().socket(cx)?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().socket(cx)?.poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,148 @@
+//! Decides on each member where the connections of clients go, and confirms each epoch.
+//!
+//! After a restart a member may replay old phases, and may have no quorum. So only its file
+//! `forwarding` lets it forward. The file holds the epoch in which it was written.
+
+use super::front::Mode;
+use super::migrator::Migrator;
+
+use crate::transport::source::Outcome;
+use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Following, Returning, Serving};
+use detcd_proto::raftpb::migration_step::Step;
+use detcd_proto::raftpb::{MigrationCommand, MigrationState};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause after the log or the disk has failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Runs until the server stops.
+pub(super) async fn run(migrator: Arc<Migrator>) {
+    let mut gate = Gate { path: migrator.wal_dir.join("forwarding"), opened_in: None, migrator };
+    gate.opened_in = gate.read().await.ok().flatten();
+    let migrator = gate.migrator.clone();
+    if let Some(opened_in) = gate.opened_in {
+        // The directory may be an older copy, so a leader that responds has the last word.
+        let caught_up = async {
+            while migrator.consensus.linearizable_barrier().await.is_err() {
+                migrator.clock.sleep(RETRY_PAUSE).await;
+            }
+        };
+        migrator.clock.within(2 * migrator.settings.election_timeout, caught_up).await;
+        if migrator.migration().is_none_or(|now| now.epoch < opened_in) {
+            migrator.front.set(Mode::Forward).await;
+        }
+    }
+    let key = |state: &MigrationState| (state.epoch, state.source_cluster_id);
+    let now = || migrator.state.read().migration.get().map(key);
+    let has_own_data = || {
+        let state = migrator.state.read();
+        state.migration.get().is_none() && state.store.revision() > 1
+    };
+    loop {
+        if has_own_data() {
+            return migrator.refuse_to_follow();
+        }
+        let seen = migrator.migration();
+        if let Some(migration) = &seen
+            && let Err(failure) = gate.act_on(migration).await
+        {
+            tracing::debug!(%failure, "cannot act on the phase of the migration now");
+            migrator.clock.sleep(RETRY_PAUSE).await;
+            continue;
+        }
+        let seen = seen.as_ref().map(key);
+        migrator.until(|| now() != seen || has_own_data()).await;
+    }
+}
+
+struct Gate {
+    migrator: Arc<Migrator>,
+    path: PathBuf,
+    /// The epoch in the file, while it may exist.
+    opened_in: Option<u64>,
+}
+
+impl Gate {
+    async fn act_on(&mut self, migration: &MigrationState) -> Outcome {
+        let (migrator, epoch) = (self.migrator.clone(), migration.epoch);
+        if self.opened_in.is_some_and(|opened_in| epoch < opened_in) {
+            return Ok(());
+        }
+        let path = self.path.display().to_string();
+        let failed = |error| {
+            tracing::warn!(%error, path, "cannot change a file");
+            format!("{path}: {error}")
+        };
+        match migration.phase() {
+            Following if self.opened_in.is_some() => migrator.front.set(Mode::Forward).await,
+            // The source may be one that was stopped for good.
+            Following if migration.source_cluster_id == 0 => {}
+            Following => {
+                migrator.front.set(Mode::Hold).await;
+                // If this is the present phase, no switch can complete without this member.
+                migrator.consensus.linearizable_barrier().await?;
+                if migrator.migration().is_none_or(|now| now.epoch != epoch) {
+                    return Ok(());
+                }
+                self.opened_in = Some(epoch);
+                migrator.front.set(Mode::Forward).await;
+                // Without the file, a restarted member only waits for a leader.
+                let _logged = self.write(epoch).await.map_err(failed);
+            }
+            phase @ (Closing | Serving | Returning | Finished) => {
+                let serves = matches!(phase, Serving | Finished);
+                migrator.front.set(if serves { Mode::Serve } else { Mode::Hold }).await;
+                if self.opened_in.take().is_some() || phase == Closing {
+                    self.remove().await.map_err(failed)?;
+                }
+            }
+        }
+        let id = migrator.settings.member_id;
+        if matches!(migration.phase(), Following | Closing) && !migration.confirmed.contains(&id) {
+            if migration.command() == MigrationCommand::Switch && migration.phase() == Following {
+                migrator.source.check_guard(migration.source_cluster_id).await?;
+            }
+            // The next epoch must not wait for a proposal that was lost with its leader.
+            let is_over = || migrator.migration().is_none_or(|now| now.epoch != epoch);
+            tokio::select! {
+                biased;
+                () = migrator.until(is_over) => {}
+                confirmed = migrator.step(epoch, Step::Confirm(id)) => confirmed?,
+            }
+        }
+        Ok(())
+    }
+
+    fn text(&self, epoch: u64) -> String {
+        let settings = &self.migrator.settings;
+        format!("{epoch} {:x} {:x}\n", settings.cluster_id, settings.member_id)
+    }
+
+    /// The epoch in the file; `None` if it is torn, or of another member.
+    async fn read(&self) -> io::Result<Option<u64>> {
+        let file = self.migrator.disk.open_to_read(&self.path)?;
+        let bytes = file.read(0, file.len()?.min(64) as usize).await?;
+        let text = String::from_utf8_lossy(&bytes);
+        let epoch = text.split(' ').next().and_then(|epoch| epoch.parse().ok());
+        Ok(epoch.filter(|epoch| text == self.text(*epoch)))
+    }
+
+    async fn write(&self, epoch: u64) -> io::Result<()> {
+        self.remove().await?;
+        let file = self.migrator.disk.create(&self.path)?;
+        file.write(0, self.text(epoch).into()).await?;
+        file.sync().await?;
+        self.migrator.disk.sync_dir(&self.migrator.wal_dir).await
+    }
+
+    async fn remove(&self) -> io::Result<()> {
+        match self.migrator.disk.remove(&self.path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            // An earlier process may have removed it without a sync.
+            Ok(()) | Err(_) => self.migrator.disk.sync_dir(&self.migrator.wal_dir).await,
+        }
+    }
+}

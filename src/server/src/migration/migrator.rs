@@ -1,0 +1,112 @@
+//! The handles that the tasks of a migration share, and the service for `detcdctl migrate`.
+
+use super::front::Front;
+use crate::data_files::table::DataFileTable;
+use crate::member::{Event, Lifecycle, RaftStatus, Settings, SharedRng, Space, State, StopReason};
+use crate::metrics::Metrics;
+use crate::service::{Caller, Consensus, KvService, Permissions, Proposer};
+use crate::transport::source::Source;
+use detcd_env::{Clock, Disk, Signal};
+use detcd_proto::raftpb::migration_step::Step;
+use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationCommand};
+use detcd_proto::raftpb::{MigrationState, MigrationStep};
+use detcd_proto::{Error, Result};
+use detcd_state::apply::request::Op;
+use detcd_state::mvcc::HistoryChunk;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// How long a task may take to notice what no entry announces, such as a new leader.
+const RECHECK: Duration = Duration::from_millis(50);
+
+/// The handles of a member with `--follow`.
+pub(crate) struct Migrator {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) rng: Arc<SharedRng>,
+    pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) files: Arc<DataFileTable>,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) permissions: Arc<Permissions>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) kv: Arc<KvService>,
+    pub(crate) source: Arc<Source>,
+    pub(crate) front: Arc<Front>,
+    /// What the observer has last seen of the source.
+    pub(crate) observed: Signal<MigrateResponse>,
+    /// Holds the file `forwarding`.
+    pub(crate) wal_dir: PathBuf,
+    /// Holds a snapshot of the source while it arrives.
+    pub(crate) data_dir: PathBuf,
+}
+
+impl Migrator {
+    /// Reports the state, after it has put the command into the log, if there is one.
+    pub(crate) async fn migrate(
+        &self,
+        caller: &Caller,
+        request: MigrateRequest,
+    ) -> Result<MigrateResponse> {
+        // Otherwise nobody could learn why the users are not copied.
+        if self.permissions.check_users_known(caller).is_ok() {
+            self.permissions.check_admin(caller).await?;
+        }
+        let command = MigrationCommand::try_from(request.command);
+        if command.map_err(|_| Error::UnknownEnum("command"))? != MigrationCommand::NoCommand {
+            let step = MigrationStep { epoch: 0, step: Some(Step::Command(request.command)) };
+            self.proposer.propose(caller, Op::Migration(step)).await?;
+        }
+        let (state, revision) = (self.migration(), self.state.revision());
+        Ok(MigrateResponse { state, revision, ..self.observed.get() })
+    }
+
+    /// Stops this member, because its cluster can't become a copy.
+    pub(super) fn refuse_to_follow(&self) {
+        let text = "this cluster has data of its own, so it can't follow another: drop --follow \
+                    and its flags, and move --listen-front-urls into --listen-client-urls";
+        self.lifecycle.stop(StopReason::Failed(text.into()));
+    }
+
+    /// The replicated state, as this member has applied it.
+    pub(super) fn migration(&self) -> Option<MigrationState> {
+        self.state.read().migration.get().cloned()
+    }
+
+    /// Proposes a step of an epoch, and waits until it is applied.
+    pub(super) async fn step(&self, epoch: u64, step: Step) -> Result<()> {
+        let step = MigrationStep { epoch, step: Some(step) };
+        self.proposer.propose_own(Op::Migration(step)).await.map(drop)
+    }
+
+    /// Completes once `holds` does. It is asked after each applied entry.
+    pub(super) async fn until(&self, holds: impl Fn() -> bool) {
+        loop {
+            let mut applied = pin!(self.status.next_apply.notified());
+            applied.as_mut().enable();
+            if holds() {
+                return;
+            }
+            self.clock.within(RECHECK, applied).await;
+        }
+    }
+
+    /// Whole revisions from `from` on, with their values; at least one if there is one.
+    pub(super) async fn history(&self, from: i64, records_max: usize) -> Result<HistoryChunk> {
+        const BYTES: usize = 1 << 20;
+        let read = || {
+            let state = self.state.read();
+            self.lifecycle.check_trusted()?;
+            state.store.history(from, records_max, BYTES)
+        };
+        self.files.when_fetched(read).await
+    }
+}

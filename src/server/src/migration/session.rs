@@ -1,0 +1,252 @@
+//! The leader's task. It begins a session whenever the term or the epoch changes, or one fails.
+//!
+//! A session trusts nothing but the replicated state and the source. So a new leader, a restart and
+//! a failed call are all the same case.
+
+use super::migrator::Migrator;
+use crate::member::Event;
+use crate::transport::source::{Failure, Link, Outcome};
+use detcd_proto::etcdserverpb::{AlarmMember, AlarmType, alarm_request::AlarmAction};
+use detcd_proto::raftpb::MigrationCommand::{Finish, NoCommand};
+use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Following, Returning, Serving};
+use detcd_proto::raftpb::migration_step::Step;
+use detcd_proto::raftpb::{MigrationCommand, MigrationPhase, MigrationResult};
+use detcd_proto::raftpb::{MigrationState, PhaseChange};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause after a session has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long clients wait for the alarm of a failed attempt to be disarmed.
+const DISARM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs sessions while this member leads; runs until the server stops.
+pub(super) async fn lead(migrator: Arc<Migrator>) {
+    let term = || {
+        let view = migrator.status.view();
+        (view.is_leader && migrator.lifecycle.is_trusted()).then_some(view.term)
+    };
+    loop {
+        migrator.until(|| term().is_some()).await;
+        let Some(led) = term() else { continue };
+        let session = Session { migrator: migrator.clone(), term: led, epoch: 0 };
+        tokio::select! {
+            biased;
+            () = migrator.until(|| term() != Some(led)) => {}
+            () = session.run() => {}
+        }
+    }
+}
+
+/// The work of one leader in one epoch, and in those that it begins itself.
+pub(super) struct Session {
+    pub(super) migrator: Arc<Migrator>,
+    pub(super) term: u64,
+    pub(super) epoch: u64,
+}
+
+impl Session {
+    async fn run(mut self) {
+        let Err(failure) = self.work().await else { return };
+        let had_command = self.migration().command() != NoCommand;
+        let reported = self.report(failure).await;
+        if reported.is_err() || !had_command {
+            let is_over = || self.migration().epoch != self.epoch;
+            self.migrator.clock.within(RETRY_PAUSE, self.migrator.until(is_over)).await;
+        }
+        self.hand_over().await;
+    }
+
+    /// Transfers leadership to a member that reaches the source, if this one does not.
+    async fn hand_over(&self) {
+        let MigrationState { reached_by: target, problem, .. } = self.migration();
+        // If the target fails, another member may say so next.
+        if target != 0 && self.step(Step::Outage(problem)).await.is_ok() {
+            let (done, transferred) = tokio::sync::oneshot::channel();
+            let _stopping = self.migrator.inbox.send(Event::TransferLeader { target, done }).await;
+            let _failed = transferred.await;
+        }
+    }
+
+    async fn work(&mut self) -> Outcome {
+        self.epoch = self.migration().epoch;
+        self.migrator.consensus.linearizable_barrier().await?;
+        let Some(migration) = self.migrator.migration() else { return self.begin().await };
+        self.epoch = migration.epoch;
+        let command = migration.command();
+        let is_interrupted = matches!(migration.phase(), Closing | Returning)
+            || (command != NoCommand && migration.command_term != self.term);
+        if is_interrupted {
+            return Err("the leader has changed, or could not write its log".to_string().into());
+        }
+        match migration.phase() {
+            Following => self.follow(command).await,
+            Serving if command == Finish => self.enter(Finished, None).await,
+            Serving if migration.divergence.is_empty() => self.write_back(command).await,
+            Serving | Finished => self.fence(command, &migration).await,
+            Closing | Returning => unreachable!("refused above"),
+        }
+    }
+
+    async fn begin(&self) -> Outcome {
+        self.step(Step::Begin(self.migrator.rng.draw() as u32)).await
+    }
+
+    /// Ends the command that has failed, and notes the reason for `migrate status`.
+    async fn report(&mut self, failure: Failure) -> Outcome {
+        let (migration, text) = (self.migration(), failure.to_string());
+        if migration.epoch != self.epoch {
+            return Ok(());
+        }
+        if migration.problem != text {
+            tracing::warn!(reason = text, "the migration is held up");
+        }
+        let result = MigrationResult { has_failed: true, text: text.clone() };
+        match migration.phase() {
+            Closing => {
+                // With --force, the alarm alone keeps the source from serving.
+                if migration.command() != MigrationCommand::Force {
+                    let disarmed = async {
+                        let mut link = self.connect().await?;
+                        link.alarm(AlarmAction::Deactivate, self.alarm_id()).await
+                    };
+                    // If this fails, the next session disarms it.
+                    self.migrator.clock.within(DISARM_TIMEOUT, disarmed).await;
+                }
+                self.change_phase(Following, Some(result)).await?;
+            }
+            Returning => self.change_phase(Serving, Some(result)).await?,
+            _ if migration.command() != NoCommand => self.step(Step::Result(result)).await?,
+            _ if matches!(failure, Failure::Diverged(_)) || migration.problem == text => {}
+            _ if migration.epoch > 0 && failure.is_outage() => {
+                self.step(Step::Outage(text.clone())).await?;
+            }
+            _ if migration.epoch > 0 => self.step(Step::Problem(text.clone())).await?,
+            Following | Serving | Finished => {}
+        }
+        if matches!(failure, Failure::Diverged(_)) {
+            tracing::error!(reason = text, "this cluster and its source differ");
+            self.step(Step::Divergence(text)).await?;
+        }
+        Ok(())
+    }
+
+    /// The source gets no more writes. Stops it for good, so that no client takes it for current.
+    async fn fence(&mut self, command: MigrationCommand, migration: &MigrationState) -> Outcome {
+        match command {
+            NoCommand | Finish => {}
+            MigrationCommand::Back | MigrationCommand::Compare => {
+                let text = "the source is no longer kept up to date: the way back is a backup";
+                return Err(text.to_string().into());
+            }
+            MigrationCommand::Switch | MigrationCommand::Force => {
+                self.succeed("This cluster serves already.").await?;
+            }
+        }
+        let fenced = async {
+            if !migration.is_fenced {
+                self.connect().await?.alarm(AlarmAction::Activate, self.alarm_id()).await?;
+                self.step(Step::Fenced(true)).await?;
+            }
+            Outcome::Ok(())
+        };
+        let fenced = fenced.await;
+        match &fenced {
+            _ if command != Finish => {}
+            Ok(()) => self.succeed("The move is over, and the source is stopped.").await?,
+            Err(failure) => {
+                let text = format!(
+                    "The move is over, but the source is NOT stopped yet ({failure}). Keep \
+                     --follow until `migrate status` says so, or stop all its members."
+                );
+                self.succeed(&text).await?;
+            }
+        }
+        fenced?;
+        self.migrator.until(|| self.is_over()).await;
+        Ok(())
+    }
+
+    /// The replicated state; its epoch is 0 if there is none.
+    pub(super) fn migration(&self) -> MigrationState {
+        self.migrator.migration().unwrap_or_default()
+    }
+
+    /// Whether another epoch has begun.
+    pub(super) fn is_over(&self) -> bool {
+        self.migrator.state.read().migration.get().is_none_or(|state| state.epoch != self.epoch)
+    }
+
+    pub(super) async fn step(&self, step: Step) -> Outcome {
+        Ok(self.migrator.step(self.epoch, step).await?)
+    }
+
+    /// Ends the command.
+    pub(super) async fn succeed(&self, text: &str) -> Outcome {
+        self.step(Step::Result(MigrationResult { has_failed: false, text: text.into() })).await
+    }
+
+    /// Enters a phase. With a text, the command ends.
+    pub(super) async fn enter(&mut self, phase: MigrationPhase, text: Option<&str>) -> Outcome {
+        let result = text.map(|text| MigrationResult { has_failed: false, text: text.into() });
+        self.change_phase(phase, result).await
+    }
+
+    async fn change_phase(
+        &mut self,
+        to: MigrationPhase,
+        result: Option<MigrationResult>,
+    ) -> Outcome {
+        self.step(Step::Enter(PhaseChange { phase: to.into(), result })).await?;
+        self.epoch += 1;
+        Ok(())
+    }
+
+    /// Notes that the work goes on.
+    pub(super) async fn clear_problem(&self) -> Outcome {
+        if self.migration().problem.is_empty() {
+            return Ok(());
+        }
+        tracing::info!("the migration goes on");
+        self.step(Step::Problem(String::new())).await
+    }
+
+    pub(super) async fn connect(&self) -> Outcome<Link> {
+        self.migrator.source.connect(self.migration().source_cluster_id).await
+    }
+
+    /// The member id under which this epoch raises CORRUPT on the source: `de7c`, and 24 bits each
+    /// of the nonce and of the epoch.
+    pub(super) fn alarm_id(&self) -> u64 {
+        let low = |number: u64| number & 0xff_ffff;
+        (0xde7c << 48) | (low(self.migration().nonce.into()) << 24) | low(self.epoch)
+    }
+
+    /// Whether an earlier epoch of this cluster has raised an alarm. A deposed leader must not
+    /// disarm a later one.
+    pub(super) fn is_stale(&self, alarm: &AlarmMember) -> bool {
+        let (id, own) = (alarm.member_id, self.alarm_id());
+        alarm.alarm() == AlarmType::Corrupt && id >> 24 == own >> 24 && id < own
+    }
+
+    /// Disarms the alarms of earlier epochs. Returns the revision of the source, and the others.
+    pub(super) async fn disarm(&self, link: &mut Link) -> Outcome<(i64, Vec<AlarmMember>)> {
+        let (revision, alarms) = link.alarm(AlarmAction::Get, 0).await?;
+        let (stale, others): (Vec<_>, _) = alarms.into_iter().partition(|a| self.is_stale(a));
+        for alarm in stale {
+            link.alarm(AlarmAction::Deactivate, alarm.member_id).await?;
+        }
+        Ok((revision, others))
+    }
+
+    /// Fails with `what` if the work takes longer than `limit`.
+    pub(super) async fn within<T>(
+        &self,
+        limit: Duration,
+        what: &str,
+        work: impl Future<Output = Outcome<T>>,
+    ) -> Outcome<T> {
+        let late = || Err(format!("{what} within {limit:?}").into());
+        self.migrator.clock.within(limit, work).await.unwrap_or_else(late)
+    }
+}

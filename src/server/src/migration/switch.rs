@@ -1,0 +1,214 @@
+//! The switch: cuts the clients off from the source, stops it, copies the rest, and begins to
+//! serve.
+
+use super::copy::Copier;
+use super::session::Session;
+use crate::transport::source::{Failure, Link, Outcome};
+use detcd_client::Watch;
+use detcd_proto::etcdserverpb::{self as api, AlarmType, alarm_request::AlarmAction};
+use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Serving};
+use detcd_proto::raftpb::migration_step::Step;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The longest time for which an attempt makes clients wait, and for each wait before it.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Session {
+    /// Switches the clients of the source to this cluster.
+    pub(super) async fn switch(&mut self) -> Outcome {
+        self.migrator.source.check_guard(self.migration().source_cluster_id).await?;
+        self.await_members().await?;
+        let mut copier = self.open().await?;
+        self.check_alarms(&mut copier.link).await?;
+
+        let probes = self.probes(&mut copier.link).await?;
+        self.prepare(&mut copier).await?;
+        let begun = self.migrator.clock.now();
+        self.enter(Closing, None).await?;
+        let mut stage = String::new();
+        let closed = self.migrator.clock.within(CLOSING_TIMEOUT, async {
+            self.roll_call().await?;
+            for (url, mut probe) in probes {
+                stage = format!("{url} reaches the source without passing --listen-front-urls");
+                while let Ok(Some(_)) = probe.message().await {}
+            }
+            stage = "the source was not stopped and copied in time".to_string();
+            self.stop_source(&mut copier).await
+        });
+        match closed.await {
+            Some(stopped) => stopped?,
+            None if stage.is_empty() => return Err(self.absent().into()),
+            None => return Err(stage.into()),
+        }
+        let (revision, ms) = (copier.revision, (self.migrator.clock.now() - begun).as_millis());
+        let text = format!("This cluster serves from revision {revision} on, after {ms} ms.");
+        self.enter(Serving, Some(&text)).await
+    }
+
+    /// Serves without the way back, wherever the clients are. A source that responds is stopped and
+    /// copied to its end first.
+    pub(super) async fn force(&mut self) -> Outcome {
+        self.await_members().await?;
+        let opened = match self.open().await {
+            Ok(mut copier) => {
+                self.prepare(&mut copier).await?;
+                Ok(copier)
+            }
+            Err(failure) if failure.is_outage() => {
+                self.check_lost(&failure).await?;
+                Err(failure)
+            }
+            Err(failure) => return Err(failure),
+        };
+        self.enter(Closing, None).await?;
+        self.await_members().await?;
+        let text = match opened {
+            Ok(mut copier) => {
+                let stopped = self.stop_source(&mut copier);
+                self.within(CLOSING_TIMEOUT, "the source was not stopped", stopped).await?;
+                format!(
+                    "The source takes no writes after revision {}, and nothing is lost. It may \
+                     still serve old data, so shut it down.",
+                    copier.revision
+                )
+            }
+            Err(failure) => format!(
+                "The source is lost ({failure}). The copy has come to revision {}; the source was \
+                 last seen at {}. Later writes are lost, so restart the clients.",
+                self.migrator.state.revision(),
+                match self.migrator.observed.get().source_revision {
+                    0 => "an unknown one".to_string(),
+                    revision => revision.to_string(),
+                }
+            ),
+        };
+        self.enter(Finished, Some(&format!("{text} This cluster serves."))).await
+    }
+
+    /// Refuses if another member still reaches the source.
+    async fn check_lost(&self, failure: &Failure) -> Outcome {
+        self.step(Step::Outage(failure.to_string())).await?;
+        let reached = self.migrator.until(|| self.migration().reached_by != 0);
+        if self.migrator.clock.within(CLOSING_TIMEOUT / 2, reached).await.is_none() {
+            return Ok(());
+        }
+        let name = self.migrator.state.named(self.migration().reached_by);
+        Err(format!("{name} still reaches the source, and will lead; try again").into())
+    }
+
+    /// Does everything that takes long while the source still serves.
+    async fn prepare(&self, copier: &mut Copier) -> Outcome {
+        self.copy_users(&mut copier.link).await?;
+        self.compare_copy(copier).await?;
+        if let Some(id) = copier.link.leases().await?.into_iter().find(|id| *id < 0) {
+            return Err(format!("detcd can't hold the lease with the negative id {id}").into());
+        }
+        // The first round may be long; the second shows whether the copy keeps up.
+        for limit in [12 * CLOSING_TIMEOUT, CLOSING_TIMEOUT / 2] {
+            let revision = copier.link.revision().await?;
+            self.within(limit, "the copy does not catch up", self.catch_up(copier, revision))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn await_members(&self) -> Outcome {
+        let called = self.migrator.clock.within(CLOSING_TIMEOUT, self.roll_call()).await;
+        called.unwrap_or_else(|| Err(self.absent().into()))
+    }
+
+    /// Completes once every member has confirmed this epoch.
+    async fn roll_call(&self) -> Outcome {
+        self.migrator.until(|| self.is_over() || self.unconfirmed().is_empty()).await;
+        if self.is_over() { Err("another command has come".to_string().into()) } else { Ok(()) }
+    }
+
+    fn unconfirmed(&self) -> Vec<u64> {
+        let (confirmed, state) = (self.migration().confirmed, self.migrator.state.read());
+        state.members.iter().map(|member| member.id).filter(|id| !confirmed.contains(id)).collect()
+    }
+
+    fn absent(&self) -> String {
+        let names = self.unconfirmed().into_iter().map(|id| self.migrator.state.named(id));
+        let names = names.collect::<Vec<_>>().join(", ");
+        format!(
+            "not every member of this cluster responds, has --follow, and demands certificates if \
+             the source does: {names}"
+        )
+    }
+
+    /// Refuses while either cluster has an alarm.
+    pub(super) async fn check_alarms(&self, link: &mut Link) -> Outcome {
+        let own = self.migrator.state.read().alarms.list(AlarmType::None);
+        for (whose, alarms) in [("this cluster", own), ("the source", self.disarm(link).await?.1)] {
+            if let Some(alarm) = alarms.first() {
+                return Err(format!("{whose} has the alarm {}", alarm.alarm().as_str_name()).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens a watch at each URL that either cluster advertises. It leads through a member of this
+    /// cluster exactly if *closing* cuts it.
+    async fn probes(&self, link: &mut Link) -> Outcome<Vec<(String, Watch)>> {
+        let members = link.call(api::MemberListRequest { linearizable: true }).await?.members;
+        let theirs: BTreeSet<_> = members.into_iter().flat_map(|one| one.client_ur_ls).collect();
+        let own: BTreeSet<_> = {
+            let state = self.migrator.state.read();
+            state.members.iter().flat_map(|member| member.client_urls.clone()).collect()
+        };
+        if let Some(url) = theirs.difference(&own).next() {
+            return Err(Failure::Other(format!(
+                "the source advertises {url}, and no member of this cluster does: put one in front \
+                 of it, with --listen-front-urls and --advertise-client-urls"
+            )));
+        }
+        let followed = link.client.connector().address();
+        if own.contains(followed) {
+            return Err(format!("--follow names {followed}, which the switch cuts off").into());
+        }
+        let mut probes = Vec::new();
+        for url in own {
+            let opened = self.within(CLOSING_TIMEOUT, "no response", async {
+                let front = self.migrator.source.connect_to(&url, link.cluster_id).await?;
+                let request = api::WatchCreateRequest { key: "\0".into(), ..Default::default() };
+                let mut watch = front.client.watch(request).await?;
+                match watch.message().await? {
+                    Some(response) if response.created && !response.canceled => Ok(watch),
+                    Some(_) | None => Err("it refuses a watch".to_string().into()),
+                }
+            });
+            let refused = |failure| format!("the advertised {url} must be forwarded: {failure}");
+            let watch = opened.await.map_err(refused)?;
+            probes.push((url, watch));
+        }
+        Ok(probes)
+    }
+
+    /// Stops the source with an alarm, and copies the rest of its keys and leases.
+    async fn stop_source(&self, copier: &mut Copier) -> Outcome {
+        // A lease that ran out under the alarm could be neither renewed nor revoked.
+        let ids = copier.link.leases().await?;
+        let mut ttls = copier.link.renew(&ids).await?;
+        let (revision, _) = copier.link.alarm(AlarmAction::Activate, self.alarm_id()).await?;
+        let listed: BTreeSet<i64> = copier.link.leases().await?.into_iter().collect();
+        let new: Vec<i64> = listed.iter().copied().filter(|id| !ttls.contains_key(id)).collect();
+        ttls.extend(copier.link.renew(&new).await?);
+        ttls.retain(|id, _| listed.contains(id));
+        if let Some(id) = listed.iter().find(|id| **id < 0 || !ttls.contains_key(id)) {
+            return Err(format!("lease {id:x} of the source can't be taken over; try again").into());
+        }
+        self.catch_up(copier, revision).await?;
+        self.copy_leases(&listed, &ttls).await?;
+        if !self.has_same_users(&mut copier.link).await? {
+            return Err("the users of the source have just changed; try again".to_string().into());
+        }
+        let (last, alarms) = copier.link.alarm(AlarmAction::Get, 0).await?;
+        let is_stopped = alarms.iter().any(|alarm| alarm.member_id == self.alarm_id());
+        if !is_stopped || (last, copier.revision) != (revision, revision) {
+            return Err("the source has not stayed stopped; try again".to_string().into());
+        }
+        Ok(())
+    }
+}

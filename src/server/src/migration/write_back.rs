@@ -1,0 +1,434 @@
+//! Keeps the source up to date after the switch, and gives the clients back to it.
+//!
+//! Each revision becomes one write, which must make exactly that revision on the source. Any doubt
+//! ends the session; the next one reads how far the source has come.
+
+use super::session::Session;
+use crate::service::Caller;
+use crate::transport::source::{Failure, Link, Outcome};
+use bytes::Bytes;
+use detcd_env::Mono;
+use detcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::{self as api, alarm_request::AlarmAction};
+use detcd_proto::raftpb::MigrationCommand;
+use detcd_proto::raftpb::MigrationPhase::{Following, Returning};
+use detcd_proto::raftpb::migration_step::Step;
+use detcd_proto::{Error, denies_access};
+use detcd_state::apply::UNKNOWN_TTL_SECS;
+use detcd_state::mvcc::Change;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tonic::Code;
+
+/// How often the written revision, leases and compactions are brought up to date.
+const POLL: Duration = Duration::from_millis(500);
+/// A leader writes only for this time after it was confirmed. One that was paused must not repeat
+/// an old write.
+const LEADERSHIP: Duration = Duration::from_secs(1);
+/// The longest time for each part of the way back.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The operations in a transaction that etcd accepts by default.
+const SOURCE_TXN_OPS: usize = 128;
+/// Deletions of keys that are longer together become ranges too.
+const MERGE_BYTES: usize = 256 << 10;
+/// Write-back is given up at this lag in revisions, because it holds up compaction.
+const LAG_REVISIONS: i64 = 1_000_000;
+/// The records that are read at once, and the leases that one poll grants or revokes.
+const STEP: usize = 256;
+
+/// The connection on which the leader writes back.
+struct Writer {
+    link: Link,
+    /// The revision of the source.
+    written: i64,
+    /// The granted TTLs of the source's leases, as far as they are known.
+    ttls: BTreeMap<i64, i64>,
+    /// Leases that have another TTL on the source, and keys there.
+    mismatched: BTreeSet<i64>,
+    /// The source is compacted at least up to here.
+    compacted: i64,
+    confirmed_at: Option<Mono>,
+}
+
+impl Session {
+    /// Does the command, and writes back until the next epoch.
+    pub(super) async fn write_back(&mut self, command: MigrationCommand) -> Outcome {
+        if matches!(command, MigrationCommand::Switch | MigrationCommand::Force) {
+            self.succeed("This cluster serves already.").await?;
+        }
+        self.check_lag(self.migration().written)?;
+        let mut writer = self.resume().await?;
+        if command == MigrationCommand::Back {
+            return self.go_back(&mut writer).await;
+        }
+        if command == MigrationCommand::Compare {
+            self.poll_source(&mut writer).await?;
+            let revision = self.compare_written(&mut writer.link).await?;
+            self.succeed(&format!("The hashes at revision {revision} are equal.")).await?;
+        }
+        let (clock, state) = (&self.migrator.clock, &self.migrator.state);
+        let mut poll_at = clock.now();
+        while !self.is_over() {
+            if clock.now() >= poll_at {
+                self.poll_source(&mut writer).await?;
+                self.clear_problem().await?;
+                poll_at = clock.now() + POLL;
+            }
+            self.write_some(&mut writer).await?;
+            let written = writer.written;
+            let has_work = self.migrator.until(|| state.revision() > written || self.is_over());
+            clock.within(poll_at - clock.now(), has_work).await;
+        }
+        Ok(())
+    }
+
+    fn check_lag(&self, written: i64) -> Outcome {
+        match self.migrator.state.revision() - written {
+            lag if lag > LAG_REVISIONS => {
+                Err(Failure::Diverged(format!("the source lacks {lag} revisions")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Finds out how far the source has come, and lifts the alarm of the switch.
+    async fn resume(&self) -> Outcome<Writer> {
+        let (mut link, migration) = (self.connect().await?, self.migration());
+        let (written, alarms) = link.alarm(AlarmAction::Get, 0).await?;
+        let expected = migration.written..=self.migrator.state.revision();
+        if !expected.contains(&written) {
+            return Err(Failure::Diverged(format!(
+                "the source is at revision {written}, and not within {expected:?}: it was \
+                 restored, or another has written to it"
+            )));
+        }
+        self.compare_last_change(&mut link, written).await?;
+        let is_stopped = alarms.iter().any(|alarm| self.is_stale(alarm));
+        if is_stopped && written == migration.switched_at {
+            // Under the alarm, the source can't follow a compaction of this cluster.
+            match self.compare_written(&mut link).await {
+                Err(failure) if !failure.is(Error::Corrupt) => return Err(failure),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        if is_stopped {
+            self.disarm(&mut link).await?;
+        }
+        let (ttls, mismatched) = Default::default();
+        Ok(Writer { link, written, ttls, mismatched, compacted: -1, confirmed_at: None })
+    }
+
+    async fn go_back(&mut self, writer: &mut Writer) -> Outcome {
+        let (_, alarms) = self.disarm(&mut writer.link).await?;
+        if let Some(alarm) = alarms.first() {
+            return Err(format!("the source has the alarm {}", alarm.alarm().as_str_name()).into());
+        }
+        // The first round may be long; the second shows whether the source keeps up.
+        for limit in [6 * RETURN_TIMEOUT, RETURN_TIMEOUT / 4] {
+            self.within(limit, "the source does not catch up", self.write_all(writer)).await?;
+        }
+        let begun = self.migrator.clock.now();
+        self.enter(Returning, None).await?;
+        self.within(RETURN_TIMEOUT, "the source does not catch up", self.write_all(writer)).await?;
+        let revision = self.compare_written(&mut writer.link).await?;
+        let leases: Vec<_> = self.migrator.state.read().lessor.grants().collect();
+        let ids: Vec<i64> = leases.iter().map(|(id, ..)| *id).collect();
+        let ttls = self.within(RETURN_TIMEOUT, "no renewal", writer.link.renew(&ids)).await?;
+        if let Some((id, ..)) = leases.iter().find(|(id, ttl, _)| ttls.get(id) < Some(ttl)) {
+            return Err(format!("the source lacks lease {id:x}, or has a shorter TTL").into());
+        }
+        self.expect_revision(writer).await?;
+        let ms = (self.migrator.clock.now() - begun).as_millis();
+        let text = format!("The source serves from revision {revision} on, after {ms} ms.");
+        self.enter(Following, Some(&text)).await
+    }
+
+    /// Writes back what this cluster has now, with its leases.
+    async fn write_all(&self, writer: &mut Writer) -> Outcome {
+        let revision = self.migrator.state.revision();
+        while writer.written < revision {
+            self.write_some(writer).await?;
+        }
+        // Their keys may be gone by now.
+        writer.ttls.retain(|id, _| !writer.mismatched.contains(id));
+        while !self.poll_source(writer).await? {
+            self.write_some(writer).await?;
+        }
+        Ok(())
+    }
+
+    async fn expect_revision(&self, writer: &mut Writer) -> Outcome {
+        match writer.link.revision().await? {
+            revision if revision == writer.written => Ok(()),
+            other => {
+                Err(format!("the source is at revision {other}, not {}", writer.written).into())
+            }
+        }
+    }
+
+    /// Notes the written revision, and brings leases and compactions up to date. Returns false if
+    /// more leases are left.
+    async fn poll_source(&self, writer: &mut Writer) -> Outcome<bool> {
+        self.expect_revision(writer).await?;
+        self.check_lag(writer.written)?;
+        if self.migration().written < writer.written {
+            self.step(Step::Written(writer.written)).await?;
+        }
+        let compacted = self.migrator.state.read().store.compact_revision();
+        if compacted > writer.compacted {
+            self.compact_source(&mut writer.link, compacted).await?;
+        }
+        let copied = self.copy_compaction(&mut writer.link, writer.written).await?;
+        writer.compacted = copied.unwrap_or(compacted);
+        let listed: BTreeSet<i64> = writer.link.leases().await?.into_iter().collect();
+        writer.ttls.retain(|id, _| listed.contains(id));
+        let differing: Vec<i64> = {
+            let lessor = &self.migrator.state.read().lessor;
+            let new = lessor.grants().filter(|(id, ttl, _)| writer.ttls.get(id) != Some(ttl));
+            let ended = listed.iter().copied().filter(|id| !lessor.exists(*id));
+            new.map(|(id, ..)| id).chain(ended).collect()
+        };
+        for id in differing.iter().take(STEP) {
+            self.write_lease(writer, *id, self.own_ttl(*id)).await?;
+        }
+        Ok(differing.len() <= STEP)
+    }
+
+    fn own_ttl(&self, id: i64) -> Option<i64> {
+        self.migrator.state.read().lessor.ttl(id)
+    }
+
+    /// Gives the source a lease with this TTL, or none. A lease with keys stays as it is: a
+    /// revocation would make a revision.
+    async fn write_lease(&self, writer: &mut Writer, id: i64, ttl: Option<i64>) -> Outcome {
+        let found = writer.link.call(api::LeaseTimeToLiveRequest { id, keys: true }).await?;
+        let mut exists = found.granted_ttl > 0;
+        if exists && Some(found.granted_ttl) != ttl && found.keys.is_empty() {
+            self.confirm_leadership(writer).await?;
+            writer.link.call(api::LeaseRevokeRequest { id }).await?;
+            exists = false;
+        }
+        if let Some(ttl) = ttl.filter(|_| !exists) {
+            writer.link.call(api::LeaseGrantRequest { id, ttl }).await?;
+        }
+        writer.ttls.remove(&id);
+        writer.ttls.extend(ttl.map(|ttl| (id, ttl)));
+        writer.mismatched.remove(&id);
+        writer.mismatched.extend(ttl.filter(|ttl| exists && *ttl != found.granted_ttl).map(|_| id));
+        Ok(())
+    }
+
+    async fn confirm_leadership(&self, writer: &mut Writer) -> Outcome {
+        let (migrator, clock) = (&self.migrator, &self.migrator.clock);
+        while writer.confirmed_at.is_none_or(|at| clock.now() - at >= LEADERSHIP) {
+            let asked_at = clock.now();
+            migrator.consensus.linearizable_barrier().await?;
+            let view = migrator.status.view();
+            if !view.is_leader || view.term != self.term {
+                return Err(Error::LeaderChanged.into());
+            }
+            writer.confirmed_at = Some(asked_at);
+        }
+        Ok(())
+    }
+
+    async fn write_some(&self, writer: &mut Writer) -> Outcome {
+        for (revision, changes) in self.migrator.history(writer.written + 1, STEP).await?.revisions
+        {
+            if revision != writer.written + 1 {
+                let text = format!("this cluster no longer has revision {}", writer.written + 1);
+                return Err(Failure::Diverged(text));
+            }
+            let made = self.write(writer, revision, &changes).await.map_err(|failure| {
+                let is_final = failure.status().is_some_and(|status| {
+                    matches!(status.code(), Code::InvalidArgument | Code::ResourceExhausted)
+                        && !denies_access(status)
+                        && !status.message().ends_with("too many requests")
+                });
+                let text = format!("revision {revision} can't be written back: {failure}");
+                if is_final { Failure::Diverged(text) } else { failure }
+            })?;
+            if made != revision {
+                let text = format!("revision {revision} has become {made} on the source");
+                return Err(Failure::Diverged(format!("{text}: another has written to it")));
+            }
+            writer.written = revision;
+        }
+        Ok(())
+    }
+
+    /// Writes one revision. Returns the revision of the source after it.
+    async fn write(&self, writer: &mut Writer, revision: i64, changes: &[Change]) -> Outcome<i64> {
+        let leases: BTreeSet<i64> = changes.iter().map(|change| change.kv.lease).collect();
+        for id in leases.into_iter().filter(|id| *id != 0) {
+            let ttl = self.own_ttl(id).or(writer.ttls.get(&id).copied());
+            if ttl.is_none()
+                || ttl != writer.ttls.get(&id).copied()
+                || writer.mismatched.contains(&id)
+            {
+                self.write_lease(writer, id, ttl.or(Some(UNKNOWN_TTL_SECS))).await?;
+            }
+        }
+        let success = self.operations(revision, changes).await?;
+        if is_long(&success)
+            && let Some(id) = ended_lease(changes)
+        {
+            let found = writer.link.call(api::LeaseTimeToLiveRequest { id, keys: true }).await?;
+            if found.keys.len() == changes.len() {
+                self.confirm_leadership(writer).await?;
+                writer.ttls.remove(&id);
+                let response = writer.link.call(api::LeaseRevokeRequest { id }).await?;
+                return writer.link.revision_of(response.header);
+            }
+        }
+        self.confirm_leadership(writer).await?;
+        let request = api::TxnRequest {
+            compare: vec![guard(changes)],
+            success: nested(success),
+            failure: vec![],
+        };
+        let response = writer.link.call(request).await?;
+        match writer.link.revision_of(response.header)? {
+            // The write of an earlier session may have arrived late.
+            made if !response.succeeded && made >= revision => {
+                Err(format!("the source has revision {revision} already").into())
+            }
+            made => Ok(made),
+        }
+    }
+
+    /// The operations that make these changes. If they would be too many, neighbouring deletions
+    /// become ranges.
+    async fn operations(&self, revision: i64, changes: &[Change]) -> Outcome<Vec<api::RequestOp>> {
+        let (mut operations, mut rest) = (Vec::new(), changes);
+        let key_bytes: usize = changes.iter().map(|change| change.kv.key.len()).sum();
+        let merges = changes.len() > SOURCE_TXN_OPS || key_bytes > MERGE_BYTES;
+        let puts = changes.iter().filter(|change| !change.deleted);
+        let puts: BTreeSet<&Bytes> = puts.map(|change| &change.kv.key).collect();
+        while let Some(first) = rest.first() {
+            // etcd refuses a put within a deleted range.
+            let next_put = puts.range::<&Bytes, _>(&first.kv.key..).next().copied();
+            let may_merge = merges && operations.len() <= (SOURCE_TXN_OPS / 2).pow(2);
+            let count =
+                if may_merge { self.neighbours(revision, rest, next_put).await? } else { 1 };
+            let (key, value, lease) =
+                (first.kv.key.clone(), first.kv.value.clone(), first.kv.lease);
+            let request = if first.deleted {
+                let range_end =
+                    if count > 1 { after(&rest[count - 1]) } else { Default::default() };
+                Request::RequestDeleteRange(api::DeleteRangeRequest {
+                    key,
+                    range_end,
+                    prev_kv: false,
+                })
+            } else {
+                // So the request is no longer than that of the client.
+                let ignore_value = !value.is_empty()
+                    && first.prev.as_ref().is_some_and(|prev| prev.value == value);
+                let value = if ignore_value { Bytes::new() } else { value };
+                Request::RequestPut(api::PutRequest {
+                    key,
+                    value,
+                    lease,
+                    ignore_value,
+                    ..Default::default()
+                })
+            };
+            operations.push(api::RequestOp { request: Some(request) });
+            rest = &rest[count..];
+        }
+        Ok(operations)
+    }
+
+    /// How many of the first changes delete keys before `end` that were neighbours before
+    /// `revision`; at least 1.
+    async fn neighbours(
+        &self,
+        revision: i64,
+        changes: &[Change],
+        end: Option<&Bytes>,
+    ) -> Outcome<usize> {
+        let ascends = |pair: &[Change]| {
+            let (key, next) = (&pair[0].kv.key, &pair[1].kv.key);
+            pair[0].deleted && pair[1].deleted && key < next && end.is_none_or(|end| next < end)
+        };
+        let (mut low, mut high) =
+            (1, 1 + changes.windows(2).take_while(|two| ascends(two)).count());
+        while low < high {
+            let count = (low + high).div_ceil(2);
+            let request = api::RangeRequest {
+                key: changes[0].kv.key.clone(),
+                range_end: after(&changes[count - 1]),
+                revision: revision - 1,
+                serializable: true,
+                count_only: true,
+                ..Default::default()
+            };
+            let found = self.migrator.kv.range(&Caller::server(), request).await?.count;
+            (low, high) = if found == count as i64 { (count, high) } else { (low, count - 1) };
+        }
+        Ok(low)
+    }
+}
+
+fn is_long(operations: &[api::RequestOp]) -> bool {
+    operations.len() > SOURCE_TXN_OPS
+        || operations.iter().map(prost::Message::encoded_len).sum::<usize>() > MERGE_BYTES
+}
+
+/// Puts operations into nested transactions if they are too many for one, or change a key twice.
+/// The client has done the same.
+fn nested(operations: Vec<api::RequestOp>) -> Vec<api::RequestOp> {
+    let key_of = |operation: &api::RequestOp| match &operation.request {
+        Some(Request::RequestPut(put)) => put.key.clone(),
+        Some(Request::RequestDeleteRange(delete)) => delete.key.clone(),
+        _ => unreachable!("only these are written back"),
+    };
+    let count = operations.len();
+    if count <= SOURCE_TXN_OPS
+        && operations.iter().map(key_of).collect::<BTreeSet<_>>().len() == count
+    {
+        return operations;
+    }
+    let (mut parts, mut keys) = (vec![Vec::new()], BTreeSet::new());
+    for operation in operations {
+        // etcd counts the parts together with the operations in each.
+        if keys.len() == SOURCE_TXN_OPS / 2 || keys.contains(&key_of(&operation)) {
+            parts.push(Vec::new());
+            keys.clear();
+        }
+        keys.insert(key_of(&operation));
+        parts.last_mut().expect("there is one").push(operation);
+    }
+    let part = |success| Request::RequestTxn(api::TxnRequest { success, ..Default::default() });
+    parts.into_iter().map(|success| api::RequestOp { request: Some(part(success)) }).collect()
+}
+
+/// The first key after that of a change.
+fn after(change: &Change) -> Bytes {
+    [&change.kv.key[..], &[0]].concat().into()
+}
+
+/// The lease of which all changes delete keys, in the order of a revocation.
+fn ended_lease(changes: &[Change]) -> Option<i64> {
+    let lease_of =
+        |change: &Change| change.prev.as_ref().filter(|_| change.deleted).map(|kv| kv.lease);
+    let id = lease_of(changes.first()?).filter(|id| *id != 0)?;
+    let is_whole = changes.iter().all(|change| lease_of(change) == Some(id));
+    (is_whole && changes.is_sorted_by_key(|change| &change.kv.key)).then_some(id)
+}
+
+/// A compare that holds before these changes, and not after them. A key that existed before is
+/// preferred, because one that did not may be deleted again.
+fn guard(changes: &[Change]) -> api::Compare {
+    let earlier = |change: &Change| {
+        let prev = change.prev.as_ref().filter(|prev| prev.mod_revision < change.kv.mod_revision);
+        prev.map(|prev| (prev.key.clone(), prev.mod_revision))
+    };
+    let (key, revision) =
+        changes.iter().find_map(earlier).unwrap_or((changes[0].kv.key.clone(), 0));
+    let (target, target_union) =
+        (CompareTarget::Mod.into(), Some(TargetUnion::ModRevision(revision)));
+    api::Compare { key, target, target_union, ..Default::default() }
+}

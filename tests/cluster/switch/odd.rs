@@ -1,0 +1,119 @@
+//! Unusual requests, leases and machines during a migration.
+
+use super::pair::Pair;
+use super::{delete, grant, put, ttl};
+use crate::client::{get_request, put_request};
+use crate::space::{LIMIT, move_leader};
+use detcd_client::{Client, Config};
+use detcd_proto::etcdserverpb::{self as pb, request_op::Request};
+use std::time::Duration;
+
+fn txn(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
+    let success = requests.into_iter().map(|it| pb::RequestOp { request: Some(it) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+fn puts(prefix: &str, count: usize) -> pb::TxnRequest {
+    txn((0..count).map(|n| Request::RequestPut(put_request(&format!("{prefix}{n}"), "v"))))
+}
+
+fn deletes(key: &'static str, range_end: &'static str) -> Request {
+    let (key, range_end) = (key.into(), range_end.into());
+    Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false })
+}
+
+async fn switched() -> (Pair, Client) {
+    process::binary("detcdctl");
+    let mut pair = Pair::new(1);
+    pair.follow().await;
+    pair.must("switch").await;
+    let client = pair.client(pair.public.clone()).await;
+    (pair, client)
+}
+
+#[tokio::test]
+async fn transactions_that_the_source_would_refuse_as_plain_changes_are_written_back() {
+    let (pair, mut client) = switched().await;
+    let (long, kept) = ("v".repeat(900_000), |key| {
+        Request::RequestPut(pb::PutRequest { ignore_value: true, ..put_request(key, "") })
+    });
+    for request in [
+        txn([puts("a/", 70), puts("c/", 70)].map(Request::RequestTxn)),
+        txn([deletes("a/", "a0"), deletes("c/", "c0"), Request::RequestPut(put_request("b", ""))]),
+        txn([puts("d", 1), txn([deletes("d0", "")])].map(Request::RequestTxn)),
+        txn([Request::RequestPut(put_request("e", &long))]),
+        txn([Request::RequestPut(put_request("f", &long))]),
+        txn([kept("e"), kept("f")]),
+        puts(&format!("g{}", &long[..17_000]), 50),
+        puts(&format!("gg{}", &long[..17_000]), 50),
+    ] {
+        client.call(request).await.expect("etcd accepts it too");
+    }
+    delete(&mut client, "g", "h").await;
+    pair.must("back").await;
+}
+
+#[tokio::test]
+async fn a_lease_that_is_granted_again_has_its_new_ttl_on_the_source() {
+    let (mut pair, mut client) = switched().await;
+    for (id, first) in [(7, 3600), (8, 400)] {
+        grant(&mut client, id, first).await;
+        let revision = put(&mut client, &format!("k{id}"), id).await;
+        pair.until("the write-back", |state, _| state.written == revision).await;
+    }
+    pair.source.kill(0).expect("a kill");
+    for (id, second) in [(7, 400), (8, 3600)] {
+        client.call(pb::LeaseRevokeRequest { id }).await.expect("a revocation");
+        grant(&mut client, id, second).await;
+        put(&mut client, &format!("k{id}"), id).await;
+    }
+    pair.start_source(0);
+    pair.must("back").await;
+    assert_eq!([ttl(&mut client, 7).await, ttl(&mut client, 8).await], [400, 3600]);
+}
+
+#[tokio::test]
+async fn a_source_that_was_stopped_for_good_gets_no_client_from_a_new_copy() {
+    let (mut pair, mut client) = switched().await;
+    put(&mut client, "a", 0).await;
+    assert!(pair.must("finish").await.contains("over"));
+    pair.until("the alarm", |state, _| state.is_fenced).await;
+    pair.copy.kill(0).expect("a kill");
+    pair.copy.wipe(0).expect("no data");
+    pair.start_copy(0);
+    pair.until("a reason", |state, _| state.problem.contains("CORRUPT")).await;
+    let front =
+        Config { command_timeout: Duration::from_secs(3), ..pair.config(pair.public.clone()) };
+    assert!(Client::connect(front).await.is_err());
+}
+
+#[tokio::test]
+async fn a_cluster_with_data_of_its_own_refuses_to_follow() {
+    let mut pair = Pair::new(1);
+    pair.copy.spawn(0).expect("a process");
+    put(&mut pair.client(pair.copy.endpoints()).await, "a", 0).await;
+    pair.copy.kill(0).expect("a kill");
+    pair.start_copy(0);
+    let log = || pair.copy.log(0).expect("it has a log");
+    crate::space::until("a refusal", || async { log().contains("data of its own") }).await;
+}
+
+#[tokio::test]
+async fn a_member_that_reaches_the_source_takes_the_lead_from_one_that_does_not() {
+    process::binary("detcdctl");
+    let mut pair = Pair::new(3);
+    for member in 0..3 {
+        pair.flags = vec![format!("--follow={}", pair.source.endpoints()[member])];
+        pair.start_copy(member);
+    }
+    pair.until("a copy", |state, _| !state.is_importing).await;
+    (0..3).for_each(|member| pair.copy.wait_ready(member, LIMIT).expect("ready"));
+    move_leader(&pair.source.endpoints(), 1).await;
+    move_leader(&pair.copy.endpoints(), 0).await;
+    pair.source.kill(0).expect("a kill");
+    let mut source = pair.client(pair.source.endpoints()[1..].to_vec()).await;
+    let revision = put(&mut source, "a", 0).await;
+    pair.until("the put", |_, status| status.revision == revision).await;
+    let read = pair.client(pair.copy.endpoints()).await.call(get_request("a", false)).await;
+    assert_eq!(read.expect("a read").count, 1);
+}

@@ -1,0 +1,133 @@
+//! Two clusters of real processes: a source, and a detcd that follows it and stands in front.
+
+use detcd_client::{Client, Config};
+use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationState};
+use process::Cluster;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// Longer than anything may take on a slow machine.
+const WAIT_MAX: Duration = Duration::from_secs(90);
+
+pub(crate) struct Pair {
+    pub(crate) source: Cluster,
+    pub(crate) copy: Cluster,
+    /// The addresses that clients have.
+    pub(crate) public: Vec<String>,
+    /// Further flags of the copy.
+    pub(crate) flags: Vec<String>,
+    /// The password of `root`, if authentication is on.
+    pub(crate) password: String,
+}
+
+/// `DETCD_SOURCE` names an etcd for the part of the source.
+pub(crate) fn source_binary() -> PathBuf {
+    std::env::var_os("DETCD_SOURCE").map_or_else(crate::binary, PathBuf::from)
+}
+
+impl Pair {
+    /// Starts the source, with its private addresses. The copy is only prepared.
+    pub(crate) fn new(members: usize) -> Pair {
+        let source = Cluster::prepare(&source_binary(), members, &[]).expect("a cluster");
+        let copy = Cluster::prepare(&crate::binary(), members, &[]).expect("a cluster");
+        let ports = process::free_ports(members).expect("ports");
+        let public = ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
+        let mut pair = Pair { source, copy, public, flags: Vec::new(), password: String::new() };
+        (0..members).for_each(|member| pair.start_source(member));
+        (0..members).for_each(|member| pair.source.wait_ready(member, WAIT_MAX).expect("ready"));
+        pair
+    }
+
+    pub(crate) fn start_source(&mut self, member: usize) {
+        let advertised = format!("--advertise-client-urls={}", self.public[member]);
+        self.source.spawn_with(member, &[&advertised]).expect("a process");
+    }
+
+    pub(crate) fn start_copy(&mut self, member: usize) {
+        let (private, public) = (&self.source.members[member].client_url, &self.public[member]);
+        let mut flags = vec![
+            format!("--follow={}", self.source.endpoints().join(",")),
+            format!("--forward-url={private}"),
+            format!("--listen-front-urls={public}"),
+            format!("--advertise-client-urls={public}"),
+        ];
+        flags.extend(self.flags.clone());
+        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+        self.copy.spawn_with(member, &flags).expect("a process");
+    }
+
+    /// Starts all members of the copy, and waits until it is complete.
+    pub(crate) async fn follow(&mut self) {
+        (0..self.public.len()).for_each(|member| self.start_copy(member));
+        self.until("a copy", |state, _| !state.is_importing).await;
+    }
+
+    pub(crate) fn config(&self, endpoints: Vec<String>) -> Config {
+        let user = if self.password.is_empty() { "" } else { "root" }.to_string();
+        let password = self.password.clone();
+        Config { endpoints, user, password, command_timeout: WAIT_MAX, ..Config::default() }
+    }
+
+    pub(crate) async fn client(&self, endpoints: Vec<String>) -> Client {
+        Client::connect(self.config(endpoints)).await.expect("a connection")
+    }
+
+    /// Waits until the status of the copy satisfies `holds`, and returns it.
+    pub(crate) async fn until(
+        &self,
+        what: &str,
+        holds: impl Fn(&MigrationState, &MigrateResponse) -> bool,
+    ) -> MigrationState {
+        let begun = Instant::now();
+        loop {
+            let mut client = self.client(self.copy.endpoints()).await;
+            let status = client.call(MigrateRequest::default()).await;
+            if let Ok(status @ MigrateResponse { state: Some(state), .. }) = &status
+                && holds(state, status)
+            {
+                return state.clone();
+            }
+            let logs = || Vec::from_iter((0..self.public.len()).map(|at| self.copy.log(at)));
+            assert!(begun.elapsed() < WAIT_MAX, "no {what}: {status:?}, {:?}", logs());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Runs `detcdctl migrate`. Returns its output, as an error if it has failed.
+    pub(crate) async fn migrate(&self, words: &str) -> Result<String, String> {
+        let mut command = Command::new(process::binary("detcdctl"));
+        command.arg(format!("--endpoints={}", self.copy.endpoints().join(",")));
+        command.args((!self.password.is_empty()).then(|| format!("--user=root:{}", self.password)));
+        command.args(["--command-timeout=30s", "migrate"]).args(words.split(' '));
+        let output = tokio::task::spawn_blocking(move || command.output()).await;
+        let output = output.expect("no panic").expect("detcdctl runs");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        println!("migrate {words}: {text}");
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    /// Repeats a command until it succeeds: on a slow machine an attempt may run out of time.
+    pub(crate) async fn must(&self, words: &str) -> String {
+        let begun = Instant::now();
+        loop {
+            match self.migrate(words).await {
+                Ok(text) => return text,
+                Err(text) => assert!(begun.elapsed() < WAIT_MAX, "migrate {words}: {text}"),
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    /// Expects a command to fail with this reason.
+    pub(crate) async fn refuses(&self, words: &str, reason: &str) {
+        let begun = Instant::now();
+        loop {
+            let text = self.migrate(words).await.expect_err("a refusal");
+            if text.contains(reason) {
+                return;
+            }
+            assert!(begun.elapsed() < WAIT_MAX, "migrate {words}: {text}");
+        }
+    }
+}
