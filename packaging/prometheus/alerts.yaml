@@ -170,7 +170,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} in --{{ $labels.file }} ends in {{ $value | humanizeDuration }}."
-          runbook: docs/runbooks/https.md
+          runbook: docs/tls.md
       - alert: etcdHighNumberOfOpenFiles
         expr: |
           process_open_fds{job=~".*(etcd|detcd).*"} / process_max_fds{job=~".*(etcd|detcd).*"} > 0.8
@@ -178,7 +178,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the descriptors of {{ $labels.instance }} are open."
-          runbook: docs/runbooks/no-leader.md
+          runbook: docs/limits.md
       - alert: detcdMigrationIsHeldUp
         expr: |
           max by (job) ({__name__=~"detcd_migration_(differs|held_up)", job=~".*(etcd|detcd).*"}) > 0
