@@ -6,6 +6,10 @@
 use super::{Guarantee, Violation};
 use crate::time::Nanos;
 
+/// The shortest queue for a peer (`streams/queue-messages`). A full queue drops messages, so a gap
+/// is no error while the leader is so many entries ahead of its commit index.
+const QUEUE_MESSAGES_MIN: u64 = 32;
+
 /// A message of a leader in its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaderMessage {
@@ -60,7 +64,9 @@ impl PeerStream {
             LeaderMessage::Append { prev, last, commit } => {
                 // Messages that were queued for the previous stream may be lost with it. So the
                 // first append may follow an entry that was never received.
-                if let Some(sent) = self.sent.filter(|sent| prev > held.max(*sent)) {
+                let may_overflow = prev >= commit + QUEUE_MESSAGES_MIN;
+                if let Some(sent) = self.sent.filter(|sent| prev > held.max(*sent) && !may_overflow)
+                {
                     return fail(format!("{message:?} follows entries up to {sent}, {held} held"));
                 }
                 if commit < self.append_commit {
@@ -105,6 +111,7 @@ mod tests {
         assert_eq!(heard(&[append(3, 3, 1), append(8, 9, 1)], 8), Ok(()), "it had them before");
         let offered = [append(3, 3, 1), (3, LeaderMessage::Offer { index: 20 }), append(20, 21, 1)];
         assert_eq!(heard(&offered, 3), Ok(()));
+        assert_eq!(heard(&[append(9, 11, 4), append(36, 37, 4)], 11), Ok(()), "a full queue");
         let lost = [append(9, 11, 4), append(12, 13, 4)];
         assert_eq!(heard(&lost, 11).map_err(|v| v.guarantee), Err(Guarantee::PeerStreams));
     }
