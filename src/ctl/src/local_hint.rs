@@ -4,7 +4,7 @@ use crate::command_line;
 use clap::Command;
 
 /// Parts of errors, with their cures. The first that fits counts.
-const CURES: [(&str, &str); 13] = [
+const CURES: [(&str, &str); 15] = [
     ("No such file or directory", "Check the path. Its directory must exist."),
     ("there is no file", "Check the path, in the option or in its ETCDCTL_ variable."),
     ("Permission denied (os", "Run it as the owner of the files, or choose another path."),
@@ -16,6 +16,8 @@ const CURES: [(&str, &str); 13] = [
     ("(SHA-256) does not match", "Copy the backup again, or use an older one."),
     ("not empty or could not", "Move the old directory away, or name a new one."),
     ("of them are corrupt", "Keep the directory, and see docs/runbooks/corruption.md"),
+    ("couldn't find local name", "List all members with --initial-cluster NAME=PEER_URL,..."),
+    ("open to unauthenticated clients", "Each line above names its fix. See docs/secure.md"),
     ("holds no write-ahead log", DATA_DIR),
     ("is no data directory", DATA_DIR),
 ];
