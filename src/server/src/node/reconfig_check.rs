@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn who_was_connected_a_moment_ago_is_not_healthy_yet() {
-        let fresh = Health { connected: Some(Duration::from_secs(4)), matched: Some(100) };
+        let fresh = Health { connected: Some(Duration::from_secs(3)), matched: Some(100) };
         let add = change(ConfChangeKind::AddVoter, 9);
         let ask = |options| check(&add, &started(2), (1, 100), options, |_| fresh);
         assert_eq!(ask(MembershipOptions::default()), Err(Error::UnhealthyCluster));
