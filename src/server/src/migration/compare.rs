@@ -23,8 +23,8 @@ impl Session {
         // The asked member must have every compaction that the copy has.
         copier.link.revision().await?;
         let theirs = self.source_hash(&mut copier.link, 0).await?;
-        let caught_up = self.catch_up(copier, theirs.hash_revision);
-        self.within(HASH_TIMEOUT, "the copy does not catch up", caught_up).await?;
+        let what = "the copy does not catch up";
+        self.within(HASH_TIMEOUT, what, self.catch_up(copier, theirs.hash_revision)).await?;
         self.expect_equal(theirs).await?.ok_or_else(|| differ(theirs, &copier.link).into())
     }
 

@@ -175,7 +175,7 @@ impl Session {
     async fn receive(&self, copier: &mut Copier) -> Outcome<bool> {
         let mut next = self.migrator.clock.within(WAIT, copier.watch.message()).await;
         let (has_arrived, mut whole, mut bytes) = (next.is_some(), 0, 0);
-        while let Some(message) = next {
+        while let Some(message) = next.take() {
             let response = message?.ok_or("the source has ended the watch".to_string())?;
             if response.compact_revision > 0 {
                 let (compacted, revision) = (response.compact_revision, copier.revision);

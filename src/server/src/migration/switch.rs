@@ -65,8 +65,8 @@ impl Session {
         self.await_members().await?;
         let text = match opened {
             Ok(mut copier) => {
-                let stopped = self.stop_source(&mut copier);
-                self.within(CLOSING_TIMEOUT, "the source was not stopped", stopped).await?;
+                let what = "the source was not stopped";
+                self.within(CLOSING_TIMEOUT, what, self.stop_source(&mut copier)).await?;
                 format!(
                     "The source takes no writes after revision {}, and nothing is lost. It may \
                      still serve old data, so shut it down.",
