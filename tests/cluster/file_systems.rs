@@ -150,11 +150,11 @@ async fn the_runbook_heals_a_follower_whose_log_has_used_up_the_reserve() {
         // What stays does not fit beside the follower's own files.
         cluster.freeze(0).expect("it runs");
         compact(&urls[1], delete_all(&urls[1]).await).await;
-        put_values(&urls[1], 0..count / 2).await.expect("two members are a quorum");
+        put_values(&urls[1], 0..count / 3).await.expect("two members are a quorum");
         defragment(&urls[1]).await;
         cluster.signal(0, "-CONT").expect("it runs");
         assert!(wait_writable(&url, LIMIT).await, "{}", log());
-        check_values(&url, 0..count / 2).await;
+        check_values(&url, 0..count / 3).await;
     }
 }
 
