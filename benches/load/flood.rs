@@ -198,9 +198,8 @@ impl Quiet {
                     value: value(256),
                     ..Default::default()
                 };
-                let put =
-                    tokio::time::timeout_at((begin + RUN_MAX).into(), client.put(self.signed(put)));
-                match put.await {
+                let left = RUN_MAX.saturating_sub(begin.elapsed());
+                match tokio::time::timeout(left, client.put(self.signed(put))).await {
                     Ok(Ok(_)) => sample.success(due.elapsed()),
                     Ok(Err(status)) => sample.failure(&status),
                     Err(_) => {
