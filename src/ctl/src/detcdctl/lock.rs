@@ -9,14 +9,17 @@ use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, RangeResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, RangeRequest, RangeResponse,
 };
 use detcd_proto::v3electionpb::election_client::ElectionClient;
 use detcd_proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
+use detcd_proto::v3lockpb::LockRequest;
 use detcd_proto::v3lockpb::lock_client::LockClient;
-use detcd_proto::v3lockpb::{LockRequest, UnlockRequest};
 use std::os::unix::process::ExitStatusExt;
+use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
+use tokio::time::timeout;
 use tonic::{Response, Status};
 
 /// The seconds for which an election is kept when this process dies.
@@ -55,9 +58,20 @@ struct Session {
 impl Session {
     async fn begin(client: &Client, ttl: i64) -> Result<Session> {
         let mut client = client.clone();
-        let id = client.call(LeaseGrantRequest { ttl, id: 0 }).await?.id;
+        let LeaseGrantResponse { id, ttl, .. } =
+            client.call(LeaseGrantRequest { ttl, id: 0 }).await?;
         let mut renewing = client.clone();
-        let end = tokio::spawn(async move { renewing.keep_alive(id, |_| {}).await });
+        let end = tokio::spawn(async move {
+            let renewed = Notify::new();
+            // After a whole TTL without a renewal, somebody else may have the lock.
+            let ttl = Duration::from_secs(ttl.unsigned_abs());
+            let is_silent = async { while timeout(ttl, renewed.notified()).await.is_ok() {} };
+            tokio::select! {
+                biased;
+                () = renewing.keep_alive(id, |_| renewed.notify_one()) => {}
+                () = is_silent => {}
+            }
+        });
         Ok(Session { client, lease: id, end })
     }
 
@@ -126,8 +140,7 @@ pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
         false => run(&program, &locked.key, revision).await,
         true => hold(&mut client, &locked.key, &mut session, options.output).await,
     };
-    let unlock = client.request(UnlockRequest { key: locked.key });
-    drop(locks.unlock(unlock).await);
+    // The key is deleted with its lease.
     session.finish().await;
     outcome
 }
@@ -214,9 +227,9 @@ async fn campaign(mut client: Client, name: Bytes, value: Bytes, output: Output)
         () = stopped() => Ok(()),
         _ = &mut session.end => Err(Failure::of("elect: session expired")),
     };
-    let resigned = elections.resign(client.request(ResignRequest { leader: Some(leader) })).await;
+    let resign = elections.resign(client.request(ResignRequest { leader: Some(leader) }));
+    let resigned = if ended.is_ok() { resign.await.map(drop) } else { Ok(()) };
     session.finish().await;
     shown.and(ended)?;
-    resigned?;
-    Ok(())
+    Ok(resigned?)
 }

@@ -4,9 +4,10 @@ use crate::args::exactly;
 use crate::failure::{Cause, Failure, Result};
 use crate::keys::{below, exclude};
 use crate::options::{Options, split_user};
+use crate::watch::end_reason;
 use bytes::Bytes;
 use clap::Args;
-use detcd_client::{Client, Config};
+use detcd_client::{Client, Config, Watch};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
@@ -168,35 +169,52 @@ impl Mirror {
                 start_revision: next,
                 ..WatchCreateRequest::default()
             };
-            if let Ok(mut responses) = client.watch(create).await {
-                while let Ok(Some(response)) = responses.message().await {
-                    if response.canceled {
-                        let text = "etcdserver: mvcc: required revision has been compacted";
-                        return Err(Failure::of(text));
-                    }
-                    let changes = response.events.into_iter();
-                    let changes: Vec<_> = changes
-                        .map(|event| {
-                            let is_put = event.r#type() == EventType::Put;
-                            (is_put, event.kv.unwrap_or_default())
-                        })
-                        .collect();
-                    for revision in
-                        changes.chunk_by(|(_, a), (_, b)| a.mod_revision == b.mod_revision)
-                    {
-                        let requests = revision.iter().map(|(is_put, kv)| match is_put {
-                            true => self.put(&kv.key, kv.value.clone()),
-                            false => Request::RequestDeleteRange(DeleteRangeRequest {
-                                key: self.name(&kv.key),
-                                ..DeleteRangeRequest::default()
-                            }),
-                        });
-                        self.write(requests.collect()).await?;
-                        next = revision[0].1.mod_revision + 1;
-                    }
-                }
+            let refusal = match client.watch(create).await {
+                Ok(responses) => self.copy_changes(responses, &mut next).await?,
+                Err(error) => Refusal::Stream(error.to_string()),
+            };
+            let (Refusal::Stream(text) | Refusal::Canceled(text)) = &refusal;
+            match (client.renew_token(text).await, refusal) {
+                (true, _) => {}
+                (false, Refusal::Stream(_)) => client.reconnect().await,
+                (false, Refusal::Canceled(text)) => return Err(Failure::of(text)),
             }
-            client.reconnect().await;
         }
     }
+
+    /// Copies what one watch reports, until it ends. `next` is the first revision not yet copied.
+    async fn copy_changes(&mut self, mut responses: Watch, next: &mut i64) -> Result<Refusal> {
+        loop {
+            let response = match responses.message().await {
+                Ok(Some(response)) if response.canceled => {
+                    return Ok(Refusal::Canceled(end_reason(&response)));
+                }
+                Ok(Some(response)) => response,
+                Ok(None) => return Ok(Refusal::Stream(String::new())),
+                Err(error) => return Ok(Refusal::Stream(error.to_string())),
+            };
+            let changes = response.events.into_iter();
+            let changes: Vec<_> = changes
+                .map(|event| (event.r#type() == EventType::Put, event.kv.unwrap_or_default()))
+                .collect();
+            for revision in changes.chunk_by(|(_, a), (_, b)| a.mod_revision == b.mod_revision) {
+                let requests = revision.iter().map(|(is_put, kv)| match is_put {
+                    true => self.put(&kv.key, kv.value.clone()),
+                    false => Request::RequestDeleteRange(DeleteRangeRequest {
+                        key: self.name(&kv.key),
+                        ..DeleteRangeRequest::default()
+                    }),
+                });
+                self.write(requests.collect()).await?;
+                *next = revision[0].1.mod_revision + 1;
+            }
+        }
+    }
+}
+
+/// Why a watch has ended.
+enum Refusal {
+    /// Another member may help.
+    Stream(String),
+    Canceled(String),
 }

@@ -204,7 +204,7 @@ async fn follow(
 }
 
 /// Why the server ended a watch.
-fn end_reason(response: &WatchResponse) -> String {
+pub(crate) fn end_reason(response: &WatchResponse) -> String {
     match response.compact_revision {
         0 if response.cancel_reason.is_empty() => {
             "etcdserver: mvcc: required revision is a future revision".to_string()

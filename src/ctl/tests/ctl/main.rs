@@ -10,7 +10,7 @@ mod hints;
 mod top;
 
 use process::{Cluster, scratch_dir};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -209,6 +209,59 @@ fn the_guide_works_as_it_is_written() {
     assert_eq!(ctl("defrag --cluster").lines().count(), 3);
     assert_eq!(ctl("endpoint health --cluster").matches(" is healthy").count(), 3);
     ctl("alarm disarm");
+}
+
+/// A client that runs until this is dropped.
+struct Running(std::process::Child);
+
+impl Running {
+    fn spawn(endpoint: &str, line: &str) -> Running {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
+        command.args(["--endpoints", endpoint]).args(words(line));
+        Running(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts"))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        drop((self.0.kill(), self.0.wait()));
+    }
+}
+
+fn until(what: &str, mut is_done: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !is_done() {
+        assert!(begun.elapsed() < Duration::from_secs(90), "not in time: {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn a_lock_is_given_up_when_its_lease_is_not_renewed() {
+    let cluster = start(1, &[]);
+    let mut holder = Running::spawn(&cluster.endpoints()[0], "lock --ttl=5 door");
+    holder.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has the lock");
+    cluster.freeze(0).expect("it runs");
+    until("it ends", || holder.0.try_wait().expect("it is ours").is_some());
+    let errors = std::io::read_to_string(holder.0.stderr.take().expect("a pipe")).expect("text");
+    assert!(errors.contains("session expired"), "{errors}");
+}
+
+#[test]
+fn a_mirror_signs_in_again_after_a_restart_of_its_source() {
+    let (mut source, target) = (start(1, &[]), start(1, &[]));
+    let (from, to) = (source.endpoints().remove(0), target.endpoints().remove(0));
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        printed(&from, line, "");
+    }
+    let _mirror = Running::spawn(&from, &format!("--user=root:secret make-mirror {to}"));
+    for value in ["before", "after"] {
+        printed(&from, &format!("--user=root:secret put key {value}"), "");
+        until(value, || printed(&to, "get key", "").contains(value));
+        source.kill(0).expect("it ends");
+        source.spawn(0).expect("it starts");
+        source.wait_ready(0, Duration::from_secs(60)).expect("it serves");
+    }
 }
 
 #[test]
