@@ -121,8 +121,8 @@ pub trait File: Send + Sync {
     /// Like `write_at`, for much data. Other tasks run meanwhile.
     fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>>;
 
-    /// Reserves space up to `len`. A shorter file is extended with zeros. Where the file system
-    /// copies on write, a write there may still find the disk full.
+    /// Extends a shorter file to `len` with zeros, and reserves the space for them. Where the file
+    /// system copies on write, a write there may still find the disk full.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
     /// Shortens the file, or extends it with zeros.

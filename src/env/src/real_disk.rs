@@ -81,7 +81,7 @@ impl Disk for RealDisk {
             remover.wait();
             let dir = fs::File::open(dir)?;
             // btrfs counts space as free only after its next transaction, in up to 30 seconds.
-            if is_btrfs(&dir) {
+            if is_on(&dir, BTRFS) {
                 // SAFETY: the descriptor is open.
                 unsafe { libc::syncfs(dir.as_raw_fd()) };
             }
@@ -145,7 +145,9 @@ impl Disk for RealDisk {
     fn privileged_bytes(&self, dir: &Path) -> u64 {
         // SAFETY: it has no arguments, and can't fail.
         let is_root = unsafe { libc::geteuid() } == 0;
-        let stat = file_system(dir).ok().filter(|_| is_root);
+        // Other file systems count space as free that nobody can have, such as btrfs for metadata.
+        let keeps_some = is_root && fs::File::open(dir).is_ok_and(|dir| is_on(&dir, EXT4));
+        let stat = file_system(dir).ok().filter(|_| keeps_some);
         stat.map_or(0, |stat| stat.f_bfree.saturating_sub(stat.f_bavail) * stat.f_frsize)
     }
 
@@ -164,6 +166,10 @@ impl RealDisk {
     }
 }
 
+/// Types of file systems, from statfs(2). ext2 and ext3 have that of ext4.
+const BTRFS: u32 = 0x9123_683e;
+const EXT4: u32 = 0xef53;
+
 fn file_system(dir: &Path) -> io::Result<libc::statvfs> {
     let mut name = dir.as_os_str().as_bytes().to_vec();
     name.push(0);
@@ -177,13 +183,12 @@ fn file_system(dir: &Path) -> io::Result<libc::statvfs> {
     Ok(unsafe { stat.assume_init() })
 }
 
-fn is_btrfs(file: &fs::File) -> bool {
-    const MAGIC: u32 = 0x9123_683e;
+fn is_on(file: &fs::File, magic: u32) -> bool {
     let mut stat = std::mem::MaybeUninit::<libc::statfs>::uninit();
     // SAFETY: the descriptor is open, and `stat` is read only after fstatfs has filled it.
     unsafe {
         libc::fstatfs(file.as_raw_fd(), stat.as_mut_ptr()) == 0
-            && stat.assume_init().f_type as u32 == MAGIC
+            && stat.assume_init().f_type as u32 == magic
     }
 }
 
@@ -302,12 +307,17 @@ impl File for RealFile {
     fn allocate(&self, len: u64) -> io::Result<()> {
         let length = libc::off_t::try_from(len)
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "file too long"))?;
-        if is_btrfs(&self.file) && self.is_empty()? {
+        if is_on(&self.file, BTRFS) && self.is_empty()? {
             overwrite_in_place(&self.file);
+        }
+        // XFS wants free space for the whole range, also for what the file has already.
+        let begin = self.len()?.min(len) as libc::off_t;
+        if begin == length {
+            return Ok(());
         }
         loop {
             // SAFETY: the descriptor is open as long as `self.file` lives.
-            let code = unsafe { libc::fallocate(self.file.as_raw_fd(), 0, 0, length) };
+            let code = unsafe { libc::fallocate(self.file.as_raw_fd(), 0, begin, length - begin) };
             if code == 0 {
                 return Ok(());
             }
@@ -316,10 +326,7 @@ impl File for RealFile {
                 Some(libc::EINTR) => {}
                 // The file system can't reserve space. Setting the length still helps, because
                 // later fsyncs need not write it.
-                Some(libc::EOPNOTSUPP) | Some(libc::ENOSYS) => {
-                    let longer = len.max(self.len()?);
-                    return self.file.set_len(longer);
-                }
+                Some(libc::EOPNOTSUPP) | Some(libc::ENOSYS) => return self.file.set_len(len),
                 _ => return Err(error),
             }
         }
