@@ -2,10 +2,18 @@
 //! and a damaged majority stop, and `detcdutl salvage` keeps what is left.
 
 use crate::binary;
-use crate::client::{leader, put};
+use crate::client::{bounded, get_request, kv, leader, put, status};
+use crate::garbage::defragment;
+use crate::lost_files::files;
+use crate::restore::restore;
+use crate::space::until;
 use crate::states::{keys, three, wait_state};
 use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
 use process::Cluster;
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::SmallRng;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -103,7 +111,7 @@ async fn a_first_member_that_loses_its_whole_log_remembers_that_it_is_not_alone(
         let peer_ur_ls = vec![cluster.members[new].peer_url.clone()];
         let request = detcd_proto::etcdserverpb::MemberAddRequest { peer_ur_ls, is_learner: false };
         let mut client = ClusterClient::new(crate::client::channel(&cluster.members[0].client_url));
-        crate::client::bounded(client.member_add(request)).await.expect("it is added");
+        bounded(client.member_add(request)).await.expect("it is added");
         cluster.join(new, &(0..new).collect::<Vec<_>>()).expect("it joins");
     }
     let url = cluster.endpoints().remove(0);
@@ -172,7 +180,7 @@ async fn a_single_member_stops_and_is_salvaged() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let (url, dir) = (cluster.endpoints().remove(0), cluster.members[0].dir.clone());
     fill(&url).await;
-    let last = crate::client::status(&url).await.expect("a status").raft_index;
+    let last = status(&url).await.expect("a status").raft_index;
     cluster.kill(0).expect("it dies");
     flip(&dir, "value-30");
     let said = salvage(&dir, &[]);
@@ -183,6 +191,98 @@ async fn a_single_member_stops_and_is_salvaged() {
     cluster.spawn(0).expect("it starts");
     cluster.wait_ready(0, LIMIT).expect("it serves");
     assert_eq!(keys(&url, "key/").await.len(), 30);
+}
+
+/// Has a single member drop the entries that its checkpoint covers, by damage to one of them.
+fn drop_covered_log(cluster: &mut Cluster, covered_key: &str) {
+    cluster.kill(0).expect("it dies");
+    flip(&cluster.members[0].dir, covered_key);
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_ready(0, LIMIT).expect("it serves");
+}
+
+#[tokio::test]
+async fn what_is_left_of_a_corrupt_data_file_becomes_a_backup() {
+    // Only large values get a hint file, which names the keys of a lost block.
+    for (value_bytes, count) in [(20_000, 120), (300, 400)] {
+        let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+        let (url, dir) = (cluster.endpoints().remove(0), cluster.members[0].dir.clone());
+        let mut written = BTreeMap::new();
+        for number in 0..count {
+            let (key, mut rng) = (format!("key/{number:03}"), SmallRng::seed_from_u64(number));
+            let value = Alphanumeric.sample_string(&mut rng, value_bytes);
+            put(&url, &key, &value).await.expect("a put");
+            written.insert(key, (status(&url).await.unwrap().header.unwrap().revision, value));
+        }
+        defragment(&url).await;
+        let has_hints = || {
+            fs::read_dir(dir.join("member/runs/outlines")).is_ok_and(|mut names| {
+                names.any(|it| it.unwrap().path().extension().is_some_and(|end| end == "run"))
+            })
+        };
+        until("a hint file is written", || async { value_bytes < 512 || has_hints() }).await;
+        drop_covered_log(&mut cluster, &format!("key/{:03}", count - 2));
+        put(&url, "key/in-the-log", "last").await.expect("a put");
+        written.insert("key/in-the-log".into(), (i64::MAX, "last".into()));
+        cluster.kill(0).expect("it dies");
+        let path = files(&dir, "run").into_iter().max_by_key(|it| it.metadata().unwrap().len());
+        let (path, file) = (path.expect("a data file"), dir.with_file_name("salvaged.db"));
+        let mut bytes = fs::read(&path).expect("it is there");
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        fs::write(&path, bytes).expect("it is ours");
+
+        let said = salvage(&dir, &["--backup", file.to_str().expect("it is text")]);
+        cluster.wipe(0).expect("its directory is removed");
+        restore(&cluster, 0, &file, &["--bump-revision=1000", "--mark-compacted"]);
+        cluster.spawn(0).expect("it starts");
+        cluster.wait_ready(0, LIMIT).expect("it serves");
+        let gap = said.lines().find_map(|line| {
+            let (first, last) = line.split_once("changes of revisions ")?.1.split_once(" to ")?;
+            Some(first.parse::<i64>().ok()?..=last.parse().ok()?)
+        });
+        assert_eq!(gap.is_some(), value_bytes < 512, "{said}");
+        let mut lost = 0;
+        for (key, (revision, value)) in &written {
+            let is_lost = said.contains(&format!("lost     the key \"{key}\""))
+                || gap.as_ref().is_some_and(|gap| gap.contains(revision));
+            let read = bounded(kv(&url).range(get_request(key, false))).await.expect("a read");
+            let found = read.kvs.first().map(|kv| &kv.value[..]);
+            assert!(found == (!is_lost).then_some(value.as_bytes()), "{key} after {said}");
+            lost += usize::from(is_lost);
+        }
+        assert!((1..=(16 << 10) / value_bytes + 1).contains(&lost), "one block: {said}");
+    }
+}
+
+#[tokio::test]
+async fn a_salvaged_backup_names_the_keys_whose_transactions_are_in_doubt() {
+    use detcd_proto::etcdserverpb::{self as pb, compare, request_op::Request};
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let (url, dir) = (cluster.endpoints().remove(0), cluster.members[0].dir.clone());
+    fill(&url).await;
+    defragment(&url).await;
+    drop_covered_log(&mut cluster, "key/38");
+    // Without its key the delete takes no revision, so the compare fails.
+    let delete = pb::DeleteRangeRequest { key: "key/00".into(), ..Default::default() };
+    bounded(kv(&url).delete_range(delete)).await.expect("a delete");
+    put(&url, "later", "old").await.expect("a put");
+    let revision = status(&url).await.unwrap().header.unwrap().revision;
+    let compare = vec![pb::Compare {
+        key: "later".into(),
+        target: compare::CompareTarget::Mod.into(),
+        target_union: Some(compare::TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    }];
+    let request = Some(Request::RequestPut(crate::client::put_request("later", "new")));
+    let txn = pb::TxnRequest { compare, success: vec![pb::RequestOp { request }], failure: vec![] };
+    assert!(bounded(kv(&url).txn(txn)).await.expect("a transaction").succeeded);
+    cluster.kill(0).expect("it dies");
+    let backup = |name| salvage(&dir, &["--backup", dir.with_file_name(name).to_str().unwrap()]);
+    assert!(backup("whole.db").contains("lost     no entry\nsaved    40 keys"));
+    files(&dir, "run").iter().for_each(|path| fs::remove_file(path).expect("it is ours"));
+    let said = backup("rest.db");
+    assert!(said.contains("revisions 2 to 41\n") && said.contains("doubtful the key \"later\""));
 }
 
 #[tokio::test]

@@ -35,7 +35,7 @@ fn wipe(cluster: &mut Cluster, members: &[usize]) {
 }
 
 /// Restores with the member's own settings, and with more flags. Returns the error output.
-fn restore(cluster: &Cluster, index: usize, file: &Path, more: &[&str]) -> String {
+pub(crate) fn restore(cluster: &Cluster, index: usize, file: &Path, more: &[&str]) -> String {
     let name = |flag: &str| flag.split('=').next().map(str::to_string);
     let is_taken = |flag: &String| {
         let is_replaced = more.iter().any(|other| name(other) == name(flag));

@@ -452,6 +452,35 @@ fn a_log_of_another_term_gives_way_to_an_installed_checkpoint() {
 }
 
 #[test]
+fn a_start_completes_an_install_that_has_taken_the_last_space() {
+    let mut resets_with_a_segment = 0;
+    for bytes in (1500..1900).step_by(10) {
+        let disk = sim_disk(2);
+        let mut member = block_on(Member::found(&disk)).expect("it is healthy");
+        for index in 1..=4 {
+            let hard_state = Some(HardState { term: TERM, vote: 1, commit: index });
+            let entries = vec![Entry { data: vec![1; bytes].into(), ..entry(TERM, index) }];
+            let batch = WalBatch { hard_state, entries, restart: None };
+            block_on(member.wal.append(&[batch])).expect("it is healthy");
+        }
+        let mut manifest = member.manifest();
+        manifest.installed = true;
+        (manifest.applied_index, manifest.applied_term) = (500, LATER_TERM);
+        block_on(member.adopt(manifest)).expect("it is healthy");
+        let segment = member.wal.end().0;
+        drop(member);
+        disk.power_cut();
+        let dir = block_on(open_dir(&disk)).expect("nobody has it");
+        let capacity = disk.used_bytes();
+        disk.set_faults(|faults| faults.capacity_bytes = capacity);
+        let recovered = block_on(checkpoint::recover(&dir, OPTIONS)).expect("the old log goes");
+        assert_eq!(recovered.wal.last_index(), 500);
+        resets_with_a_segment += usize::from(recovered.wal.end().0 > segment);
+    }
+    assert!(resets_with_a_segment > 0, "no reset has needed space");
+}
+
+#[test]
 fn two_processes_do_not_share_a_directory() {
     let disk = sim_disk(1);
     let first = block_on(open_dir(&disk)).map(drop);

@@ -219,7 +219,7 @@ impl SimDisk {
     }
 
     /// The size of all files, at their full length.
-    pub(crate) fn used_bytes(&self) -> u64 {
+    pub fn used_bytes(&self) -> u64 {
         self.state().used_bytes()
     }
 

@@ -125,7 +125,7 @@ pub async fn recover_before(
     };
     if let Some(found) = &checkpoint {
         check_owner(&found.manifest, &log.metadata, &checkpoint_dir)?;
-        let done = finish_install(&mut wal, &mut log, &found.manifest, &dir.wal_dir()).await?;
+        let done = finish_install(&mut wal, &mut log, &found.manifest, dir).await?;
         notes.extend(done);
     }
     notes.extend(log.repaired.clone());
@@ -155,8 +155,9 @@ async fn finish_install(
     wal: &mut Wal,
     log: &mut WalState,
     manifest: &Manifest,
-    wal_dir: &Path,
+    dir: &DataDir,
 ) -> Result<Option<String>, StorageError> {
+    let (disk, wal_dir) = (dir.disk(), &dir.wal_dir());
     let (index, term) = (manifest.applied_index, manifest.applied_term);
     let is_behind = wal.last_index() < index;
     let is_other = log.term_at_checkpoint.is_some_and(|found| found != term);
@@ -176,7 +177,16 @@ async fn finish_install(
     // A vote is only valid for its own term.
     let vote = if term > before.term { 0 } else { before.vote };
     let hard_state = HardState { term: before.term.max(term), vote, commit: index };
-    wal.reset(index, term, hard_state).await?;
+    match wal.reset(index, term, hard_state).await {
+        // The snapshot may have taken the last space.
+        Err(StorageError::NoSpace { .. }) => {
+            wal.release(index).await?;
+            let freed = disk.await_freed(wal_dir).await;
+            freed.map_err(|error| StorageError::io(wal_dir, "opening", error))?;
+            wal.reset(index, term, hard_state).await?;
+        }
+        done => done?,
+    }
     log.hard_state = hard_state;
     log.entries.clear();
     log.term_at_checkpoint = Some(term);
@@ -218,7 +228,11 @@ fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
     for name in names.iter().filter(|name| name.ends_with(TEMPORARY)) {
         let path = dir.join(name);
-        disk.remove(&path).map_err(|error| StorageError::io(&path, "removing", error))?;
+        if let Err(error) = disk.remove(&path)
+            && !is_gone(&error)
+        {
+            return Err(StorageError::io(&path, "removing", error));
+        }
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ impl DataDir {
     ) -> Result<DataDir, StorageError> {
         let failed = |error| StorageError::io(root, "making the data directory", error);
         disk.create_dir_all(root).map_err(failed)?;
-        let lock_path = root.join("lock");
+        let lock_path = directory::usable_path(&*disk, root, "lock");
         let lock = disk.lock(&lock_path).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => StorageError::Locked { path: root.to_path_buf() },
             _ => StorageError::io(&lock_path, "locking", error),
@@ -64,7 +64,7 @@ impl DataDir {
 
     /// Checks that files can be created here, before consensus has to write for the first time.
     async fn check_writable(&self) -> Result<(), StorageError> {
-        let path = self.root.join("writable.tmp");
+        let path = directory::temporary_path(&*self.disk, &self.root, "writable");
         let failed = |error| StorageError::io(&path, "trying to write", error);
         if self.disk.exists(&path).map_err(failed)? {
             self.disk.remove(&path).map_err(failed)?;

@@ -20,6 +20,8 @@
 //! wrong position does not verify. The index has the checksum of each block, and the trailer that
 //! of the index. So the trailer's checksum identifies the whole file; the manifest contains it.
 
+pub(crate) mod readable;
+
 use crate::error::StorageError;
 use crate::record::{Record, RecordRevision, RecordView, ValuePosition};
 use crate::varint::Reader;
@@ -32,6 +34,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The directory of the hint files, below that of the data files.
+pub const HINT_DIR: &str = "outlines";
 pub(crate) const MAGIC: [u8; 8] = *b"detcdRUN";
 pub(crate) const HEADER_BYTES: u64 = 64;
 /// Bytes per read when a whole data file is read. (Small in tests, so that some data files need

@@ -2,8 +2,9 @@
 
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::data_file_writer::{CHUNK_BYTES, SYNC_BYTES, create_afresh, publish};
+use crate::directory::temporary_path;
 use crate::error::StorageError;
-use crate::segment::TEMPORARY;
+
 use bytes::Bytes;
 use detcd_env::{Disk, File, yield_now};
 use std::path::{Path, PathBuf};
@@ -40,7 +41,7 @@ impl DataFileReceiver {
         dir: &Path,
         expected: DataFileMeta,
     ) -> Result<DataFileReceiver, StorageError> {
-        let path = dir.join(format!("{}{TEMPORARY}", data_file::file_name(expected.id)));
+        let path = temporary_path(&*disk, dir, &data_file::file_name(expected.id));
         let file = create_afresh(&*disk, &path)?;
         let dir = dir.to_path_buf();
         Ok(DataFileReceiver { disk, dir, path, file, expected, received: 0, synced: 0 })

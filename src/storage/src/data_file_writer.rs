@@ -1,9 +1,10 @@
 //! Writes data files, from records in order or from other data files.
 
 use crate::data_file::{self, BlockEntry, DataFile, DataFileMeta, Format, Scan, Stored, Trailer};
+use crate::directory::temporary_path;
 use crate::error::StorageError;
 use crate::record::{Record, RecordRevision, ValuePosition};
-use crate::segment::TEMPORARY;
+
 use bytes::{BufMut, BytesMut};
 use detcd_env::Threshold;
 use detcd_env::{Disk, File, Pace, spawn_blocking, yield_now};
@@ -71,7 +72,7 @@ impl DataFileWriter {
         id: u64,
         format: Format,
     ) -> Result<DataFileWriter, StorageError> {
-        let path = dir.join(format!("{}{TEMPORARY}", data_file::file_name(id)));
+        let path = temporary_path(&*disk, dir, &data_file::file_name(id));
         let file = create_afresh(&*disk, &path)?;
         let mut chunk = Chunk::default();
         chunk.plain.reserve(CHUNK_BYTES.get() + 2 * format.block_bytes());

@@ -1,9 +1,10 @@
 //! Creates directories durably, and removes files from them.
 
-use crate::error::{StorageError, is_full, is_gone};
+use crate::error::{StorageError, is_bad_inode, is_full, is_gone};
+use crate::segment::TEMPORARY;
 use detcd_env::Disk;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Creates `dir` and its parents. When this returns, a power cut can't remove them.
 ///
@@ -38,6 +39,20 @@ pub async fn remove_unneeded(disk: &dyn Disk, path: &Path) -> Result<(), Storage
         }
         Ok(()) | Err(_) => Ok(()),
     }
+}
+
+/// The path of a file in `dir` whose name matters only by its end. That is `name`, unless it has a
+/// bad inode: such a name can't be used or removed until `fsck`.
+pub(crate) fn usable_path(disk: &dyn Disk, dir: &Path, name: &str) -> PathBuf {
+    let mut paths =
+        ["", "_", "__", "___"].into_iter().map(|more| dir.join(format!("{more}{name}")));
+    let is_usable = |path: &PathBuf| !disk.exists(path).is_err_and(|error| is_bad_inode(&error));
+    paths.find(is_usable).unwrap_or_else(|| dir.join(name))
+}
+
+/// The path of the file `name` while it is being written.
+pub(crate) fn temporary_path(disk: &dyn Disk, dir: &Path, name: &str) -> PathBuf {
+    usable_path(disk, dir, &format!("{name}{TEMPORARY}"))
 }
 
 fn has_no_sync(error: &io::Error) -> bool {

@@ -126,7 +126,7 @@ pub(crate) fn is_lost(source: &io::Error) -> bool {
 }
 
 /// Whether the file system has lost what it knew of a file. Then only `fsck` can remove its name.
-pub(crate) fn is_bad_inode(error: &io::Error) -> bool {
+pub fn is_bad_inode(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EUCLEAN | libc::EBADMSG))
 }
 
@@ -151,6 +151,9 @@ impl fmt::Display for StorageError {
                     }
                     io::ErrorKind::NotFound => {
                         "check whether its directory was removed, emptied or replaced, or unmounted"
+                    }
+                    _ if is_bad_inode(source) => {
+                        "the file system is damaged: unmount it and run fsck"
                     }
                     _ => "check the device, its mount and the owner of the directory",
                 })

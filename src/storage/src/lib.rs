@@ -43,7 +43,7 @@ pub use data_dir::FORCE_FILE;
 pub use data_file_receiver::{DataFileReceiver, verify_file};
 pub use directory::has_damaged;
 pub use directory::remove_unneeded;
-pub use error::StorageError;
+pub use error::{StorageError, is_bad_inode};
 pub use frame::Record;
 pub use replay::{Base, Replayed, replay, replay_rest};
 pub use reserve::Reserve;
@@ -51,7 +51,7 @@ pub use restore::{
     BackupFile, BackupStatus, FIRST_TERM, RestoreOptions, RestoredMember, initial_cluster, restore,
     restore_as, to_stored,
 };
-pub use salvage::Salvage;
+pub use salvage::{Salvage, SalvagedBackup};
 pub use segment::{Extent, SegmentHeader, SegmentName, WalMetadata};
 pub use varint::Reader;
 pub use verify::{FileReport, verify};

@@ -10,9 +10,10 @@
 
 use crate::data_file::DataFileMeta;
 use crate::data_file_writer::create_afresh;
+use crate::directory::temporary_path;
 use crate::error::StorageError;
 use crate::record::RecordRevision;
-use crate::segment::TEMPORARY;
+
 use crate::varint::Reader;
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::Disk;
@@ -202,7 +203,7 @@ impl Manifest {
     /// data files in the manifest must be durable before.
     pub async fn store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
         let path = dir.join(file_name(self.sequence));
-        let temporary = dir.join(format!("{}{TEMPORARY}", file_name(self.sequence)));
+        let temporary = temporary_path(disk, dir, &file_name(self.sequence));
         let failed = |error| StorageError::io(&path, "writing", error);
         assert!(!disk.exists(&path).map_err(failed)?, "manifest {} exists already", self.sequence);
         let file = create_afresh(disk, &temporary)?;

@@ -3,7 +3,7 @@
 //! An empty file takes the space. Nothing depends on this file: it is created again if it is
 //! missing, and a crash may leave it with any length.
 
-use crate::error::is_full;
+use crate::error::{is_bad_inode, is_full};
 use detcd_env::Disk;
 use std::io;
 use std::path::PathBuf;
@@ -32,14 +32,23 @@ impl Reserve {
 
     /// How much is reserved.
     pub fn held_bytes(&self) -> io::Result<u64> {
-        if self.disk.exists(&self.path)? { self.disk.open(&self.path)?.len() } else { Ok(0) }
+        let path = self.path();
+        if self.disk.exists(&path)? { self.disk.open(&path)?.len() } else { Ok(0) }
+    }
+
+    /// The file, or its substitute: a name with a bad inode can't be used until `fsck`.
+    fn path(&self) -> PathBuf {
+        let other = self.path.with_extension("1");
+        let is_bad = self.disk.exists(&self.path).is_err_and(|error| is_bad_inode(&error));
+        if is_bad || self.disk.exists(&other).unwrap_or(false) { other } else { self.path.clone() }
     }
 
     /// Frees the space for other files. Returns false if nothing was reserved.
     pub fn spend(&self) -> io::Result<bool> {
-        let held = self.disk.exists(&self.path)?;
+        let path = self.path();
+        let held = self.disk.exists(&path)?;
         if held {
-            self.disk.remove(&self.path)?;
+            self.disk.remove(&path)?;
         }
         Ok(held)
     }
@@ -50,7 +59,7 @@ impl Reserve {
             return Ok(true);
         }
         self.spend()?;
-        match self.disk.create(&self.path).and_then(|file| file.allocate(bytes)) {
+        match self.disk.create(&self.path()).and_then(|file| file.allocate(bytes)) {
             Ok(()) => Ok(true),
             Err(error) => {
                 self.spend()?;

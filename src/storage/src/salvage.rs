@@ -4,6 +4,10 @@
 //! member once had, so Raft's Log Matching holds for it. What the member had promised beyond it is
 //! its `Loss`, which becomes durable before any file is changed.
 
+mod backup;
+
+pub use backup::SalvagedBackup;
+
 use crate::checkpoint::Checkpoint;
 use crate::data_dir::DataDir;
 use crate::data_file_receiver::verify_file;
@@ -40,6 +44,10 @@ pub struct Salvage {
     pub is_alone: Option<bool>,
     /// The damage, as texts for the operator.
     pub damage: Vec<String>,
+    /// The newer checkpoints with a corrupt data file, newest first.
+    pub corrupt_checkpoints: Vec<Manifest>,
+    /// Another checkpoint, which may have the records that `checkpoint` has lost.
+    older: Option<Manifest>,
     hard_state: HardState,
     /// How far the log is known to have reached.
     end: (u64, u64),
@@ -125,6 +133,8 @@ impl Salvage {
             entries: log.entries,
             members,
             damage,
+            corrupt_checkpoints: newer,
+            older: None,
             hard_state: vote.map_or(hard_state, |vote| vote.merged_into(hard_state)),
             end: end.max(had),
             replaced,
@@ -214,6 +224,7 @@ impl Checkpoints {
                 Err(error) if error.is_damage() => found.damage.push(error.summary()),
                 Err(error) => return Err(error),
             }
+            found.damage.dedup();
             found.newer.extend(Manifest::load(disk, dir, sequence).await);
             found.replaced.push(dir.join(manifest::file_name(sequence)));
         }

@@ -4,6 +4,7 @@
 //! renamed. So a file with the name of a segment has a valid header, unless it was corrupted. The
 //! header has its sectors to itself.
 
+use crate::directory::temporary_path;
 use crate::error::StorageError;
 use crate::frame;
 use detcd_env::Threshold;
@@ -157,7 +158,7 @@ pub(crate) async fn create(
     assert!(used <= length, "{used} bytes in a segment of {length}");
     assert!(header.name.first_index > 0, "{header:?} begins before the first entry");
     let path = dir.join(header.name.file_name());
-    let temporary = dir.join(format!("{}{TEMPORARY}", header.name.file_name()));
+    let temporary = temporary_path(disk, dir, &header.name.file_name());
     let file = match prepare(disk, &temporary, header, batch, length).await {
         Ok(file) => file,
         Err(error) => {

@@ -2,6 +2,7 @@
 
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::data_file_receiver::verify_file;
+use crate::directory::usable_path;
 use crate::error::StorageError;
 use crate::manifest::{self, Manifest};
 use crate::replay::replay;
@@ -25,7 +26,7 @@ pub struct FileReport {
 /// # Errors
 /// When the directory can't be read, or a member is running in it.
 pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>, StorageError> {
-    let lock = data_dir.join("lock");
+    let lock = usable_path(disk, data_dir, "lock");
     let failed = |error| StorageError::io(&lock, "locking", error);
     let wal = wal_location::find(disk, &data_dir.join("member"))?;
     if !disk.exists(&wal).map_err(failed)? {

@@ -5,8 +5,9 @@
 //! is one sector, and is overwritten in place. So a crash leaves the old or the new content, and a
 //! copy that does not verify is corrupt.
 
-use crate::error::StorageError;
-use crate::segment::{TEMPORARY, WalMetadata};
+use crate::directory::temporary_path;
+use crate::error::{StorageError, is_bad_inode};
+use crate::segment::WalMetadata;
 use crate::wal::Wal;
 use detcd_env::{Disk, File};
 use detcd_raft::{HardState, Loss};
@@ -189,11 +190,14 @@ impl VoteFiles {
             };
             stored.map_err(|error| StorageError::io(&dir.join(name), "writing", error))
         });
-        let (passing, failed): (Vec<_>, Vec<_>) = join_all(copies)
-            .await
-            .into_iter()
-            .filter_map(Result::err)
-            .partition(StorageError::may_pass);
+        let mut errors: Vec<_> =
+            join_all(copies).await.into_iter().filter_map(Result::err).collect();
+        // Only `fsck` can free the name of a bad inode. Until then, the other copy must do.
+        if matches!(&errors[..], [StorageError::Io { source, .. }] if is_bad_inode(source)) {
+            errors.clear();
+        }
+        let (passing, failed): (Vec<_>, Vec<_>) =
+            errors.into_iter().partition(StorageError::may_pass);
         self.is_durable = passing.is_empty() && failed.is_empty();
         failed.into_iter().chain(passing).next().map_or(Ok(()), Err)
     }
@@ -266,7 +270,7 @@ async fn create(
     name: &str,
     bytes: &[u8],
 ) -> io::Result<Arc<dyn File>> {
-    let temporary = dir.join(format!("{name}{TEMPORARY}"));
+    let temporary = temporary_path(disk, dir, name);
     if disk.exists(&temporary)? {
         disk.remove(&temporary)?;
     }

@@ -208,6 +208,8 @@ pub struct Wal {
     /// The length and the chain of a batch for which the disk was full. A part of it may be
     /// written, so no other batch may take its place.
     unfinished: Option<(u64, u32)>,
+    /// The highest index up to which the log was released.
+    released: u64,
 }
 
 impl Wal {
@@ -294,6 +296,7 @@ impl Wal {
             written: 0,
             in_doubt: false,
             unfinished: None,
+            released: 0,
         })
     }
 
@@ -365,6 +368,7 @@ impl Wal {
             written: 0,
             in_doubt: false,
             unfinished: None,
+            released: 0,
         };
         Ok((wal, state))
     }
@@ -445,6 +449,7 @@ impl Wal {
 
     /// Like `release`, for a caller that removes the segments while the log is written.
     pub fn detach(&mut self, up_to: u64) -> Detached {
+        self.released = self.released.max(up_to);
         let begin_max = up_to.saturating_add(1).min(self.hard_state.commit);
         let mut segments = Vec::new();
         while let [(oldest, _), (next, _), ..] = self.segments.make_contiguous()
@@ -526,9 +531,17 @@ impl Wal {
             chain: self.chain,
             has_batch: false,
         };
-        let length = self.next_segment_bytes().max(HEADER_BYTES + size);
+        let mut length = self.next_segment_bytes().max(HEADER_BYTES + size);
         self.in_doubt = true;
-        let made = segment::create(&*self.disk, &self.dir, &header, &[], length).await;
+        let mut made = segment::create(&*self.disk, &self.dir, &header, &[], length).await;
+        // The log may take the last space only if that lets all of its segments go.
+        while matches!(made, Err(StorageError::NoSpace { .. }))
+            && self.released >= self.last_index.max(1)
+            && length > HEADER_BYTES + size
+        {
+            length = (length / 4).max(HEADER_BYTES + size);
+            made = segment::create(&*self.disk, &self.dir, &header, &[], length).await;
+        }
         self.in_doubt = made.as_ref().is_err_and(|error| !error.may_pass());
         (self.path, self.file) = made?;
         self.segments.push_back((header.name, length));

@@ -5,8 +5,8 @@
 //! forget its votes.
 
 use crate::directory;
-use crate::error::StorageError;
-use crate::segment::TEMPORARY;
+use crate::error::{StorageError, is_bad_inode};
+
 use crate::wal::Wal;
 use detcd_env::Disk;
 use serde::{Deserialize, Serialize};
@@ -69,7 +69,7 @@ pub(crate) async fn locate(
         }
         return Ok(WalDir { dir, lock: None });
     }
-    let lock_path = dir.join(LOCK_NAME);
+    let lock_path = directory::usable_path(disk, &dir, LOCK_NAME);
     let failed = |error| StorageError::io(&lock_path, "locking", error);
     let is_mounted = disk.exists(&lock_path).map_err(failed)? || Wal::exists(disk, &dir)?;
     if recorded.as_deref() == Some(&dir) && !is_mounted {
@@ -116,7 +116,7 @@ fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<PathBuf>, StorageEr
 
 async fn write(disk: &dyn Disk, member_dir: &Path, dir: &Path) -> Result<(), StorageError> {
     let path = member_dir.join(FILE_NAME);
-    let temporary = member_dir.join(format!("{FILE_NAME}{TEMPORARY}"));
+    let temporary = directory::temporary_path(disk, member_dir, FILE_NAME);
     let failed = |error| StorageError::io(&path, "writing", error);
     directory::make_durable(disk, member_dir).await?;
     if disk.exists(&temporary).map_err(failed)? {
@@ -127,7 +127,11 @@ async fn write(disk: &dyn Disk, member_dir: &Path, dir: &Path) -> Result<(), Sto
     let file = disk.create(&temporary).map_err(failed)?;
     file.write_at(0, &text).map_err(failed)?;
     file.sync().await.map_err(failed)?;
-    disk.rename(&temporary, &path).map_err(failed)?;
+    match disk.rename(&temporary, &path) {
+        // Until `fsck`, every start needs the flag.
+        Err(error) if is_bad_inode(&error) => {}
+        renamed => renamed.map_err(failed)?,
+    }
     disk.sync_dir(member_dir).await.map_err(failed)
 }
 

@@ -10,7 +10,7 @@ use super::table::to_position;
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::{Disk, Pace};
 use detcd_state::mvcc::Location;
-use detcd_storage::data_file::{DataFile, DataFileMeta, Format, Near, Stored};
+use detcd_storage::data_file::{DataFile, DataFileMeta, Format, HINT_DIR, Near, Stored};
 use detcd_storage::data_file_writer::{CHUNK_BYTES, DataFileWriter, RECORD_COST_BYTES};
 use detcd_storage::record::{Record, RecordRevision};
 use detcd_storage::{Reader, StorageError, data_file, data_file_writer, remove_unneeded};
@@ -21,7 +21,6 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 
-const DIR: &str = "outlines";
 const SUMMARY_BYTES: usize = 28;
 
 /// The hint files that a start may use.
@@ -49,7 +48,7 @@ pub(crate) async fn open(
     file: &DataFile,
 ) -> Option<Arc<DataFile>> {
     let meta = file.meta();
-    let hints = DataFile::open(disk, &checkpoint_dir.join(DIR), meta.id).await.ok()?;
+    let hints = DataFile::open(disk, &checkpoint_dir.join(HINT_DIR), meta.id).await.ok()?;
     let found = hints.meta();
     let fits = (found.records, found.last) == (meta.records, meta.last);
     fits.then(|| Arc::new(hints))
@@ -83,7 +82,7 @@ pub(crate) fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageErr
             let record = Record { value: Bytes::new(), ..stored.record };
             Ok(Loaded { record, location: Some(location), digest })
         }
-        _ => Err(StorageError::corrupt(Path::new(DIR), 0, "it describes another data file")),
+        _ => Err(StorageError::corrupt(Path::new(HINT_DIR), 0, "it describes another data file")),
     }
 }
 
@@ -96,7 +95,7 @@ pub(crate) async fn write(
 ) -> Result<(), StorageError> {
     let id = file.meta().id;
     let mut writer =
-        DataFileWriter::new(disk.clone(), &checkpoint_dir.join(DIR), id, Format::Compressed)?;
+        DataFileWriter::new(disk.clone(), &checkpoint_dir.join(HINT_DIR), id, Format::Compressed)?;
     // After a power failure its checksums may be wrong. In return, no write of a client has to wait
     // while it is synced.
     writer.durable = false;
@@ -146,14 +145,14 @@ pub(crate) async fn rewrite(
 
 /// The data files that have a hint file. Creates the directory if it is missing.
 pub(crate) fn list(disk: &dyn Disk, checkpoint_dir: &Path) -> io::Result<BTreeSet<u64>> {
-    let dir = checkpoint_dir.join(DIR);
+    let dir = checkpoint_dir.join(HINT_DIR);
     disk.create_dir_all(&dir)?;
     Ok(disk.list(&dir)?.iter().filter_map(|name| data_file::parse_name(name)).collect())
 }
 
 /// The path of the hint file of a data file.
 pub(crate) fn path(checkpoint_dir: &Path, id: u64) -> PathBuf {
-    checkpoint_dir.join(DIR).join(data_file::file_name(id))
+    checkpoint_dir.join(HINT_DIR).join(data_file::file_name(id))
 }
 
 /// Removes the hint files of all data files but `kept`, and with `unfinished` also what a crash has
@@ -164,7 +163,7 @@ pub(crate) async fn remove_others(
     kept: &BTreeSet<u64>,
     unfinished: bool,
 ) -> Result<(), StorageError> {
-    let dir = checkpoint_dir.join(DIR);
+    let dir = checkpoint_dir.join(HINT_DIR);
     // Without the directory there is nothing to remove.
     for name in disk.list(&dir).unwrap_or_default() {
         let is_left = unfinished && name.ends_with(".tmp");

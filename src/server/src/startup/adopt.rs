@@ -37,7 +37,12 @@ pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result
     let (member, staging, before) = (root.join("member"), root.join(STAGING), root.join(BEFORE));
     let database = member.join("snap/db");
     let wal_dir = config.wal_dir.as_deref();
-    let is_etcds = disk.exists(&database);
+    // `member/snap` of our own is empty, so nothing is lost with its inode.
+    let is_ours = || disk.exists(&member.join("runs")).unwrap_or(false);
+    let is_etcds = match disk.exists(&database) {
+        Err(error) if detcd_storage::is_bad_inode(&error) && is_ours() => Ok(false),
+        found => found,
+    };
     let is_etcds = is_etcds.map_err(|error| StorageError::io(&member, "looking into", error))?;
     let is_begun = disk.exists(&before).map_err(failed)?;
     if is_etcds || is_begun {

@@ -1,0 +1,169 @@
+//! Reads what is left of a corrupt data file. Each block has its own checksum, so it needs neither
+//! the header nor the index.
+
+use super::{
+    BLOCK_HEADER_BYTES, BlockEntry, DataFileMeta, Format, HEADER_BYTES, TRAILER_BYTES, Trailer,
+    block_crc, decode_index, file_name,
+};
+use crate::error::{StorageError, is_lost};
+use crate::record::Record;
+use crate::varint::Reader;
+use bytes::Bytes;
+use detcd_env::{Disk, SECTOR_BYTES};
+use std::io;
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+/// What is left of a data file.
+#[derive(Default)]
+pub(crate) struct Readable {
+    /// In the order of their revisions.
+    pub(crate) records: Vec<Record>,
+    /// The revisions among which the other records were.
+    pub(crate) gaps: Vec<RangeInclusive<i64>>,
+}
+
+impl Readable {
+    /// # Errors
+    /// When the file can't be read for another reason than damage.
+    pub(crate) fn of(
+        disk: &dyn Disk,
+        dir: &Path,
+        meta: &DataFileMeta,
+    ) -> Result<Readable, StorageError> {
+        let (path, mut bytes) = (dir.join(file_name(meta.id)), vec![0; meta.bytes as usize]);
+        let read = unless_lost(read_sectors(disk, &path, &mut bytes));
+        read.map_err(|error| StorageError::io(&path, "reading", error))?;
+        Ok(Readable::decode(&bytes.into(), meta))
+    }
+
+    fn decode(file: &Bytes, meta: &DataFileMeta) -> Readable {
+        let mut found = Readable::default();
+        let trailer = Trailer::decode(&file[file.len().saturating_sub(TRAILER_BYTES)..]);
+        if trailer.is_some_and(|(_, fingerprint)| fingerprint != meta.fingerprint) {
+            // Another file has taken its place.
+            found.gaps.push(meta.first.main..=meta.last.main);
+        } else if let Some(index) = trailer.and_then(|(trailer, _)| index(file, &trailer)) {
+            for (number, entry) in index.iter().enumerate() {
+                let next = index.get(number + 1).map(|next| next.first);
+                let last = next.map_or(meta.last.main, |next| next.main - i64::from(next.sub == 0));
+                match block(file, meta.id, entry.offset as usize) {
+                    Some((records, _)) => found.records.extend(records),
+                    None => found.gaps.push(entry.first.main..=last),
+                }
+            }
+        } else {
+            // Without the index, only a block says where the next one begins.
+            let mut offset = HEADER_BYTES as usize;
+            while let Some((records, end)) = block(file, meta.id, offset) {
+                found.records.extend(records);
+                offset = end;
+            }
+            if (found.records.len() as u64) < meta.records {
+                let first = found.records.last().map_or(meta.first.main, |record| record.main);
+                found.gaps.push(first..=meta.last.main);
+            }
+        }
+        found
+    }
+}
+
+/// Fills `bytes`, as far as the file and its sectors can be read.
+fn read_sectors(disk: &dyn Disk, path: &Path, bytes: &mut [u8]) -> io::Result<()> {
+    let file = disk.open_to_read(path)?;
+    let length = bytes.len().min(file.len()? as usize);
+    for (number, sector) in bytes[..length].chunks_mut(8 * SECTOR_BYTES as usize).enumerate() {
+        unless_lost(file.read_at(number as u64 * 8 * SECTOR_BYTES, sector))?;
+    }
+    Ok(())
+}
+
+fn unless_lost(read: io::Result<()>) -> io::Result<()> {
+    read.or_else(|error| if is_lost(&error) { Ok(()) } else { Err(error) })
+}
+
+fn index(file: &[u8], trailer: &Trailer) -> Option<Vec<BlockEntry>> {
+    let bytes = file.get(trailer.index_offset as usize..)?.get(..trailer.index_length as usize)?;
+    let fits = |index: &Vec<BlockEntry>| {
+        index
+            .windows(2)
+            .all(|pair| pair[0].offset.saturating_add(pair[0].length() as u64) == pair[1].offset)
+            && index.iter().map(|block| u64::from(block.records)).sum::<u64>() == trailer.records
+    };
+    let formats = [Format::Plain, Format::Compressed].into_iter();
+    let found = formats.filter_map(|format| decode_index(bytes, format)).find(fits);
+    found.filter(|_| crc32c::crc32c(bytes) == trailer.index_crc)
+}
+
+/// The records of the block at `offset` and its end, if it verifies.
+fn block(file: &Bytes, id: u64, offset: usize) -> Option<(Vec<Record>, usize)> {
+    let mut reader = Reader::new(file.get(offset..)?);
+    let (crc, length) = (reader.u32()?, reader.u32()? as usize);
+    let stored = reader.slice(length).filter(|it| crc == block_crc(id, offset as u64, it))?;
+    // A record begins with 0 or 1, and LZ4 with a number of literals in the upper four bits.
+    let plain = if *stored.first()? < 16 { file.slice_ref(stored) } else { decompress(stored)? };
+    let (mut records, mut at) = (Vec::<Record>::new(), 0);
+    while at < plain.len() {
+        let (record, _, next) = Record::decode(&plain, at, records.last().map_or(0, |r| r.main))?;
+        records.push(record);
+        at = next;
+    }
+    Some((records, offset + BLOCK_HEADER_BYTES + length))
+}
+
+/// Only the index has the length of the result. LZ4 shrinks data at most 255 times.
+fn decompress(stored: &[u8]) -> Option<Bytes> {
+    let attempt = |times| lz4_flex::block::decompress(stored, times * stored.len()).ok();
+    let plain = [4, 32, 256].into_iter().find_map(attempt)?;
+    Some(Bytes::copy_from_slice(&plain))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data_file_writer::write_file;
+    use detcd_env::MemDisk;
+    use futures::executor::block_on;
+    use std::sync::Arc;
+
+    #[test]
+    fn every_record_is_read_or_in_a_gap_whatever_is_damaged() {
+        let record = |number: i64| Record {
+            main: 2 + number / 3,
+            sub: number % 3,
+            tombstone: false,
+            key: format!("key/{number}").into(),
+            create_revision: 2,
+            version: 1,
+            lease: 0,
+            value: vec![number as u8; 700].into(),
+        };
+        let all: Vec<Record> = (0..120).map(record).collect();
+        for format in [Format::Plain, Format::Compressed] {
+            let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(MemDisk::new()), Path::new("/d"));
+            disk.create_dir_all(dir).expect("memory has space");
+            let written = write_file(&disk, dir, (7, format), all.iter().cloned(), |_, _| ());
+            let meta = block_on(written).expect("memory has space").expect("it has records");
+            let mut whole = vec![0; meta.bytes as usize];
+            read_sectors(&*disk, &dir.join(file_name(7)), &mut whole).expect("it is there");
+            let lost = |bytes: Vec<u8>| {
+                let Readable { records, gaps } = Readable::decode(&bytes.into(), &meta);
+                assert!(records.iter().all(|record| all.contains(record)));
+                let mut lost = all.iter().filter(|record| !records.contains(record));
+                assert!(lost.all(|record| gaps.iter().any(|gap| gap.contains(&record.main))));
+                assert_eq!(gaps.is_empty(), records.len() == all.len());
+                all.len() - records.len()
+            };
+            for at in (0..whole.len()).step_by(whole.len() / 150).chain([whole.len() - 9]) {
+                let (mut flipped, mut cut) = (whole.clone(), whole.clone());
+                flipped[at] ^= 1;
+                cut[at..].fill(0);
+                assert!(lost(flipped) <= format.block_bytes() / 700 + 1, "a block at most: {at}");
+                assert!(lost(cut) < all.len() || at < whole.len() / 3, "cut at {at}");
+            }
+            let other = DataFileMeta { id: 8, ..meta };
+            let gone = Readable::of(&*disk, dir, &other).expect("a missing file is damage");
+            assert_eq!((gone.records.len(), gone.gaps), (0, vec![2..=41]));
+        }
+    }
+}
