@@ -6,7 +6,9 @@ use crate::client::{bounded, kv, leader, page, put, status, wait_writable};
 use crate::garbage::{VALUE_BYTES, bytes_in, check_values, compact, defragment, put_values};
 use crate::lost_files::{VALUES, files, fill, is_intact};
 use crate::space::{LIMIT, alarms, assert_refused, delete_all, free, move_leader, until};
+use detcd_env::RealDisk;
 use detcd_proto::etcdserverpb as pb;
+use detcd_storage::manifest::{self, Manifest};
 use pb::alarm_request::AlarmAction;
 use process::{Cluster, scratch_dir};
 use std::fs::{self, File};
@@ -31,16 +33,18 @@ fn succeeds(command: &mut Command) -> bool {
 impl Volume {
     /// Each file system that this process can make and mount.
     fn each() -> impl Iterator<Item = Volume> {
-        ["ext4", "xfs", "btrfs"].into_iter().filter_map(|kind| {
-            let volume = Volume { scratch: scratch_dir(kind).expect("a scratch directory") };
-            File::create(volume.image()).and_then(|it| it.set_len(VOLUME_BYTES)).expect("a hole");
-            fs::create_dir(volume.dir()).expect("a directory");
-            let (image, dir) = (volume.image(), volume.dir());
-            let is_mounted = succeeds(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image))
-                && succeeds(Command::new("mount").args(["-o", "loop"]).arg(image).arg(dir));
-            println!("{kind}{}", if is_mounted { "" } else { ": skipped, it can't be mounted" });
-            is_mounted.then_some(volume)
-        })
+        ["ext4", "xfs", "btrfs"].into_iter().filter_map(Volume::of)
+    }
+
+    fn of(kind: &str) -> Option<Volume> {
+        let volume = Volume { scratch: scratch_dir(kind).expect("a scratch directory") };
+        File::create(volume.image()).and_then(|it| it.set_len(VOLUME_BYTES)).expect("a hole");
+        fs::create_dir(volume.dir()).expect("a directory");
+        let (image, dir) = (volume.image(), volume.dir());
+        let is_mounted = succeeds(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image))
+            && succeeds(Command::new("mount").args(["-o", "loop"]).arg(image).arg(dir));
+        println!("{kind}{}", if is_mounted { "" } else { ": skipped, it can't be mounted" });
+        is_mounted.then_some(volume)
     }
 
     fn image(&self) -> PathBuf {
@@ -82,6 +86,18 @@ impl Volume {
         assert!(succeeds(
             evict.arg(format!("if={}", path.display())).args(["iflag=nocache", "count=0"])
         ));
+    }
+
+    /// Breaks the inode of a file of ext4, which nobody may have open.
+    fn break_inode(&self, path: &Path) {
+        assert!(succeeds(Command::new("umount").arg(self.dir())));
+        let name = path.strip_prefix(self.dir()).expect("it is here").display();
+        let mut clear = Command::new("debugfs");
+        assert!(succeeds(clear.args(["-w", "-R", &format!("clri /{name}")]).arg(self.image())));
+        let mut mount = Command::new("mount");
+        assert!(succeeds(mount.args(["-o", "loop"]).arg(self.image()).arg(self.dir())));
+        let error = fs::metadata(path).expect_err("the inode is bad");
+        assert_ne!(error.kind(), std::io::ErrorKind::NotFound);
     }
 
     /// Starts a cluster whose first member has its data directory here.
@@ -150,11 +166,11 @@ async fn the_runbook_heals_a_follower_whose_log_has_used_up_the_reserve() {
         // What stays does not fit beside the follower's own files.
         cluster.freeze(0).expect("it runs");
         compact(&urls[1], delete_all(&urls[1]).await).await;
-        put_values(&urls[1], 0..count / 3).await.expect("two members are a quorum");
+        put_values(&urls[1], 0..count / 2).await.expect("two members are a quorum");
         defragment(&urls[1]).await;
         cluster.signal(0, "-CONT").expect("it runs");
         assert!(wait_writable(&url, LIMIT).await, "{}", log());
-        check_values(&url, 0..count / 3).await;
+        check_values(&url, 0..count / 2).await;
     }
 }
 
@@ -202,6 +218,50 @@ async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
+async fn a_restart_on_a_full_disk_keeps_the_space_of_the_log() {
+    for volume in Volume::each() {
+        let (mut cluster, url) = volume.start(1, &[]).await;
+
+        let wal = cluster.members[0].dir.join("member/wal");
+        let last = || {
+            let path = fs::read_dir(&wal).expect("it is there").flatten().map(|it| it.path()).max();
+            path.map(|path| (fs::metadata(&path).expect("it is there").len(), path)).expect("one")
+        };
+        while last().0 < 16 * MIB {
+            put_values(&url, 0..1).await.expect("there is space");
+        }
+        put_values(&url, 0..13 * MIB / VALUE_BYTES).await.expect("there is space");
+        // That is enough for the rest of the segment, but not for all of it.
+        volume.fill(4 * MIB);
+        let before = last();
+        restart(&mut cluster);
+        assert_eq!(last(), before);
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn a_follower_without_space_for_a_segment_goes_on_after_a_snapshot() {
+    for volume in Volume::each() {
+        let (cluster, url) = volume.start(3, &["--disk-reserve-bytes=0"]).await;
+        let (urls, count) = (cluster.endpoints(), 10 * MIB / VALUE_BYTES);
+        move_leader(&urls, 1).await;
+        put_values(&urls[1], 0..count).await.expect("there is space");
+        check_values(&url, [count - 1].into_iter()).await;
+        volume.fill(2 * MIB);
+        put_values(&urls[1], count..2 * count).await.expect("two members are a quorum");
+        let log = || cluster.log(0).expect("it has a log");
+        until("the log is stuck", || async { log().contains("the log has no space left") }).await;
+        compact(&urls[1], delete_all(&urls[1]).await).await;
+        defragment(&urls[1]).await;
+        until("it installs a snapshot", || async { log().contains("snapshot installed") }).await;
+        put_values(&urls[1], 0..1).await.expect("two members are a quorum");
+        check_values(&url, 0..1).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
 async fn a_byte_that_changes_below_a_data_file_is_repaired() {
     for volume in Volume::each() {
         let (mut cluster, _) = volume.start(3, &["--resident-bytes=0"]).await;
@@ -219,6 +279,35 @@ async fn a_byte_that_changes_below_a_data_file_is_repaired() {
             defragment(&url).await;
         }
     }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn a_bad_inode_of_any_file_needs_no_operator() {
+    let Some(volume) = Volume::of("ext4") else { return };
+    let (mut cluster, _) = volume.start(3, &["--resident-bytes=0"]).await;
+    let (url, dir) = (fill(&cluster, 0).await, cluster.members[0].dir.clone());
+    for part in ["/vote.0", "/reserve", "/lock", "/snap", ".tmp", ".run", ".manifest", ".wal"] {
+        move_leader(&cluster.endpoints(), 1).await;
+        cluster.kill(0).expect("it ends");
+        if part == ".tmp" {
+            let sequences = Manifest::sequences(&RealDisk::default(), &dir.join("member/runs"));
+            let next = manifest::file_name(sequences.expect("it is there")[0] + 1);
+            File::create(dir.join(format!("member/runs/{next}.tmp"))).expect("there is space");
+        }
+        let listed =
+            ["", "member", "member/runs", "member/wal"].map(|it| fs::read_dir(dir.join(it)));
+        let paths = listed.into_iter().flatten().flatten().flatten().map(|entry| entry.path());
+        let path = paths.filter(|path| path.to_string_lossy().ends_with(part)).max();
+        volume.break_inode(&path.expect("there is such a file"));
+        cluster.spawn(0).expect("it starts");
+        assert!(wait_writable(&url, LIMIT).await, "{part}: {:?}", cluster.log(0));
+        check_values(&url, 0..VALUES).await;
+        move_leader(&cluster.endpoints(), 0).await;
+        defragment(&url).await;
+    }
+    restart(&mut cluster);
+    until("there is a reserve again", || async { dir.join("member/reserve.1").exists() }).await;
 }
 
 #[tokio::test]
@@ -266,9 +355,16 @@ async fn a_snapshot_that_does_not_fit_beside_the_old_state_takes_its_place() {
         volume.fill(40 * MIB);
         put_values(&urls[1], count..count + 10).await.expect("two members are a quorum");
         defragment(&urls[1]).await;
-        restart(&mut cluster);
+        // The leader has the only other copy that is known to exist.
+        cluster.kill(2).expect("it ends");
+        cluster.spawn(0).expect("it starts");
+        let log = |cluster: &Cluster| cluster.log(0).expect("it has a log");
+        until("it waits", || async { log(&cluster).contains("no majority has it") }).await;
+        assert!(bytes_in(&cluster.members[0].dir.join("member/runs")) > 120 * MIB);
+        cluster.spawn(2).expect("it starts");
         check_values(&url, [0, count + 9].into_iter()).await;
-        assert!(cluster.log(0).expect("it has a log").contains("fits only in the place"));
+        let log = log(&cluster);
+        assert!(log.contains("fits only in the place") && !log.contains("corrupt"), "{log}");
     }
 }
 

@@ -196,6 +196,9 @@ impl Peer for PeerService {
             return Err(refusal);
         }
         let leader = self.status.view().leader;
+        // In this order, a state that is being given up is seen at one of its steps.
+        let is_state_in_doubt =
+            self.snapshots.checkpoints.may_give_up.get() || self.lifecycle.is_quarantined();
         let state = self.state.read();
         if state.is_lost() {
             return Err(Status::unavailable(NO_STATE));
@@ -210,6 +213,7 @@ impl Peer for PeerService {
             feature_version: self.settings.feature_version,
             needed_feature_version: state.members.feature_version(),
             leader,
+            is_state_in_doubt,
         }))
     }
 

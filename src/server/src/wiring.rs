@@ -144,7 +144,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         deadlines, status, lifecycle, pending, checkpoints);
     let node = Node::new(core, node, outputs, config.membership);
     let log_writer = wire!(LogWriter from handles: clock, disk, recorder, settings, metrics,
-        lifecycle, inbox, space, peers; wal, votes, vote, jobs, put_off: Default::default(),
+        lifecycle, inbox, space, peers; wal, votes, vote, jobs, has_backlog: false, put_off: Default::default(),
         full_warnings: RateLimiter::every(std::time::Duration::from_secs(60)),
         damaged_dirs: vec![data_dir.wal_dir(), data_dir.checkpoint_dir()]);
     let applier = wire!(Applier from handles: clock, recorder, settings, metrics, state, status,
@@ -250,7 +250,7 @@ impl Handles {
         let election = Arc::new(wire!(ElectionService from self: permissions;
             queues: queues.clone()));
         let snapshots = Arc::new(wire!(Snapshots from self: clock, disk, settings, metrics,
-            lifecycle, inbox, checkpoints, files, throttler, peers));
+            lifecycle, inbox, space, checkpoints, files, throttler, peers));
         let refusals = Arc::new(RateLimiter::every(peer_log::LOG_INTERVAL));
         let peer_service = wire!(PeerService from self: clock, settings, metrics, state, status,
             lifecycle, inbox, files, peers, lease_driver; cluster: cluster.clone(), snapshots,
@@ -277,7 +277,8 @@ impl Handles {
         services: &Handle,
         rebuilds: mpsc::Sender<Rebuild>,
     ) -> Vec<JoinHandle<()>> {
-        let hint_writer = wire!(HintWriter from self: clock, disk, space, checkpoints, files);
+        let hint_writer =
+            wire!(HintWriter from self: clock, disk, state, space, checkpoints, files);
         let repairer = wire!(Repairer from self: clock, recorder, settings, metrics, state, repairs,
             status, lifecycle, quarantine, watchers, checkpoints, files, peers);
         let scrubber = wire!(Scrubber from self: clock, disk, recorder, metrics, checkpoints,

@@ -143,7 +143,7 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("switch", 90, switch),
     stage("partitions", 25, partitions),
     stage("file-systems", 40, |sh| {
-        require_binaries(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs"]);
+        require_binaries(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs", "debugfs"]);
         require(cmd!(sh, "losetup --find"));
         let only = ["file_systems::", "--ignored", "--test-threads=1", "--nocapture"];
         Ok(cmd!(sh, "cargo test --test cluster -- {only...}").run()?)

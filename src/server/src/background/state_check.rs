@@ -23,8 +23,8 @@ use detcd_env::recorder::Integrity;
 use detcd_proto::Channel;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use detcd_proto::raftpb::StateHashRequest;
 use detcd_proto::raftpb::peer_client::PeerClient;
-use detcd_proto::raftpb::{InfoRequest, StateHashRequest};
 use detcd_raft::{Index, NodeId};
 use detcd_state::apply::request::Op;
 use detcd_state::mvcc::STATE_HASH_VERSION;
@@ -201,17 +201,9 @@ impl StateChecker {
     /// member's log to continue. Their states may still advance.
     async fn is_beyond_help(&self, others: &[NodeId]) -> bool {
         let index = self.state.read().applied().index;
-        let responses = others.iter().map(|other| async {
-            let mut client = self.peers.client(*other)?;
-            let request = InfoRequest { header: Some(self.peers.header(*other)) };
-            tokio::select! {
-                biased;
-                response = client.info(request) => Some(response),
-                () = self.clock.sleep(self.settings.election_timeout) => None,
-            }
-        });
+        let responses = others.iter().map(|other| self.peers.info(*other));
         futures::future::join_all(responses).await.into_iter().all(|response| match response {
-            Some(Ok(info)) => info.into_inner().applied < index,
+            Some(Ok(info)) => info.applied < index,
             Some(Err(status)) => status.message() == NO_STATE,
             None => false,
         })

@@ -4,7 +4,7 @@
 //! run at the same time.
 
 use super::checkpointer::Checkpointer;
-use super::reclaiming::Reclaiming;
+
 use super::{installer, reclaim};
 use crate::background::state_check::Rebuild;
 use crate::member::{Lifecycle, StopReason};
@@ -28,7 +28,7 @@ pub(crate) async fn run(
     let handles = owner.handles.clone();
     let (mut next_look, mut lacked_space) = (handles.clock.now() + reclaim::INTERVAL, None);
     let full_timeout = FULL_ELECTIONS * handles.settings.election_timeout;
-    let mut fetch_at = handles.clock.now() + full_timeout;
+    let (mut fetch_at, mut lost_at) = (handles.clock.now() + full_timeout, None);
     loop {
         let mut transferred = tokio::select! {
             biased;
@@ -54,9 +54,11 @@ pub(crate) async fn run(
         let mut done = transferred.unwrap_or(Ok(()));
         if is_transfer {
             forget(&mut offers);
-            let Reclaiming { lacks_space, refusals, .. } = &mut owner.reclaiming;
-            *lacks_space = is_no_space(&done);
-            *refusals = if *lacks_space { *refusals + 1 } else { 0 };
+            owner.reclaiming.lacks_space = is_no_space(&done);
+        }
+        if let Err(error @ StorageError::NoSpace { .. }) = &done {
+            tracing::warn!(%error, "a snapshot does not fit");
+            owner.reclaiming.refusals += 1;
         }
         // The directory may not be this member's any more.
         if handles.lifecycle.stop_reason().is_some_and(|why| matches!(why, StopReason::Disk(_))) {
@@ -68,13 +70,21 @@ pub(crate) async fn run(
         if looks {
             next_look = handles.clock.now() + reclaim::INTERVAL;
         }
-        handles.space.end_loan();
+        // The space of a state that was given up is for the snapshot, also for some more tries. But
+        // then the log must go on, because an election may need this member's vote.
+        let is_lost = handles.state.read().is_lost();
+        lost_at = lost_at.or(Some(handles.clock.now())).filter(|_| is_lost);
+        if lost_at.is_none_or(|at| handles.clock.now() - at >= AWAITED) {
+            handles.space.end_loan();
+        }
         if is_no_space(&done) && owner.reclaiming.lacks_space {
             lacked_space = Some(handles.clock.now());
         }
-        handles
-            .space
-            .set_awaited(lacked_space.is_some_and(|at| handles.clock.now() - at < AWAITED));
+        let is_awaited = lacked_space.is_some_and(|at| handles.clock.now() - at < AWAITED);
+        handles.space.set_awaited(is_awaited);
+        if !is_awaited && !handles.space.needs_smaller_state() {
+            owner.reclaiming.refusals = 0;
+        }
         let failed = done.is_err();
         if !survives(&handles.lifecycle, done) {
             return;

@@ -3,7 +3,7 @@
 
 use crate::data_files::hint_file;
 use crate::data_files::table::DataFileTable;
-use crate::member::{Checkpointing, Space};
+use crate::member::{Checkpointing, Space, State};
 use detcd_env::{Clock, Disk, Pace};
 use detcd_storage::StorageError;
 use detcd_storage::data_file::DataFileMeta;
@@ -13,6 +13,7 @@ use std::sync::Arc;
 pub(crate) struct HintWriter {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) state: Arc<State>,
     pub(crate) space: Arc<Space>,
     pub(crate) checkpoints: Arc<Checkpointing>,
     pub(crate) files: Arc<DataFileTable>,
@@ -38,6 +39,10 @@ impl HintWriter {
     async fn update(&self) -> Result<(), StorageError> {
         let (disk, dir) = (&self.disk, &*self.checkpoints.checkpoint_dir);
         let failed = |error| StorageError::io(dir, "managing the hint files in", error);
+        // Without a state, the hint files stay: they tell a salvage which keys are lost.
+        if self.state.read().is_lost() {
+            return Ok(());
+        }
         hint_file::remove_others(&**disk, dir, &self.files.ids(), true).await?;
         let present = hint_file::list(&**disk, dir).map_err(failed)?;
         let files = self.files.metas();

@@ -251,7 +251,9 @@ async fn receive(
                 }
                 let from = || handles.state.named(source.from);
                 tracing::info!(reason, from = from(), "a snapshot was interrupted; trying again");
-                owner.handles.clock.sleep(owner.handles.settings.election_timeout / 4).await;
+                if left > 0 {
+                    handles.clock.sleep(handles.settings.election_timeout / 4).await;
+                }
             }
         }
     }
@@ -286,7 +288,7 @@ impl Transfer {
                     if bytes > source.bytes_max {
                         return Err(Broken::TooLong);
                     }
-                    owner.make_space_for(bytes).await?;
+                    owner.make_space_for(bytes, source.index_min).await?;
                 }
                 continue;
             }
@@ -478,7 +480,12 @@ async fn put_in_place(
     tracing::info!(index, revision = image.revision, "snapshot installed");
     let bytes = handles.checkpoints.applied_bytes();
     (owner.evicted, owner.installed) = (Revision::default(), Some(index));
+    owner.reclaiming.refusals = 0;
     owner.stored(&manifest, bytes).await?;
+    if handles.space.is_disk_full() {
+        // The second manifest, which would release the log, may not fit before that.
+        let _stopping = handles.inbox.send(Event::Checkpointed { index, releasable: index }).await;
+    }
     // The older checkpoint is corrupt, or the log does not continue it any more.
     handles.files.corruption.report_manifest();
     Ok(())

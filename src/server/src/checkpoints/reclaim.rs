@@ -11,10 +11,11 @@
 use super::checkpointer::{BUSY_BURST, Checkpointer, REWRITES_IN_A_ROW};
 use crate::data_files::hint_file;
 use detcd_env::{BURST, Threshold};
-use detcd_raft::Index;
+use detcd_raft::{Index, majority};
 use detcd_storage::StorageError;
 use detcd_storage::checkpoint::{remove_data_files, remove_leftovers};
 use detcd_storage::data_file::DataFileMeta;
+use futures::future::join_all;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,7 +29,7 @@ const GARBAGE_BYTES_MIN: Threshold = Threshold::new("reclaim/garbage-bytes-min",
 /// short or was asked for.
 const USUAL_PART: u64 = 2;
 const THOROUGH_PART: u64 = 32;
-/// After so many snapshots in a row that did not fit, the member's own state makes way. The log and
+/// After so many snapshots that did not fit, the member's own state makes way. The log and
 /// the vote stay, as when its checkpoints are corrupt.
 const REFUSALS_MAX: u32 = 2;
 
@@ -245,23 +246,28 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Makes space for a snapshot of so many bytes, whose transfer begins.
-    pub(super) async fn make_space_for(&self, bytes: u64) -> Result<(), StorageError> {
+    /// Makes space for a snapshot of so many bytes, whose transfer begins. Apply stops at
+    /// `index_min`, if it is held.
+    pub(super) async fn make_space_for(
+        &self,
+        bytes: u64,
+        index_min: Index,
+    ) -> Result<(), StorageError> {
         self.reclaiming.expect_leftovers();
         self.remove_leftovers().await?;
         self.reclaiming.expect_leftovers();
         let handles = &self.handles;
         handles.space.hold_log();
-        // Some file systems report more free space than they give.
-        let own = self.file_bytes();
-        let rest = bytes.saturating_sub(handles.space.lendable_bytes() + own);
-        let fits_instead = self.check_space(2 * bytes).is_err() && self.check_space(rest).is_ok();
-        if self.reclaiming.refusals >= REFUSALS_MAX && own > 0 && fits_instead {
-            tracing::warn!(bytes, "a snapshot fits only in the place of this member's state");
-
-            handles.quarantine.give_up_state();
-            handles.files.give_up();
-        } else if self.check_space(bytes).is_ok() {
+        let free = handles.disk.free_bytes(&self.dir).unwrap_or(0);
+        let before = self.reclaiming.free_bytes.swap(free, Ordering::Relaxed);
+        // If somebody has made space since the last refusal, that is tried first.
+        let has_grown = free.saturating_sub(before) > bytes / 8;
+        if self.reclaiming.refusals >= REFUSALS_MAX && !has_grown && self.fits_instead(bytes) {
+            self.give_up_state(bytes, index_min).await;
+        }
+        // Until a snapshot is refused, even corrupt files stay: they may have to be salvaged.
+        let must_free = handles.state.read().is_lost() && self.reclaiming.refusals > 0;
+        if !must_free && self.check_space(bytes).is_ok() {
             return Ok(());
         }
         // The checkpoints of a member without a state are useless, and another member has one.
@@ -271,6 +277,54 @@ impl Checkpointer {
         self.await_freed().await?;
         self.borrow_for(bytes).await?;
         self.check_space(bytes)
+    }
+
+    /// Whether so many bytes would fit if this member's data files were gone.
+    fn fits_instead(&self, bytes: u64) -> bool {
+        let own = self.file_bytes();
+        let rest = bytes.saturating_sub(self.handles.space.lendable_bytes() + own);
+        // With a quota, or on btrfs, writes fail although the disk reports free space.
+        let is_short = self.check_space(2 * bytes).is_err();
+        own > 0 && (own >= bytes || (is_short && self.check_space(rest).is_ok()))
+    }
+
+    /// Stops using this member's state, if a majority keeps what its data files hold.
+    ///
+    /// Disks of one size become full together. Each member shows its intention before it asks the
+    /// others, so of two that ask at once, at least one sees that of the other.
+    async fn give_up_state(&self, bytes: u64, index_min: Index) {
+        let handles = &self.handles;
+        handles.checkpoints.may_give_up.set(true);
+        if self.is_kept_by_majority(index_min).await {
+            tracing::warn!(
+                bytes,
+                "a snapshot fits only in the place of this member's state: quarantined until it \
+                 is installed"
+            );
+            handles.quarantine.give_up_for_space();
+            handles.files.give_up();
+        } else {
+            tracing::warn!(
+                bytes,
+                "this member keeps its state in the way of a snapshot, because no majority has \
+                 it without this member: start the others, or free some space"
+            );
+        }
+        handles.checkpoints.may_give_up.set(false);
+    }
+
+    /// Whether the other voters whose state could replace this member's are a majority. Of two
+    /// voters, the other one is enough.
+    async fn is_kept_by_majority(&self, index_min: Index) -> bool {
+        let handles = &self.handles;
+        let mut others = handles.state.read().members.voters();
+        let majority = majority(others.len());
+        others.retain(|id| *id != handles.settings.member_id);
+        let asked = others.iter().map(|id| handles.peers.info(*id));
+        let infos = join_all(asked).await.into_iter().flatten().flatten();
+        let applied = handles.status.view().applied.max(index_min);
+        let keeping = infos.filter(|info| !info.is_state_in_doubt && info.applied >= applied);
+        keeping.count() >= majority.min(others.len()).max(1)
     }
 
     /// The length of the data files of both checkpoints.

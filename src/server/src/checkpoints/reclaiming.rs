@@ -2,7 +2,7 @@
 
 use detcd_raft::Index;
 use detcd_storage::checkpoint::CleanedUp;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// What is known of the garbage on the disk.
 #[derive(Default)]
@@ -15,8 +15,10 @@ pub(super) struct Reclaiming {
     pub(super) left_bytes: u64,
     /// A snapshot or a repair did not fit.
     pub(super) lacks_space: bool,
-    /// The snapshots in a row that did not fit.
+    /// The snapshots that did not fit, since space became short.
     pub(super) refusals: u32,
+    /// The free space when the last transfer began.
+    pub(super) free_bytes: AtomicU64,
     /// Space was short at the last look.
     pub(super) was_short: bool,
     /// There may be data files that no manifest names.

@@ -18,6 +18,8 @@ use std::time::Duration;
 /// The time between two listings of the directory. A file counts as lost if two in a row lack it.
 /// By then a member has stopped if its whole directory was replaced.
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest time that a pause keeps the space of a deleted file in use.
+const PAUSE_STEP: Duration = Duration::from_millis(250);
 
 /// The task that scrubs.
 pub(crate) struct Scrubber {
@@ -113,7 +115,7 @@ impl Scrubber {
         let (mut next, mut read) = (0, file.ends_bytes());
         while next < file.blocks() && self.is_current(file) {
             let (end, bytes) = file.verify_blocks(next).await?;
-            self.pause(read + bytes).await;
+            self.pause(read + bytes, file).await;
             (next, read) = (end, 0);
         }
         Ok(())
@@ -136,12 +138,15 @@ impl Scrubber {
         }
     }
 
-    /// Waits as long as reading these bytes may take at the configured speed.
-    async fn pause(&self, read: u64) {
+    /// Waits as long as reading these bytes may take at the configured speed, or until the file is
+    /// replaced.
+    async fn pause(&self, read: u64, file: &DataFile) {
         self.metrics.scrub_bytes_total.inc_by(read);
         let rate = self.checkpoints.options.scrub_bytes_per_second as f64;
-        let pause = Duration::from_secs_f64(read as f64 / rate);
-        self.clock.sleep(pause).await;
+        let until = self.clock.now() + Duration::from_secs_f64(read as f64 / rate);
+        while self.clock.now() < until && self.is_current(file) {
+            self.clock.sleep_until(until.min(self.clock.now() + PAUSE_STEP)).await;
+        }
     }
 
     /// Checks the manifests. A corrupt one is useless, and the next checkpoint replaces it.

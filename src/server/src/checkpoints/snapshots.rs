@@ -6,7 +6,7 @@
 //! checkpoint is being sent, its files and the log after it are kept (`transport/transfers.rs`).
 
 use crate::data_files::table::DataFileTable;
-use crate::member::{Checkpointing, Event, Lifecycle, Pause, Settings, Throttle, Throttler};
+use crate::member::{Checkpointing, Event, Lifecycle, Pause, Settings, Space, Throttle, Throttler};
 use crate::metrics::{Metrics, hex};
 use crate::transport::streams::Peers;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -28,6 +28,7 @@ pub(crate) struct Snapshots {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) space: Arc<Space>,
     pub(crate) checkpoints: Arc<Checkpointing>,
     pub(crate) files: Arc<DataFileTable>,
     pub(crate) throttler: Arc<Throttler>,
@@ -39,16 +40,21 @@ impl Snapshots {
     ///
     /// # Errors
     /// When this member's state is known to be corrupt, or has not reached `index` within the
-    /// request timeout.
+    /// request timeout. With a full disk it fails sooner.
     #[allow(clippy::result_large_err, reason = "a status is what the transport takes")]
     pub(crate) async fn await_checkpoint(&self, index: Index) -> Result<(), Status> {
         if self.lifecycle.is_quarantined() {
             return Err(Status::unavailable("the state of this member is corrupt"));
         }
+        // The other member applies no entries while it waits, and this one may get no checkpoint.
+        let timeout = match self.space.is_disk_full() {
+            true => self.settings.election_timeout / 4,
+            false => self.settings.request_timeout(),
+        };
         tokio::select! {
             biased;
             () = self.checkpoints.wait_for(index) => Ok(()),
-            () = self.clock.sleep(self.settings.request_timeout()) => {
+            () = self.clock.sleep(timeout) => {
                 Err(Status::unavailable(format!("there is no checkpoint at {index} yet")))
             }
         }

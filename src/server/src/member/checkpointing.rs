@@ -4,9 +4,13 @@
 use detcd_env::Signal;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_raft::Index;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::Notify;
+
+/// The most requests of other members that are remembered. Those that are forgotten come again.
+const WANTED_MAX: usize = 16;
 
 /// When checkpoints are taken, how much of the log and the values stays in memory after them, and
 /// how fast the scrub reads.
@@ -58,6 +62,8 @@ pub struct Checkpointing {
     newest: Signal<Index>,
     /// The sequence numbers of the manifests that should be on the disk, newest first.
     pub(crate) manifests: Signal<Vec<u64>>,
+    /// This member asks the others whether it may delete its data files.
+    pub(crate) may_give_up: Signal<bool>,
     /// The number of the last call of `reclaim` that is done, and whether it had the space.
     reclaimed: Signal<(u64, bool)>,
     progress: Mutex<Progress>,
@@ -69,8 +75,8 @@ struct Progress {
     /// Bytes of all entries applied since the start, now and when the newest checkpoint was taken.
     applied_bytes: u64,
     newest_bytes: u64,
-    /// Another member waits for a checkpoint that includes this entry.
-    wanted: Index,
+    /// Other members have asked for checkpoints that include these entries.
+    wanted: BTreeSet<Index>,
     /// Checkpoints are due this many entries after each multiple of `CheckpointOptions::entries`.
     offset: u64,
     /// How often `reclaim` was called.
@@ -91,6 +97,7 @@ impl Checkpointing {
             due: Notify::new(),
             newest: Signal::new(applied),
             manifests: Signal::default(),
+            may_give_up: Signal::default(),
             reclaimed: Signal::default(),
             progress,
         }
@@ -137,10 +144,10 @@ impl Checkpointing {
 
     pub fn is_due(&self) -> bool {
         let (newest, options, progress) = (self.newest(), &self.options, self.progress());
-        let Progress { applied, applied_bytes, newest_bytes, wanted, offset, .. } = *progress;
+        let Progress { applied, applied_bytes, newest_bytes, ref wanted, offset, .. } = *progress;
         let turns_until = |index: Index| Some(index.checked_sub(offset)? / options.entries);
         turns_until(applied) > turns_until(newest)
-            || (newest < wanted && applied >= wanted)
+            || wanted.range(newest + 1..).next().is_some_and(|wanted| applied >= *wanted)
             || applied_bytes - newest_bytes >= options.log_bytes
     }
 
@@ -185,8 +192,13 @@ impl Checkpointing {
             return;
         }
         {
-            let mut progress = self.progress();
-            progress.wanted = progress.wanted.max(index);
+            let (newest, mut progress) = (self.newest(), self.progress());
+            // An entry that is never applied must not stand in the way of earlier ones.
+            progress.wanted.retain(|wanted| *wanted > newest);
+            progress.wanted.insert(index);
+            if progress.wanted.len() > WANTED_MAX {
+                progress.wanted.pop_last();
+            }
         }
         self.wake();
         self.newest.wait_for(|newest| *newest >= index).await;
@@ -196,6 +208,19 @@ impl Checkpointing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_for_an_entry_that_is_not_applied_holds_up_no_other() {
+        let checkpoints = Checkpointing::new(CheckpointOptions::default(), PathBuf::new(), 0);
+        checkpoints.applied(50, 0);
+        let is_due_after = |index| {
+            assert!(futures::FutureExt::now_or_never(checkpoints.wait_for(index)).is_none());
+            checkpoints.is_due()
+        };
+        assert_eq!([63, 49].map(is_due_after), [false, true]);
+        checkpoints.taken(50, 0);
+        assert!(!checkpoints.is_due());
+    }
 
     #[test]
     fn members_take_their_checkpoints_in_turn() {

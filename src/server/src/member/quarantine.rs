@@ -34,9 +34,7 @@ impl Quarantine {
         if self.lifecycle.integrity() == integrity {
             return;
         }
-        self.lifecycle.change_state(Change::Data(integrity));
         let index = self.status.view().applied;
-        self.recorder.record(&recorder::Event::Integrity { integrity, index });
         match integrity {
             Integrity::Trusted => tracing::info!(index, "the state of this member is trusted"),
             Integrity::Unverified => {}
@@ -46,16 +44,33 @@ impl Quarantine {
                     "the state of this member is corrupt: quarantined until it is rebuilt"
                 );
                 self.metrics.quarantines_total.inc();
-                let revision = self.state.revision();
-                self.watchers.hub().end_all(revision);
             }
+        }
+        self.change(integrity);
+    }
+
+    fn change(&self, integrity: Integrity) {
+        self.lifecycle.change_state(Change::Data(integrity));
+        let index = self.status.view().applied;
+        self.recorder.record(&recorder::Event::Integrity { integrity, index });
+        if integrity == Integrity::Quarantined {
+            let revision = self.state.revision();
+            self.watchers.hub().end_all(revision);
         }
     }
 
-    /// Stops using the state, until that of another member is installed.
+    /// Stops using a corrupt state, until that of another member is installed.
     pub(crate) fn give_up_state(&self) {
         self.repairs.write().lose();
         self.set_integrity(Integrity::Quarantined);
+    }
+
+    /// The same for a state that only has to make space. No corruption is reported.
+    pub(crate) fn give_up_for_space(&self) {
+        self.repairs.write().lose();
+        if !self.lifecycle.is_quarantined() {
+            self.change(Integrity::Quarantined);
+        }
     }
 
     /// Checks every value in memory against its digest, once per interval; runs until the server

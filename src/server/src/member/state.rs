@@ -84,7 +84,7 @@ impl MemberState {
             MemberState::Verifying => "waits for the others to compare its data",
             MemberState::CatchingUp => "waits to catch up with a leader",
             MemberState::Serving => "serves clients",
-            MemberState::Quarantined => "has corrupt data, and waits for a copy of another's",
+            MemberState::Quarantined => "has no usable data, and waits for a copy of another's",
             MemberState::Removed => "was removed from the cluster",
             MemberState::Stopping => "finishes its open calls, and then stops",
             MemberState::Stopped => "has stopped",

@@ -3,7 +3,7 @@
 use crate::member::{Lifecycle, Settings, State, StopReason};
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
-use detcd_proto::raftpb::{InfoRequest, InfoResponse, Member};
+use detcd_proto::raftpb::{InfoResponse, Member};
 use detcd_raft::{NodeId, majority};
 use std::sync::Arc;
 
@@ -53,13 +53,7 @@ impl Leave {
     }
 
     async fn ask(&self, other: NodeId) -> Option<InfoResponse> {
-        let mut client = self.peers.client(other)?;
-        let request = InfoRequest { header: Some(self.peers.header(other)) };
-        let response = tokio::select! {
-            biased;
-            response = client.info(request) => response.ok()?.into_inner(),
-            () = self.clock.sleep(self.settings.election_timeout) => return None,
-        };
+        let response = self.peers.info(other).await?.ok()?;
         (response.cluster_id == self.settings.cluster_id).then_some(response)
     }
 }

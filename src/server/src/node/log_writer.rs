@@ -15,13 +15,14 @@ use detcd_raft::{Entry, HardState, Index, Loss, Term, Write};
 use detcd_storage::{DamagedVote, Extent, StorageError, Vote, VoteFiles, Wal, WalBatch};
 use futures::future::{BoxFuture, join};
 use std::collections::VecDeque;
+use std::mem::take;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// The most writes in one fsync, so that a long stall is not followed by one giant write.
 const BATCH_WRITES_MAX: Threshold = Threshold::new("log-writer/batch-writes-max", 1024, 2);
-/// The bytes in a batch of writes that have waited for space. All of them at once may never fit.
+/// The bytes in a batch on a full disk.
 const BACKLOG_BYTES: Threshold = Threshold::new("log-writer/backlog-bytes", 1 << 20, 256);
 
 pub(crate) type VoteCheck = BoxFuture<'static, Option<DamagedVote>>;
@@ -57,6 +58,8 @@ pub(crate) struct LogWriter {
     /// Jobs that arrived while the log waited for space, in order. They come before those in
     /// `jobs`.
     pub(crate) put_off: VecDeque<LogJob>,
+    /// Not all of these jobs are done yet.
+    pub(crate) has_backlog: bool,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) recorder: Arc<dyn Recorder>,
@@ -110,7 +113,7 @@ impl LogWriter {
                     Err(error) => passing(Err(error)).map(drop),
                 },
             };
-            if self.vote.loss == Loss::None && std::mem::take(&mut has_damaged_files) {
+            if self.vote.loss == Loss::None && take(&mut has_damaged_files) {
                 remover.remove_damaged(self.disk.clone(), self.damaged_dirs.clone());
             }
             if let Err(error) = done {
@@ -139,16 +142,11 @@ impl LogWriter {
 
     /// The writes that wait behind `first` and can share its fsync.
     fn gather(&mut self, first: Write) -> Vec<Write> {
-        let size = |write: &Write| write.entries.iter().map(|entry| entry.data.len()).sum();
-        let (mut bytes, mut batch): (usize, _) = (size(&first), vec![first]);
-        let most = if self.put_off.is_empty() { usize::MAX } else { BACKLOG_BYTES.get() };
-        while batch.len() < BATCH_WRITES_MAX.get() && bytes < most {
+        let mut batch = vec![first];
+        while batch.len() < BATCH_WRITES_MAX.get() {
             let job = self.put_off.pop_front().or_else(|| self.jobs.try_recv().ok());
             match job {
-                Some(LogJob::Write(write)) => {
-                    bytes += size(&write);
-                    batch.push(write);
-                }
+                Some(LogJob::Write(write)) => batch.push(write),
                 Some(other) => {
                     self.put_off.push_front(other);
                     break;
@@ -176,12 +174,20 @@ impl LogWriter {
             records.push(WalBatch {
                 restart: write.restart,
                 hard_state: write.hard_state,
-                entries: std::mem::take(&mut write.entries),
+                entries: take(&mut write.entries),
             });
         }
-        // All records go into one batch. Otherwise a crash could leave a log that was restarted but
-        // lacks the entries that its HardState calls committed.
-        self.append(&records).await?;
+        // All at once may never fit, and only whole segments can be released in between. A member
+        // without a state may have given it up for space.
+        if self.has_backlog || self.space.is_disk_full() || self.lifecycle.is_quarantined() {
+            let most = BACKLOG_BYTES.get().min(self.wal.next_segment_bytes() as usize / 4);
+            for part in split(&records, most) {
+                self.append(&part).await?;
+            }
+        } else {
+            self.append(&records).await?;
+        }
+        self.has_backlog &= !self.put_off.is_empty();
         self.space.log_grew(self.wal.next_segment_bytes());
         let took = self.clock.now() - started;
         self.metrics.wal_fsync_duration_seconds.observe(took.as_secs_f64());
@@ -222,11 +228,14 @@ impl LogWriter {
     /// acknowledges no writes. On a full disk, a checkpoint makes space when it releases part of
     /// the log.
     async fn wait_for_space(&mut self, obstacle: StorageError) -> Result<(), StorageError> {
+        let put_off = self.put_off.iter().filter_map(|job| match job {
+            LogJob::Release { up_to } => Some(*up_to),
+            _ => None,
+        });
+        let released = put_off.fold(self.space.log_released.get(), Index::max);
         if !matches!(obstacle, StorageError::NoSpace { .. }) {
             tracing::warn!(%obstacle, "cannot write to the log now; trying again");
-        } else if self.wal.release(self.space.log_released.get()).await? > 0
-            || self.space.free_reserve_for_log()
-        {
+        } else if self.wal.release(released).await? > 0 || self.space.free_reserve_for_log() {
             // There is space for another try.
             return Ok(());
         } else if self.full_warnings.allows(self.clock.now()).is_some() {
@@ -240,23 +249,54 @@ impl LogWriter {
         });
         loop {
             tokio::select! {
-                biased;
-                job = self.jobs.recv() => match job {
-                    Some(LogJob::Release { up_to }) => {
-                        let removed = self.wal.release(up_to).await?;
-                        self.space.log_released.set(up_to);
-                        if removed > 0 {
-                            return Ok(());
-                        }
-                    }
-                    Some(write) => self.put_off.push_back(write),
-                    // The consensus task has ended, because the server is stopping.
-                    None => return Err(obstacle),
-                },
-                () = &mut pause => return Ok(()),
+                           biased;
+                           job = self.jobs.recv() => match job {
+                               Some(LogJob::Release { up_to }) => {
+                                   let removed = self.wal.release(up_to).await?;
+                                   self.space.log_released.set(up_to);
+                                   if removed > 0 {
+                                       return Ok(());
+                                   }
+                               }
+                               Some(job) => {
+            self.put_off.push_back(job);
+            self.has_backlog = true;
             }
+                               // The consensus task has ended, because the server is stopping.
+                               None => return Err(obstacle),
+                           },
+                           () = &mut pause => return Ok(()),
+                       }
         }
     }
+}
+
+/// Cuts records into batches of about `bytes_max`. After each batch the log is a valid one: its
+/// commit index is within it, and a restart comes together with its entries.
+fn split(records: &[WalBatch], bytes_max: usize) -> Vec<Vec<WalBatch>> {
+    let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for record in records {
+        let mut entries = Vec::new();
+        for (number, entry) in record.entries.iter().enumerate() {
+            entries.push(entry.clone());
+            bytes += entry.data.len();
+            if bytes >= bytes_max && record.restart.is_none() && number + 1 < record.entries.len() {
+                let within =
+                    |state: HardState| HardState { commit: state.commit.min(entry.index), ..state };
+                let (hard_state, entries) = (record.hard_state.map(within), take(&mut entries));
+                batch.push(WalBatch { restart: None, hard_state, entries });
+                batches.push(take(&mut batch));
+                bytes = 0;
+            }
+        }
+        batch.push(WalBatch { restart: record.restart, hard_state: record.hard_state, entries });
+        if bytes >= bytes_max {
+            batches.push(take(&mut batch));
+            bytes = 0;
+        }
+    }
+    batches.extend(Some(batch).filter(|batch| !batch.is_empty()));
+    batches
 }
 
 /// Separates a temporary failure, which leaves the log unchanged, from success and failure.
@@ -282,5 +322,28 @@ fn record(sink: &dyn Recorder, records: &[WalBatch], took: std::time::Duration) 
     if let Some(last_index) = records.iter().rev().find_map(end) {
         let event = recorder::Event::Persisted { last_index, entries, took };
         sink.record(&event);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_raft::EntryKind;
+
+    #[test]
+    fn no_part_of_a_batch_commits_beyond_itself_or_cuts_a_restart() {
+        let entry =
+            |index| Entry { term: 1, index, kind: EntryKind::Normal, data: vec![0; 10].into() };
+        let record = |restart, indexes: std::ops::RangeInclusive<u64>| WalBatch {
+            restart,
+            hard_state: Some(HardState { term: 1, vote: 2, commit: *indexes.end() }),
+            entries: indexes.map(entry).collect(),
+        };
+        let records = [record(None, 1..=1), record(None, 2..=5), record(Some((8, 1)), 9..=12)];
+        let shape = |record: &WalBatch| (record.entries.len(), record.hard_state.unwrap().commit);
+        let parts = split(&records, 20);
+        let shapes: Vec<Vec<_>> =
+            parts.iter().map(|part| part.iter().map(shape).collect()).collect();
+        assert_eq!(shapes, [vec![(1, 1), (1, 2)], vec![(2, 4)], vec![(1, 5), (4, 12)]]);
     }
 }

@@ -13,7 +13,7 @@ use crate::metrics::Metrics;
 use crate::transport::source::Source;
 use crate::transport::streams::Peers;
 use detcd_env::{Clock, Mono};
-use detcd_proto::raftpb::{ClusterVersion, InfoRequest};
+use detcd_proto::raftpb::ClusterVersion;
 use detcd_proto::{Error, Result, etcdserverpb as api, raftpb};
 use detcd_raft::NodeId;
 use detcd_state::apply::operations::Needs;
@@ -298,12 +298,6 @@ impl Proposer {
 
     /// The feature version that another member knows; `None` if it does not respond.
     async fn ask_feature_version(&self, other: NodeId) -> Option<u32> {
-        let mut client = self.peers.client(other)?;
-        let request = client.info(InfoRequest { header: Some(self.peers.header(other)) });
-        tokio::select! {
-            biased;
-            info = request => info.ok().map(|info| info.into_inner().feature_version),
-            () = self.clock.sleep(self.settings.election_timeout) => None,
-        }
+        Some(self.peers.info(other).await?.ok()?.feature_version)
     }
 }

@@ -170,13 +170,13 @@ async fn open_or_repair(
 
 async fn open_or_create(
     data_dir: &DataDir,
-    votes: &VoteFiles,
+    votes: &mut VoteFiles,
     config: &ServerConfig,
     env: &Env,
 ) -> Result<(Found, Vec<raftpb::Member>), StartError> {
     let remotes = match data_dir.check_log(votes)? {
         true => Vec::new(),
-        false => create_log(config, env, &data_dir.wal_dir()).await?,
+        false => create_log(config, env, &data_dir.wal_dir(), votes).await?,
     };
     let found = open(data_dir, config, env).await?;
     votes.check_end(&found.wal)?;
@@ -204,6 +204,7 @@ async fn create_log(
     config: &ServerConfig,
     env: &Env,
     dir: &Path,
+    votes: &mut VoteFiles,
 ) -> Result<Vec<raftpb::Member>, StartError> {
     let (metadata, batches, remotes) = if config.joins {
         let joined = join(config, env).await?;
@@ -214,7 +215,14 @@ async fn create_log(
         check_bootstrap(config, env, metadata).await?;
         (metadata, vec![batch], Vec::new())
     };
-    Wal::create_with(env.disk.clone(), dir, metadata, config.wal_options(), &batches).await?;
+    let wal = Wal::create_with(env.disk.clone(), dir, metadata, config.wal_options(), &batches);
+    let wal = wal.await?;
+    // Otherwise only the first sector of the log would say who this member is.
+    let (term, is_alone) =
+        (wal.hard_state().term, !config.joins && config.initial_cluster.len() == 1);
+    votes
+        .store(Vote { metadata, term, vote: 0, loss: Loss::None, is_alone, end: wal.end() })
+        .await?;
     Ok(remotes)
 }
 

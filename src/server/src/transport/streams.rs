@@ -18,7 +18,7 @@ use detcd_env::{Clock, Mono, recorder};
 use detcd_net::Route;
 use detcd_proto::Channel;
 use detcd_proto::raftpb::peer_client::PeerClient;
-use detcd_proto::raftpb::{Member, PeerBatch, PeerClosed, PeerHeader};
+use detcd_proto::raftpb::{InfoRequest, InfoResponse, Member, PeerBatch, PeerClosed, PeerHeader};
 use detcd_raft::{Message, NodeId, Payload};
 use prometheus::{Histogram, IntCounter};
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tonic::Code;
+use tonic::{Code, Response, Status};
 
 /// The version of the peer protocol. A member refuses peers with a newer version.
 pub(crate) const PROTOCOL_VERSION: u32 = 1;
@@ -183,6 +183,18 @@ impl Peers {
     /// A separate connection to a member, for calls that do not belong to the message stream.
     pub(crate) fn client(&self, id: NodeId) -> Option<PeerClient<Channel>> {
         self.dialer.dial(&self.route(id)?, self.handles.settings.election_timeout)
+    }
+
+    /// What a member says about itself; `None` if it does not respond within an election timeout.
+    pub(crate) async fn info(&self, id: NodeId) -> Option<Result<InfoResponse, Status>> {
+        let mut client = self.client(id)?;
+        tokio::select! {
+            biased;
+            info = client.info(InfoRequest { header: Some(self.header(id)) }) => {
+                Some(info.map(Response::into_inner))
+            }
+            () = self.handles.clock.sleep(self.handles.settings.election_timeout) => None,
+        }
     }
 
     /// The route on which a member is reached at present.
