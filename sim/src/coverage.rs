@@ -163,6 +163,7 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("backup taken", "a backup was read to its end"),
     ("compacted during a backup", "a value was replaced and compacted while a backup was read"),
     ("full disks healed", "deletes and a compaction made space on disks that stayed as small"),
+    ("state given up for space", "a full follower deleted its data files for the leader's"),
     ("served beside a greedy client", "it held all the memory that it could get"),
     ("large keyspace", "a member got tens of thousands of keys to write and to delete"),
 ];
@@ -207,6 +208,7 @@ pub(crate) const EVERYDAY: &[&str] = &[
     "alarm taken back",
     "disk full",
     "full disks healed",
+    "state given up for space",
     "served beside a greedy client",
     "automatic compaction",
     "watcher compacted",

@@ -76,6 +76,8 @@ impl Recovery {
             // This member never starts. The run goes on even if it was not added.
             let _maybe = self.add(others[0], true).await;
         }
+        // After a restart it may still need the others, to compare its data.
+        self.responded("while it is connected", || self.state(0)).await?;
         self.leave_behind(&others, disaster.unheard_writes).await;
         let held = self.responded("what it holds", || self.state(0)).await?;
         let Some(before) = held else { unreachable!("the newest revision is not compacted") };

@@ -1,10 +1,13 @@
 //! Space comes back without writes. At the end of some runs, no member may keep a data file that no
 //! manifest names. Then all disks become full and stay as small, and the runbook must help: delete
-//! all, compact, and perhaps defragment.
+//! all, compact, and perhaps defragment. Or the disk of one follower is so full that it can't even
+//! log the deletes.
 //!
 //! These requests are not in the history of the clients, which is checked without them.
 
 use crate::checker::{Guarantee, Violation};
+use crate::directories::{DATA_DIR, wal_dir};
+use crate::fault::Direction;
 use crate::options::Mode;
 use crate::random::SimRng;
 use crate::world::faults::bit_rot::checkpoint_dir;
@@ -17,6 +20,7 @@ use detcd_storage::data_file;
 use detcd_storage::manifest::{self, Manifest};
 use futures::future::OptionFuture;
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::time::Duration;
 
 /// With shorter segments, the reserve may not hold a manifest. Longer ones take long to fill.
@@ -39,15 +43,38 @@ pub(crate) async fn check(cluster: &Cluster) {
     if !(is_simple && is_whole) || event_log.is_broken() || !agreed_leader(cluster, &all) {
         return;
     }
-    let is_tidy = |member| leftover(cluster, member).is_none();
-    let mut done = await_all(cluster, &all, "keeps a file that no manifest names", is_tidy).await;
-    if done.is_ok() && SEGMENT_BYTES.contains(&plan.options.wal_segment_bytes) && rng.chance(400) {
-        done = fill_and_free(cluster, &all, &mut rng).await;
+    let mut done = await_tidy(cluster, &all).await;
+    if done.is_ok() && rng.chance(100) {
+        done = leave_a_file(cluster, *rng.pick(&all)).await;
+    }
+    if done.is_ok() && SEGMENT_BYTES.contains(&plan.options.wal_segment_bytes) {
+        done = match rng.below(10) {
+            0..4 => fill_and_free(cluster, &all, &mut rng).await,
+            4..7 if all.len() >= 3 => fill_follower(cluster, &all, &mut rng).await,
+            _ => Ok(()),
+        };
         all.iter().for_each(|member| cluster.heal_disk(*member));
     }
     if let Err(text) = done.or_else(|text| if event_log.is_broken() { Ok(()) } else { Err(text) }) {
         event_log.violated(Violation::new(Guarantee::SpaceComesBack, Some(event_log.now()), text));
     }
+}
+
+async fn await_tidy(cluster: &Cluster, members: &[usize]) -> Result<(), String> {
+    let is_tidy = |member| leftover(cluster, member).is_none();
+    await_all(cluster, members, "keeps a file that no manifest names", is_tidy).await
+}
+
+/// Restarts an idle member with a file as a transfer leaves it that broke off.
+async fn leave_a_file(cluster: &Cluster, member: usize) -> Result<(), String> {
+    cluster.hold_down(member, false);
+    let path = checkpoint_dir().join(data_file::file_name(u64::MAX));
+    let _disk_may_fail = cluster.disk(member).create(&path);
+    cluster.release(member);
+    await_tidy(cluster, &[member]).await?;
+    let all = cluster.event_log().lock().voters();
+    wait_for_leader(cluster, &all).await;
+    Ok(())
 }
 
 /// A finished or unfinished data file of a member that none of its manifests names.
@@ -79,12 +106,100 @@ async fn await_all(
     Ok(())
 }
 
-async fn fill_and_free(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
+/// Writes so many segments' worth of values through a member. Returns false if a put has failed.
+async fn fill(cluster: &Cluster, member: usize, segments: u64, rng: &mut SimRng) -> bool {
     let bytes = cluster.plan().options.wal_segment_bytes / VALUES_A_SEGMENT;
-    let values = (0..SEGMENTS * VALUES_A_SEGMENT)
+    let values = (0..segments * VALUES_A_SEGMENT)
         .map(|_| (0..bytes / 8).flat_map(|_| rng.next().to_le_bytes()).collect())
         .collect();
-    if call(cluster, all[0], |server| put_all(server, values)).await.is_err() {
+    call(cluster, member, |server| put_all(server, values)).await.is_ok()
+}
+
+async fn defragment(cluster: &Cluster, member: usize) -> bool {
+    let defragment =
+        |server: Handle| async move { server.maintenance.defragment(&Caller::anonymous()).await };
+    let done = call(cluster, member, defragment).await;
+    cluster.event_log().line(format_args!("m{member} is defragmented: {done:?}"));
+    done.is_ok()
+}
+
+async fn await_space(cluster: &Cluster, members: &[usize]) -> Result<(), String> {
+    let has_space = |member| {
+        let status = cluster.server(member).map(|it| it.maintenance.status(&Caller::anonymous()));
+        status.is_some_and(|status| status.is_ok_and(|status| status.errors.is_empty()))
+    };
+    let done = await_all(cluster, members, "stays full, though all data is compacted", has_space);
+    let done = done.await;
+    for member in members.iter().filter(|member| done.is_err() && !has_space(**member)) {
+        let (disk, root) = (cluster.disk(*member), Path::new(DATA_DIR));
+        let free = disk.free_bytes(root);
+        cluster
+            .event_log()
+            .line(format_args!("m{member} has {free:?} bytes free, and these files:"));
+        for dir in [root.join("member"), root.join("flight"), wal_dir(disk), checkpoint_dir()] {
+            for path in disk.list(&dir).unwrap_or_default().iter().map(|name| dir.join(name)) {
+                let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len());
+                cluster.event_log().line(format_args!("{bytes:9} {}", path.display()));
+            }
+        }
+    }
+    done
+}
+
+/// A follower's log uses up its reserve, and the others then delete most data. It must take their
+/// state in the place of its own, but not while that would leave the data on a minority.
+async fn fill_follower(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
+    let event_log = cluster.event_log();
+    let leads = |member: &usize| event_log.lock().members[*member].leads;
+    let (leaders, mut followers): (Vec<usize>, Vec<usize>) = all.iter().copied().partition(leads);
+    let [leader] = leaders[..] else { return Ok(()) };
+    rng.shuffle(&mut followers);
+    let (full, disk) = (followers[0], cluster.disk(followers[0]));
+    if !fill(cluster, leader, 2 * SEGMENTS, rng).await || !defragment(cluster, full).await {
+        return Ok(());
+    }
+    let capacity = disk.used_bytes();
+    disk.set_faults(|faults| faults.capacity_bytes = capacity);
+    let mut is_ready = fill(cluster, leader, SEGMENTS, rng).await;
+    cluster.cut(&cluster.links_around(full, Direction::Both));
+    is_ready &= call(cluster, leader, delete_all).await.is_ok();
+    is_ready &= fill(cluster, leader, SEGMENTS / 2, rng).await && defragment(cluster, leader).await;
+    // Without these, the others are a majority only together with the full member.
+    let down = if rng.chance(500) { &followers[1..=(all.len() - 1) / 2] } else { &[] };
+    down.iter().for_each(|member| cluster.hold_down(*member, false));
+    cluster.heal_links(all);
+    let elections = |count| Duration::from_millis(count * cluster.plan().options.election_ms);
+    let has_lost = || cluster.server(full).is_some_and(|server| server.state.read().is_lost());
+    let until = || event_log.now() + elections(20).as_nanos() as u64;
+    let gives_up = || wait_until(cluster, until(), Duration::from_millis(5), has_lost);
+    let is_early = !down.is_empty() && gives_up().await.is_some();
+    down.iter().for_each(|member| cluster.release(*member));
+    if is_early {
+        return Err(format!("m{full} has deleted its state, and no majority had one"));
+    }
+    if !is_ready {
+        return Ok(());
+    }
+    if gives_up().await.is_some() {
+        event_log.reach("state given up for space");
+        if rng.chance(300) {
+            tokio::time::sleep(Duration::from_millis(rng.below(200))).await;
+            cluster.hold_down(full, rng.chance(500));
+            cluster.release(full);
+        } else if rng.chance(400) {
+            cluster.hold_down(leader, false);
+            let is_led = |_| agreed_leader(cluster, &followers);
+            let led = await_all(cluster, &[full], "and the rest elect no leader", is_led).await;
+            cluster.release(leader);
+            led?;
+        }
+    }
+    await_space(cluster, &[full]).await
+}
+
+async fn fill_and_free(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
+    let bytes = cluster.plan().options.wal_segment_bytes / VALUES_A_SEGMENT;
+    if !fill(cluster, all[0], SEGMENTS, rng).await {
         return Ok(());
     }
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -114,17 +229,9 @@ async fn fill_and_free(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Re
     }
     deleted.map_err(|error| format!("full disks take no delete and compaction: {error}"))?;
     for member in all.iter().filter(|_| rng.chance(300)) {
-        let defragment = |server: Handle| async move {
-            server.maintenance.defragment(&Caller::anonymous()).await
-        };
-        let done = call(cluster, *member, defragment).await;
-        cluster.event_log().line(format_args!("m{member} is defragmented: {done:?}"));
+        defragment(cluster, *member).await;
     }
-    let has_space = |member| {
-        let status = cluster.server(member).map(|it| it.maintenance.status(&Caller::anonymous()));
-        status.is_some_and(|status| status.is_ok_and(|status| status.errors.is_empty()))
-    };
-    await_all(cluster, all, "stays full, though all data is compacted", has_space).await?;
+    await_space(cluster, all).await?;
     cluster.event_log().reach("full disks healed");
     Ok(())
 }
