@@ -144,7 +144,9 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         deadlines, status, lifecycle, pending, checkpoints);
     let node = Node::new(core, node, outputs, config.membership);
     let log_writer = wire!(LogWriter from handles: clock, disk, recorder, settings, metrics,
-        lifecycle, inbox, space, peers; wal, votes, vote, jobs, has_backlog: false, put_off: Default::default(),
+        lifecycle, inbox, space, peers; wal, votes, vote, jobs,
+        put_off: Default::default(), has_backlog: false,
+
         full_warnings: RateLimiter::every(std::time::Duration::from_secs(60)),
         damaged_dirs: vec![data_dir.wal_dir(), data_dir.checkpoint_dir()]);
     let applier = wire!(Applier from handles: clock, recorder, settings, metrics, state, status,

@@ -9,10 +9,11 @@
 
 use crate::data_dir::DataDir;
 use crate::data_file::{self, DataFile, DataFileMeta};
+use crate::directory::TEMPORARY;
 use crate::error::{StorageError, is_gone};
 use crate::manifest::{self, KEPT, Manifest};
 use crate::replay::replay_rest;
-use crate::segment::{TEMPORARY, WalMetadata};
+use crate::segment::WalMetadata;
 use crate::wal::{Wal, WalOptions, WalState};
 use detcd_env::Disk;
 use detcd_env::Threshold;

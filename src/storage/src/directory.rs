@@ -1,10 +1,13 @@
 //! Creates directories durably, and removes files from them.
 
 use crate::error::{StorageError, is_bad_inode, is_full, is_gone};
-use crate::segment::TEMPORARY;
+
 use detcd_env::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
+
+/// The suffix of a file that is not complete yet.
+pub(crate) const TEMPORARY: &str = ".tmp";
 
 /// Creates `dir` and its parents. When this returns, a power cut can't remove them.
 ///

@@ -139,24 +139,26 @@ pub(crate) fn is_gone(error: &io::Error) -> bool {
 const REPLACE: &str = "this copy can't be trusted: keep the directory for inspection, remove the \
     member from the cluster and add it again with an empty data directory, or restore a backup";
 
+/// The advice to an operator if an operation has failed.
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            "if another user has started or restored a member here, give the whole directory to \
+             the user of this process (chown -R)"
+        }
+        io::ErrorKind::NotFound => {
+            "check whether its directory was removed, emptied or replaced, or unmounted"
+        }
+        _ if is_bad_inode(error) => "the file system is damaged: unmount it and run fsck",
+        _ => "check the device, its mount and the owner of the directory",
+    }
+}
+
 impl fmt::Display for StorageError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             StorageError::Io { path, doing, source } => {
-                write!(out, "{doing} {}: {source}; ", path.display())?;
-                out.write_str(match source.kind() {
-                    io::ErrorKind::PermissionDenied => {
-                        "if another user has started or restored a member here, give the whole \
-                         directory to the user of this process (chown -R)"
-                    }
-                    io::ErrorKind::NotFound => {
-                        "check whether its directory was removed, emptied or replaced, or unmounted"
-                    }
-                    _ if is_bad_inode(source) => {
-                        "the file system is damaged: unmount it and run fsck"
-                    }
-                    _ => "check the device, its mount and the owner of the directory",
-                })
+                write!(out, "{doing} {}: {source}; {}", path.display(), advice(source))
             }
             StorageError::NoSpace { path } => {
                 write!(out, "{}: no space left on the device; free some", path.display())

@@ -1,9 +1,10 @@
 //! Reads a log from its oldest segment to its end: its entries, the position to continue from, and
 //! whether data that does not verify was torn by a power cut or corrupted.
 
+use crate::directory::TEMPORARY;
 use crate::error::{StorageError, is_full};
 use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
-use crate::segment::{self, Extent, HEADER_BYTES, Segment, SegmentName, TEMPORARY, WalMetadata};
+use crate::segment::{self, Extent, HEADER_BYTES, Segment, SegmentName, WalMetadata};
 use detcd_env::{Disk, File};
 use detcd_raft::{Entry, HardState};
 use std::collections::VecDeque;

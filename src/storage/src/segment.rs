@@ -23,8 +23,6 @@ const READ_BYTES: Threshold = Threshold::new("segment/read-bytes", 256 << 10, 51
 /// The smallest part of a file that a file system reports as unreadable.
 const BLOCK_BYTES: usize = 4096;
 const CRC_AT: usize = HEADER_BYTES as usize - 4;
-/// The suffix of a file that is not complete yet.
-pub(crate) const TEMPORARY: &str = ".tmp";
 
 /// `<sequence>-<first index>.wal`, both in 16 hexadecimal digits, so that names sort by sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,7 +6,6 @@
 
 use crate::directory;
 use crate::error::{StorageError, is_bad_inode};
-
 use crate::wal::Wal;
 use detcd_env::Disk;
 use serde::{Deserialize, Serialize};

@@ -4,10 +4,10 @@
 //! run at the same time.
 
 use super::checkpointer::Checkpointer;
-
 use super::{installer, reclaim};
 use crate::background::state_check::Rebuild;
 use crate::member::{Lifecycle, StopReason};
+use detcd_env::Mono;
 use detcd_raft::SnapshotOffer;
 use detcd_storage::StorageError;
 use std::time::Duration;
@@ -26,9 +26,10 @@ pub(crate) async fn run(
     mut rebuilds: mpsc::Receiver<Rebuild>,
 ) {
     let handles = owner.handles.clone();
-    let (mut next_look, mut lacked_space) = (handles.clock.now() + reclaim::INTERVAL, None);
+    let (mut next_look, mut shortage) =
+        (handles.clock.now() + reclaim::INTERVAL, Shortage::default());
     let full_timeout = FULL_ELECTIONS * handles.settings.election_timeout;
-    let (mut fetch_at, mut lost_at) = (handles.clock.now() + full_timeout, None);
+    let mut fetch_at = handles.clock.now() + full_timeout;
     loop {
         let mut transferred = tokio::select! {
             biased;
@@ -70,21 +71,7 @@ pub(crate) async fn run(
         if looks {
             next_look = handles.clock.now() + reclaim::INTERVAL;
         }
-        // The space of a state that was given up is for the snapshot, also for some more tries. But
-        // then the log must go on, because an election may need this member's vote.
-        let is_lost = handles.state.read().is_lost();
-        lost_at = lost_at.or(Some(handles.clock.now())).filter(|_| is_lost);
-        if lost_at.is_none_or(|at| handles.clock.now() - at >= AWAITED) {
-            handles.space.end_loan();
-        }
-        if is_no_space(&done) && owner.reclaiming.lacks_space {
-            lacked_space = Some(handles.clock.now());
-        }
-        let is_awaited = lacked_space.is_some_and(|at| handles.clock.now() - at < AWAITED);
-        handles.space.set_awaited(is_awaited);
-        if !is_awaited && !handles.space.needs_smaller_state() {
-            owner.reclaiming.refusals = 0;
-        }
+        shortage.update(&mut owner, &done);
         let failed = done.is_err();
         if !survives(&handles.lifecycle, done) {
             return;
@@ -96,6 +83,38 @@ pub(crate) async fn run(
         }
         if owner.is_due() || (is_intact(&owner) && handles.files.corruption.wants_checkpoint()) {
             handles.checkpoints.wake();
+        }
+    }
+}
+
+/// Decides for how long free space is kept for a snapshot or a repair.
+#[derive(Default)]
+struct Shortage {
+    /// When one of them last failed for lack of space.
+    lacked_space: Option<Mono>,
+    /// Since when this member has had no state.
+    lost_at: Option<Mono>,
+}
+
+impl Shortage {
+    /// Takes note of the result of a round of jobs.
+    fn update(&mut self, owner: &mut Checkpointer, done: &Result<(), StorageError>) {
+        let (handles, reclaiming) = (&owner.handles, &mut owner.reclaiming);
+        let now = handles.clock.now();
+        // The space of a state that was given up is for the snapshot, also for some more tries. But
+        // then the log must go on, because an election may need this member's vote.
+        let is_lost = handles.state.read().is_lost();
+        self.lost_at = self.lost_at.or(Some(now)).filter(|_| is_lost);
+        if self.lost_at.is_none_or(|at| now - at >= AWAITED) {
+            handles.space.end_loan();
+        }
+        if is_no_space(done) && reclaiming.lacks_space {
+            self.lacked_space = Some(now);
+        }
+        let is_awaited = self.lacked_space.is_some_and(|at| now - at < AWAITED);
+        handles.space.set_awaited(is_awaited);
+        if !is_awaited && !handles.space.needs_smaller_state() {
+            reclaiming.refusals = 0;
         }
     }
 }

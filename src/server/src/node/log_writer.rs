@@ -248,25 +248,26 @@ impl LogWriter {
             }
         });
         loop {
-            tokio::select! {
-                           biased;
-                           job = self.jobs.recv() => match job {
-                               Some(LogJob::Release { up_to }) => {
-                                   let removed = self.wal.release(up_to).await?;
-                                   self.space.log_released.set(up_to);
-                                   if removed > 0 {
-                                       return Ok(());
-                                   }
-                               }
-                               Some(job) => {
-            self.put_off.push_back(job);
-            self.has_backlog = true;
+            let job = tokio::select! {
+                biased;
+                job = self.jobs.recv() => job,
+                () = &mut pause => return Ok(()),
+            };
+            match job {
+                Some(LogJob::Release { up_to }) => {
+                    let removed = self.wal.release(up_to).await?;
+                    self.space.log_released.set(up_to);
+                    if removed > 0 {
+                        return Ok(());
+                    }
+                }
+                Some(job) => {
+                    self.put_off.push_back(job);
+                    self.has_backlog = true;
+                }
+                // The consensus task has ended, because the server is stopping.
+                None => return Err(obstacle),
             }
-                               // The consensus task has ended, because the server is stopping.
-                               None => return Err(obstacle),
-                           },
-                           () = &mut pause => return Ok(()),
-                       }
         }
     }
 }
