@@ -122,7 +122,8 @@ pub trait File: Send + Sync {
     fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>>;
 
     /// Extends a shorter file to `len` with zeros, and reserves the space for them. Where the file
-    /// system copies on write, a write there may still find the disk full.
+    /// system copies on write, a write there may still find the disk full. On btrfs, an empty file
+    /// gets at least 4 KiB.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
     /// Shortens the file, or extends it with zeros.

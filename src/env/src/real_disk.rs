@@ -304,12 +304,15 @@ impl File for RealFile {
         Box::pin(blocking(move || file.write_all_at(&data, offset)))
     }
 
-    fn allocate(&self, len: u64) -> io::Result<()> {
+    fn allocate(&self, mut len: u64) -> io::Result<()> {
+        if len > 0 && is_on(&self.file, BTRFS) && self.is_empty()? {
+            overwrite_in_place(&self.file);
+            // A shorter file may become an inline extent, whose overwrite needs free space.
+            len = len.max(4096);
+        }
         let length = libc::off_t::try_from(len)
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "file too long"))?;
-        if is_on(&self.file, BTRFS) && self.is_empty()? {
-            overwrite_in_place(&self.file);
-        }
+
         // XFS wants free space for the whole range, also for what the file has already.
         let begin = self.len()?.min(len) as libc::off_t;
         if begin == length {
