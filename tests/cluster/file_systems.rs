@@ -2,7 +2,7 @@
 //! `cargo xtask nightly file-systems`. A file system that can't be mounted is skipped.
 
 use crate::binary;
-use crate::client::{bounded, kv, leader, page, put, status, wait_writable};
+use crate::client::{bounded, channel, kv, leader, page, put, status, wait_writable};
 use crate::garbage::{VALUE_BYTES, bytes_in, check_values, compact, defragment, put_values};
 use crate::lost_files::{VALUES, files, fill, is_intact};
 use crate::space::{LIMIT, alarms, assert_refused, delete_all, free, move_leader, until};
@@ -10,6 +10,7 @@ use detcd_env::RealDisk;
 use detcd_proto::etcdserverpb as pb;
 use detcd_storage::manifest::{self, Manifest};
 use pb::alarm_request::AlarmAction;
+use pb::maintenance_client::MaintenanceClient;
 use process::{Cluster, scratch_dir};
 use std::fs::{self, File};
 use std::io::Write;
@@ -163,14 +164,63 @@ async fn the_runbook_heals_a_follower_whose_log_has_used_up_the_reserve() {
         put_values(&urls[1], count..4 * count).await.expect("two members are a quorum");
         let log = || cluster.log(0).expect("it has a log");
         until("the log is stuck", || async { log().contains("the log has no space left") }).await;
-        // What stays does not fit beside the follower's own files.
+        // That does not fit beside the follower's files, but instead of them and with the reserve.
+        let kept = 25 * MIB / VALUE_BYTES;
+
         cluster.freeze(0).expect("it runs");
         compact(&urls[1], delete_all(&urls[1]).await).await;
-        put_values(&urls[1], 0..count / 2).await.expect("two members are a quorum");
+        put_values(&urls[1], 0..kept).await.expect("two members are a quorum");
         defragment(&urls[1]).await;
         cluster.signal(0, "-CONT").expect("it runs");
         assert!(wait_writable(&url, LIMIT).await, "{}", log());
-        check_values(&url, 0..count / 2).await;
+        check_values(&url, 0..kept).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn a_full_member_does_not_stay_leader() {
+    for volume in Volume::each() {
+        let (cluster, url) = volume.start(3, &[]).await;
+        let urls = cluster.endpoints();
+        move_leader(&urls, 1).await;
+        volume.fill(MIB);
+        await_refusal(&url).await;
+        let target_id = status(&url).await.expect("it runs").header.expect("one").member_id;
+        let mut client = MaintenanceClient::new(channel(&urls[1]));
+        let moved = bounded(client.move_leader(pb::MoveLeaderRequest { target_id })).await;
+        moved.expect("the leader hands over");
+        until("another member leads", || async {
+            status(&url).await.is_ok_and(|it| ![0, target_id].contains(&it.leader))
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn the_runbook_heals_a_follower_whose_rewrite_does_not_fit() {
+    for volume in Volume::each() {
+        let (cluster, url) = volume.start(3, &["--disk-reserve-bytes=0"]).await;
+        let (urls, count) = (cluster.endpoints(), 120 * MIB / VALUE_BYTES);
+        move_leader(&urls, 1).await;
+        put_values(&urls[1], 0..count).await.expect("there is space");
+        check_values(&url, [count - 1].into_iter()).await;
+        defragment(&url).await;
+        volume.fill(2 * MIB);
+        await_refusal(&url).await;
+        // Half of each data file stays.
+        let mut keys = pb::RangeRequest { key: vec![0].into(), ..Default::default() };
+        (keys.range_end, keys.keys_only) = (keys.key.clone(), true);
+        let found = bounded(kv(&url).range(keys)).await.expect("it reads").kvs;
+        for key in found.into_iter().step_by(2).map(|it| it.key) {
+            let delete = pb::DeleteRangeRequest { key, ..Default::default() };
+            bounded(kv(&urls[1]).delete_range(delete)).await.expect("deletes go on");
+        }
+        let revision = status(&urls[1]).await.expect("it runs").header.expect("one").revision;
+        compact(&urls[1], revision).await;
+        defragment(&urls[1]).await;
+        assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
     }
 }
 
@@ -221,7 +271,6 @@ async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
 async fn a_restart_on_a_full_disk_keeps_the_space_of_the_log() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(1, &[]).await;
-
         let wal = cluster.members[0].dir.join("member/wal");
         let last = || {
             let path = fs::read_dir(&wal).expect("it is there").flatten().map(|it| it.path()).max();

@@ -196,6 +196,7 @@ impl Peer for PeerService {
             return Err(refusal);
         }
         let leader = self.status.view().leader;
+        let is_disk_full = self.snapshots.space.is_disk_full();
         // In this order, a state that is being given up is seen at one of its steps.
         let is_state_in_doubt =
             self.snapshots.checkpoints.may_give_up.get() || self.lifecycle.is_quarantined();
@@ -214,6 +215,7 @@ impl Peer for PeerService {
             needed_feature_version: state.members.feature_version(),
             leader,
             is_state_in_doubt,
+            is_disk_full,
         }))
     }
 

@@ -290,7 +290,7 @@ impl Handles {
         let checker = wire!(StateChecker from self: clock, settings, state, status, lifecycle,
             quarantine, inbox, peers, consensus, proposer; rebuilds, progress: Default::default());
         let space_driver = wire!(SpaceDriver from self: clock, recorder, settings, metrics, state,
-            status, lifecycle, inbox, space, checkpoints, proposer);
+            status, lifecycle, inbox, space, checkpoints, peers, proposer);
         let publisher = wire!(Publisher from self: clock, settings, state, status, lifecycle,
             consensus, proposer; client_urls: config.advertise_client_urls);
         let versions = wire!(VersionMonitor from self: clock, settings, state, status, lifecycle,

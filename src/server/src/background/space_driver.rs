@@ -6,17 +6,27 @@ use crate::member::{
 };
 use crate::metrics::Metrics;
 use crate::service::{Caller, Proposer};
+use crate::transport::streams::Peers;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, recorder};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use detcd_raft::NodeId;
 use detcd_state::apply::request::Op;
+use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// The longest time between two checks of the quota and the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A full leader looks for a successor once in so many election timeouts. A transfer that fails
+/// holds up the writes for one.
+const SUCCESSOR_ELECTIONS: u32 = 5;
+
+/// The most entries by which a successor may lag behind.
+const LAG_MAX: u64 = 1000;
 
 /// The task that acts on the quota and the disk.
 pub(crate) struct SpaceDriver {
@@ -30,13 +40,14 @@ pub(crate) struct SpaceDriver {
     pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) space: Arc<Space>,
     pub(crate) checkpoints: Arc<Checkpointing>,
+    pub(crate) peers: Arc<Peers>,
     pub(crate) proposer: Arc<Proposer>,
 }
 
 impl SpaceDriver {
     /// Checks the quota and the disk in a loop; runs until the server stops.
     pub(crate) async fn run(self) {
-        let mut known_full = false;
+        let (mut known_full, mut look_at) = (false, self.clock.now());
         loop {
             self.space.look_at_disk();
             let full = self.space.is_disk_full();
@@ -45,9 +56,18 @@ impl SpaceDriver {
                 known_full = full;
                 self.recorder.record(&recorder::Event::DiskFull { full });
                 if full {
-                    self.hand_over().await;
+                    self.hand_over(0).await;
+                    look_at = self.clock.now() + self.settings.election_timeout;
                 }
             }
+            // A full member may be elected, and only a follower can install a smaller state.
+            if full && self.status.view().is_leader && self.clock.now() >= look_at {
+                if let Some(successor) = self.voter_with_space().await {
+                    self.hand_over(successor).await;
+                }
+                look_at = self.clock.now() + SUCCESSOR_ELECTIONS * self.settings.election_timeout;
+            }
+
             self.keep_alarm().await;
             self.clear_alarms_of_removed().await;
             tokio::select! {
@@ -61,13 +81,27 @@ impl SpaceDriver {
         }
     }
 
-    /// Transfers leadership to a member whose disk may have space. This is tried once each time
-    /// that the disk becomes full.
-    async fn hand_over(&self) {
+    /// Another voter that follows this member closely, and says that its disk has space. If all
+    /// are full, a change of leader would only disturb the deletes.
+    async fn voter_with_space(&self) -> Option<NodeId> {
+        let (me, applied) = (self.settings.member_id, self.status.view().applied);
+        let others = self.state.read().members.voters().into_iter().filter(|id| *id != me);
+        let infos = join_all(others.map(|id| self.peers.info(id))).await;
+        let mut infos = infos.into_iter().flatten().flatten();
+        let successor = infos.find(|info| {
+            // A follower learns of a commit after its leader.
+            let is_close = info.leader == me && info.applied + LAG_MAX >= applied;
+            is_close && !info.is_disk_full && !info.is_state_in_doubt
+        });
+        successor.map(|info| info.member_id)
+    }
+
+    /// Transfers leadership to `target`; with 0, to the voter with the longest log.
+    async fn hand_over(&self, target: NodeId) {
         if self.status.view().is_leader {
             let (done, _unheard) = oneshot::channel();
             // Without the consensus task the server is stopping.
-            let _stopping = self.inbox.send(Event::TransferLeader { target: 0, done }).await;
+            let _stopping = self.inbox.send(Event::TransferLeader { target, done }).await;
         }
     }
 

@@ -44,7 +44,7 @@ pub(crate) async fn run(
             () = handles.checkpoints.woken() => None,
             () = handles.clock.sleep_until(next_look) => None,
         };
-        if !handles.space.needs_smaller_state() || transferred.is_some() {
+        if !owner.needs_smaller_state() || transferred.is_some() {
             fetch_at = handles.clock.now() + full_timeout;
         } else if handles.clock.now() >= fetch_at && is_intact(&owner) {
             transferred = Some(installer::fetch_smaller(&mut owner).await);
@@ -99,7 +99,8 @@ struct Shortage {
 impl Shortage {
     /// Takes note of the result of a round of jobs.
     fn update(&mut self, owner: &mut Checkpointer, done: &Result<(), StorageError>) {
-        let (handles, reclaiming) = (&owner.handles, &mut owner.reclaiming);
+        let handles = &owner.handles;
+
         let now = handles.clock.now();
         // The space of a state that was given up is for the snapshot, also for some more tries. But
         // then the log must go on, because an election may need this member's vote.
@@ -108,13 +109,15 @@ impl Shortage {
         if self.lost_at.is_none_or(|at| now - at >= AWAITED) {
             handles.space.end_loan();
         }
-        if is_no_space(done) && reclaiming.lacks_space {
+        if is_no_space(done) && owner.reclaiming.lacks_space {
             self.lacked_space = Some(now);
+        } else if std::mem::take(&mut owner.reclaiming.has_installed) {
+            self.lacked_space = None;
         }
         let is_awaited = self.lacked_space.is_some_and(|at| now - at < AWAITED);
         handles.space.set_awaited(is_awaited);
-        if !is_awaited && !handles.space.needs_smaller_state() {
-            reclaiming.refusals = 0;
+        if !is_awaited && !owner.needs_smaller_state() {
+            owner.reclaiming.refusals = 0;
         }
     }
 }

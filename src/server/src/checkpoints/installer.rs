@@ -480,7 +480,7 @@ async fn put_in_place(
     tracing::info!(index, revision = image.revision, "snapshot installed");
     let bytes = handles.checkpoints.applied_bytes();
     (owner.evicted, owner.installed) = (Revision::default(), Some(index));
-    owner.reclaiming.refusals = 0;
+    (owner.reclaiming.refusals, owner.reclaiming.has_installed) = (0, true);
     owner.stored(&manifest, bytes).await?;
     if handles.space.is_disk_full() {
         // The second manifest, which would release the log, may not fit before that.

@@ -74,6 +74,14 @@ impl Checkpointer {
             .is_some()
     }
 
+    /// Whether the disk stays full unless another member sends a smaller state.
+    pub(super) fn needs_smaller_state(&self) -> bool {
+        let space = &self.handles.space;
+        // A rewrite may fail although the free space seems to be enough.
+        let keeps_garbage = self.reclaiming.left_bytes > self.file_bytes() / 8;
+        space.has_write_failed() || (space.is_disk_full() && keeps_garbage)
+    }
+
     /// Reclaims all that is worth a rewrite, for an operator.
     pub(super) async fn defragment(&mut self) -> Result<(), StorageError> {
         self.handles.metrics.defrag_inflight.set(1);

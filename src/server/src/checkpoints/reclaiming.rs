@@ -17,6 +17,8 @@ pub(super) struct Reclaiming {
     pub(super) lacks_space: bool,
     /// The snapshots that did not fit, since space became short.
     pub(super) refusals: u32,
+    /// A snapshot was just installed, so none waits for space.
+    pub(super) has_installed: bool,
     /// The free space when the last transfer began.
     pub(super) free_bytes: AtomicU64,
     /// Space was short at the last look.

@@ -232,7 +232,7 @@ impl Space {
     }
 
     /// Whether the last checkpoint or write of the log did not fit, and a smaller state would help.
-    pub(crate) fn needs_smaller_state(&self) -> bool {
+    pub(crate) fn has_write_failed(&self) -> bool {
         let state = self.lock();
         state.checkpoint_failed || (state.log_failed && self.data.is_none())
     }
