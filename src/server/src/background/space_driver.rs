@@ -25,9 +25,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// holds up the writes for one.
 const SUCCESSOR_ELECTIONS: u32 = 5;
 
-/// The most entries by which a successor may lag behind.
-const LAG_MAX: u64 = 1000;
-
 /// The task that acts on the quota and the disk.
 pub(crate) struct SpaceDriver {
     pub(crate) clock: Arc<dyn Clock>,
@@ -85,12 +82,13 @@ impl SpaceDriver {
     /// are full, a change of leader would only disturb the deletes.
     async fn voter_with_space(&self) -> Option<NodeId> {
         let (me, applied) = (self.settings.member_id, self.status.view().applied);
+        // A follower learns of a commit after its leader. One whose disk stalls stays behind.
+        self.clock.sleep(self.settings.election_timeout / 4).await;
         let others = self.state.read().members.voters().into_iter().filter(|id| *id != me);
         let infos = join_all(others.map(|id| self.peers.info(id))).await;
         let mut infos = infos.into_iter().flatten().flatten();
         let successor = infos.find(|info| {
-            // A follower learns of a commit after its leader.
-            let is_close = info.leader == me && info.applied + LAG_MAX >= applied;
+            let is_close = info.leader == me && info.applied >= applied;
             is_close && !info.is_disk_full && !info.is_state_in_doubt
         });
         successor.map(|info| info.member_id)
