@@ -126,6 +126,18 @@ fn restart(cluster: &mut Cluster) {
     cluster.wait_ready(0, LIMIT).expect("it serves again");
 }
 
+/// Deletes every other key, so that half of each data file stays. Returns the revision.
+async fn delete_half(url: &str) -> i64 {
+    let mut keys = pb::RangeRequest { key: vec![0].into(), ..Default::default() };
+    (keys.range_end, keys.keys_only) = (keys.key.clone(), true);
+    let found = bounded(kv(url).range(keys)).await.expect("it reads").kvs;
+    for key in found.into_iter().step_by(2).map(|it| it.key) {
+        let delete = pb::DeleteRangeRequest { key, ..Default::default() };
+        bounded(kv(url).delete_range(delete)).await.expect("deletes go on");
+    }
+    status(url).await.expect("it runs").header.expect("one").revision
+}
+
 async fn await_refusal(url: &str) {
     until("puts are refused", || async { put(url, "a", "b").await.is_err() }).await;
     assert_refused("a put on a full disk", put(url, "a", "b").await);
@@ -209,18 +221,31 @@ async fn the_runbook_heals_a_follower_whose_rewrite_does_not_fit() {
         defragment(&url).await;
         volume.fill(2 * MIB);
         await_refusal(&url).await;
-        // Half of each data file stays.
-        let mut keys = pb::RangeRequest { key: vec![0].into(), ..Default::default() };
-        (keys.range_end, keys.keys_only) = (keys.key.clone(), true);
-        let found = bounded(kv(&url).range(keys)).await.expect("it reads").kvs;
-        for key in found.into_iter().step_by(2).map(|it| it.key) {
-            let delete = pb::DeleteRangeRequest { key, ..Default::default() };
-            bounded(kv(&urls[1]).delete_range(delete)).await.expect("deletes go on");
-        }
-        let revision = status(&urls[1]).await.expect("it runs").header.expect("one").revision;
-        compact(&urls[1], revision).await;
+        compact(&urls[1], delete_half(&urls[1]).await).await;
         defragment(&urls[1]).await;
         assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn defragment_fails_if_the_disk_stays_full_with_garbage() {
+    for volume in Volume::each() {
+        let (_cluster, url) = volume.start(1, &["--disk-reserve-bytes=0"]).await;
+        put_values(&url, 0..24 * MIB / VALUE_BYTES).await.expect("there is space");
+        defragment(&url).await;
+        let revision = delete_half(&url).await;
+        defragment(&url).await;
+        // With the blocks that ext4 keeps for itself, the rewrite seems to fit.
+        volume.fill(10 * MIB);
+        await_refusal(&url).await;
+        compact(&url, revision).await;
+        let mut client = MaintenanceClient::new(channel(&url));
+        let done = bounded(client.defragment(pb::DefragmentRequest {})).await;
+        // Some file systems have hidden space for the rewrite.
+        if bytes_in(&volume.dir().join("m0/member/runs")) > 20 * MIB {
+            assert_refused("a defragment that leaves the garbage", done);
+        }
     }
 }
 

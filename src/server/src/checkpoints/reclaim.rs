@@ -65,8 +65,9 @@ impl Checkpointer {
     /// Whether the disk stays full with garbage whose rewrite does not fit. That is logged.
     pub(super) fn is_stuck(&self) -> bool {
         let smallest = self.dead_files(THOROUGH_PART).first().map(|meta| meta.live_bytes);
-        let needed = smallest
-            .filter(|bytes| self.handles.space.is_disk_full() && self.check_space(*bytes).is_err());
+        // A rewrite may fail although the free space seems to be enough.
+        let fails = |bytes| self.reclaiming.left_bytes > 0 || self.check_space(bytes).is_err();
+        let needed = smallest.filter(|bytes| self.handles.space.is_disk_full() && fails(*bytes));
         needed
             .inspect(|bytes| {
                 tracing::warn!(bytes, "a rewrite that would free space needs so much first")
@@ -77,7 +78,6 @@ impl Checkpointer {
     /// Whether the disk stays full unless another member sends a smaller state.
     pub(super) fn needs_smaller_state(&self) -> bool {
         let space = &self.handles.space;
-        // A rewrite may fail although the free space seems to be enough.
         let keeps_garbage = self.reclaiming.left_bytes > self.file_bytes() / 8;
         space.has_write_failed() || (space.is_disk_full() && keeps_garbage)
     }

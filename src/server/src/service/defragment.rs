@@ -22,7 +22,8 @@ pub(crate) struct Defragmenter {
 
 impl Defragmenter {
     /// # Errors
-    /// `NoSpace` if not even a checkpoint fits. Another one if the member stops serving.
+    /// `NoSpace` if no checkpoint fits, or the disk stays full with garbage. Another one if the
+    /// member stops serving.
     pub(crate) async fn run(&self) -> Result<()> {
         let begun = self.clock.now();
         let work = async {
