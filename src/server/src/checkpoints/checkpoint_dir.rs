@@ -100,7 +100,6 @@ impl Shortage {
     /// Takes note of the result of a round of jobs.
     fn update(&mut self, owner: &mut Checkpointer, done: &Result<(), StorageError>) {
         let handles = &owner.handles;
-
         let now = handles.clock.now();
         // The space of a state that was given up is for the snapshot, also for some more tries. But
         // then the log must go on, because an election may need this member's vote.
