@@ -40,7 +40,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const ROUNDS_MAX: u32 = 3;
 /// The target of a transfer to any member. The core chooses the most up-to-date one.
 const ANYBODY: NodeId = 0;
-/// How many attempts to get a state pass between two checks whether any member has a usable one.
+/// How many rounds without a state pass between two checks whether any member has a usable one.
 const LOST_TURNS: usize = 20;
 
 /// A request to rebuild this member from the state of the member `from`.
@@ -113,6 +113,8 @@ pub(crate) struct Progress {
     consistent_at: Index,
     /// The number of rebuilds that were requested, so that each one tries another member.
     turns: usize,
+    /// The number of rounds without a state.
+    lost_rounds: usize,
 }
 
 /// The task that compares states.
@@ -185,9 +187,11 @@ impl StateChecker {
             true => leader,
             false => others[self.progress.turns / 2 % others.len()],
         };
-        self.progress.turns += 1;
         self.heal(from).await;
-        if self.progress.turns.is_multiple_of(LOST_TURNS) && self.is_beyond_help(&others).await {
+        self.progress.lost_rounds += 1;
+        if self.progress.lost_rounds.is_multiple_of(LOST_TURNS)
+            && self.is_beyond_help(&others).await
+        {
             let index = self.state.read().applied().index;
             tracing::error!(
                 index,
@@ -255,7 +259,6 @@ impl StateChecker {
                 self.progress.consistent_at = 0;
                 self.quarantine.set_integrity(Integrity::Quarantined);
                 let from = healthy[self.progress.turns % healthy.len()];
-                self.progress.turns += 1;
                 self.heal(from).await;
             }
             Verdict::NoMajority => {
@@ -277,13 +280,14 @@ impl StateChecker {
 
     /// Starts the repair of this member. A leader transfers leadership first. Any other member is
     /// rebuilt from the member `from`, which has the right state.
-    async fn heal(&self, from: NodeId) {
+    async fn heal(&mut self, from: NodeId) {
         if self.status.view().is_leader {
             self.hand_over(from).await;
-        } else {
-            // One request may wait. If there is one already, the next verdict repeats this one.
-            let _waits = self.rebuilds.try_send(Rebuild { from });
+        } else if self.rebuilds.try_send(Rebuild { from }).is_err() {
+            // One request waits already. If this one counted, a member could always be skipped.
+            return;
         }
+        self.progress.turns += 1;
     }
 
     async fn hand_over(&self, target: NodeId) {
