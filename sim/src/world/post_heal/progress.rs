@@ -103,7 +103,10 @@ async fn ask_all(cluster: &Cluster, member: usize) -> Result<(), String> {
         {
             continue;
         }
-        let failure = session.call(request.clone(), Some(CALM_TIMEOUT), true).await.err();
+        // Defragment waits until the disk has freed the space, perhaps behind another reclaim.
+        let waits = if matches!(request, ApiRequest::Defragment(_)) { 2 } else { 0 };
+        let timeout = CALM_TIMEOUT + waits * Duration::from_millis(plan.options.disks.freeing_ms);
+        let failure = session.call(request.clone(), Some(timeout), true).await.err();
         if let Some(status) = failure.filter(|status| refusal(status.message()).is_none()) {
             return Err(format!("{request:?}: {}", status.message()));
         }
