@@ -164,6 +164,7 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("compacted during a backup", "a value was replaced and compacted while a backup was read"),
     ("full disks healed", "deletes and a compaction made space on disks that stayed as small"),
     ("state given up for space", "a full follower deleted its data files for the leader's"),
+    ("state fetched on a small disk", "it fitted only without the log and the sender's garbage"),
     ("served beside a greedy client", "it held all the memory that it could get"),
     ("large keyspace", "a member got tens of thousands of keys to write and to delete"),
 ];
@@ -209,6 +210,7 @@ pub(crate) const EVERYDAY: &[&str] = &[
     "disk full",
     "full disks healed",
     "state given up for space",
+    "state fetched on a small disk",
     "served beside a greedy client",
     "automatic compaction",
     "watcher compacted",

@@ -126,12 +126,12 @@ fn restart(cluster: &mut Cluster) {
     cluster.wait_ready(0, LIMIT).expect("it serves again");
 }
 
-/// Deletes every other key, so that half of each data file stays. Returns the revision.
-async fn delete_half(url: &str) -> i64 {
+/// Deletes one key in `step`, so that a part of each data file stays. Returns the revision.
+async fn delete_one_in(step: usize, url: &str) -> i64 {
     let mut keys = pb::RangeRequest { key: vec![0].into(), ..Default::default() };
     (keys.range_end, keys.keys_only) = (keys.key.clone(), true);
     let found = bounded(kv(url).range(keys)).await.expect("it reads").kvs;
-    for key in found.into_iter().step_by(2).map(|it| it.key) {
+    for key in found.into_iter().step_by(step).map(|it| it.key) {
         let delete = pb::DeleteRangeRequest { key, ..Default::default() };
         bounded(kv(url).delete_range(delete)).await.expect("deletes go on");
     }
@@ -191,6 +191,36 @@ async fn the_runbook_heals_a_follower_whose_log_has_used_up_the_reserve() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
+async fn the_log_of_a_member_without_a_state_leaves_the_space_to_the_snapshot() {
+    for volume in Volume::each() {
+        let (mut cluster, url) = volume.start(3, &["--disk-reserve-bytes=0"]).await;
+        let (urls, count) = (cluster.endpoints(), 60 * MIB / VALUE_BYTES);
+        move_leader(&urls, 1).await;
+        put_values(&urls[1], 0..count).await.expect("there is space");
+        check_values(&url, [count - 1].into_iter()).await;
+        defragment(&url).await;
+        cluster.kill(0).expect("it ends");
+        volume.fill(16 * MIB);
+        // As after a crash of a member that has given up its state.
+        for file in fs::read_dir(volume.dir().join("m0/member/runs")).expect("it is there") {
+            let path = file.expect("it is listed").path();
+            if path.extension().is_some_and(|extension| extension == "run") {
+                fs::remove_file(path).expect("nobody has it open");
+            }
+        }
+        // These entries and the snapshot do not fit together.
+        put_values(&urls[1], 0..count / 2).await.expect("two members are a quorum");
+        let revision = status(&urls[1]).await.expect("it runs").header.expect("one").revision;
+        compact(&urls[1], revision).await;
+        cluster.spawn(0).expect("it starts");
+        let log = || cluster.log(0).expect("it has a log");
+        until("it has a state", || async { log().contains("snapshot installed") }).await;
+        check_values(&url, 0..count).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
 async fn a_full_member_does_not_stay_leader() {
     for volume in Volume::each() {
         let (cluster, url) = volume.start(3, &[]).await;
@@ -221,8 +251,8 @@ async fn the_runbook_heals_a_follower_whose_rewrite_does_not_fit() {
         defragment(&url).await;
         volume.fill(2 * MIB);
         await_refusal(&url).await;
-        compact(&urls[1], delete_half(&urls[1]).await).await;
-        defragment(&urls[1]).await;
+        // The leader has space, so it would keep this much garbage.
+        compact(&urls[1], delete_one_in(3, &urls[1]).await).await;
         assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
     }
 }
@@ -234,7 +264,7 @@ async fn defragment_fails_if_the_disk_stays_full_with_garbage() {
         let (_cluster, url) = volume.start(1, &["--disk-reserve-bytes=0"]).await;
         put_values(&url, 0..24 * MIB / VALUE_BYTES).await.expect("there is space");
         defragment(&url).await;
-        let revision = delete_half(&url).await;
+        let revision = delete_one_in(2, &url).await;
         defragment(&url).await;
         // With the blocks that ext4 keeps for itself, the rewrite seems to fit.
         volume.fill(10 * MIB);

@@ -250,6 +250,7 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let request = request.into_inner();
         let to = self.check(request.header.clone())?.from;
+        self.snapshots.checkpoints.want_bytes(request.wanted_bytes);
         self.snapshots.await_checkpoint(request.index_min).await?;
         let outgoing = Outgoing::open(&self.snapshots, to, &request).await?;
         let pieces = futures::stream::unfold(outgoing, |mut outgoing| async {

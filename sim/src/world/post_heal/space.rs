@@ -1,7 +1,7 @@
 //! Space comes back without writes. At the end of some runs, no member may keep a data file that no
 //! manifest names. Then all disks become full and stay as small, and the runbook must help: delete
 //! all, compact, and perhaps defragment. Or the disk of one follower is so full that it can't even
-//! log the deletes.
+//! log the deletes, or has lost its state and has too little space for another.
 //!
 //! These requests are not in the history of the clients, which is checked without them.
 
@@ -44,13 +44,14 @@ pub(crate) async fn check(cluster: &Cluster) {
         return;
     }
     let mut done = await_tidy(cluster, &all).await;
-    if done.is_ok() && rng.chance(100) {
+    if done.is_ok() && rng.chance(300) {
         done = leave_a_file(cluster, *rng.pick(&all)).await;
     }
     if done.is_ok() && SEGMENT_BYTES.contains(&plan.options.wal_segment_bytes) {
         done = match rng.below(10) {
             0..4 => fill_and_free(cluster, &all, &mut rng).await,
             4..7 if all.len() >= 3 => fill_follower(cluster, &all, &mut rng).await,
+            7..10 if all.len() >= 3 => lose_state(cluster, &all, &mut rng).await,
             _ => Ok(()),
         };
         all.iter().for_each(|member| cluster.heal_disk(*member));
@@ -146,14 +147,55 @@ async fn await_space(cluster: &Cluster, members: &[usize]) -> Result<(), String>
     done
 }
 
+/// The leader, and the other members in a random order.
+fn roles(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Option<(usize, Vec<usize>)> {
+    let leads = |member: &usize| cluster.event_log().lock().members[*member].leads;
+    let (leaders, mut followers): (Vec<usize>, Vec<usize>) = all.iter().copied().partition(leads);
+    let [leader] = leaders[..] else { return None };
+    rng.shuffle(&mut followers);
+    Some((leader, followers))
+}
+
+/// A follower loses its data files, and its disk shrinks. No snapshot fits, while its log goes on.
+/// Then so much is deleted that one fits without that log, and without the sender's garbage.
+async fn lose_state(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
+    let Some((leader, followers)) = roles(cluster, all, rng) else { return Ok(()) };
+    let (lost, disk, dir) = (followers[0], cluster.disk(followers[0]), checkpoint_dir());
+    if !fill(cluster, leader, 4 * SEGMENTS, rng).await || !defragment(cluster, lost).await {
+        return Ok(());
+    }
+    cluster.hold_down(lost, false);
+    let segment_bytes = cluster.plan().options.wal_segment_bytes;
+    let capacity = disk.used_bytes().saturating_sub(5 * segment_bytes);
+    for name in disk.list(&dir).unwrap_or_default().iter().filter(|name| name.contains(".run")) {
+        disk.vanish(&dir.join(name));
+    }
+    disk.set_faults(|faults| faults.capacity_bytes = capacity);
+    cluster.release(lost);
+    await_all(cluster, &[lost], "does not start", |lost| cluster.server(lost).is_some()).await?;
+    let is_filled = fill(cluster, leader, 4 * SEGMENTS, rng).await;
+    if rng.chance(500) {
+        tokio::time::sleep(Duration::from_millis(rng.below(20_000))).await;
+        cluster.hold_down(lost, rng.chance(500));
+        cluster.release(lost);
+    }
+    if !is_filled || call(cluster, leader, delete_some).await.is_err() {
+        return Ok(());
+    }
+    let has_state = |lost| cluster.server(lost).is_some_and(|it| !it.state.read().is_lost());
+    await_all(cluster, &[lost], "gets no state, though the live data fits", has_state).await?;
+    cluster.event_log().reach("state fetched on a small disk");
+    match call(cluster, leader, delete_all).await {
+        Ok(()) => await_space(cluster, &[lost]).await,
+        Err(_) => Ok(()),
+    }
+}
+
 /// A follower's log uses up its reserve, and the others then delete most data. It must take their
 /// state in the place of its own, but not while that would leave the data on a minority.
 async fn fill_follower(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
     let event_log = cluster.event_log();
-    let leads = |member: &usize| event_log.lock().members[*member].leads;
-    let (leaders, mut followers): (Vec<usize>, Vec<usize>) = all.iter().copied().partition(leads);
-    let [leader] = leaders[..] else { return Ok(()) };
-    rng.shuffle(&mut followers);
+    let Some((leader, followers)) = roles(cluster, all, rng) else { return Ok(()) };
     let (full, disk) = (followers[0], cluster.disk(followers[0]));
     if !fill(cluster, leader, 2 * SEGMENTS, rng).await || !defragment(cluster, full).await {
         return Ok(());
@@ -253,14 +295,27 @@ async fn put_all(server: Handle, values: Vec<Vec<u8>>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Deletes two in five of the values of `lose_state`. A member with space keeps that much garbage.
+async fn delete_some(server: Handle) -> Result<(), Error> {
+    for number in (0..4 * SEGMENTS * VALUES_A_SEGMENT).filter(|number| number % 5 % 2 == 1) {
+        let key = format!("filler/{number}").into();
+        let delete = api::DeleteRangeRequest { key, ..Default::default() };
+        server.kv.delete_range(&Caller::anonymous(), delete).await?;
+    }
+    compact(server).await
+}
+
 async fn delete_all(server: Handle) -> Result<(), Error> {
-    let caller = Caller::anonymous();
     let (key, range_end) = ("filler/".into(), "filler0".into());
     let delete = api::DeleteRangeRequest { key, range_end, prev_kv: false };
-    server.kv.delete_range(&caller, delete).await?;
+    server.kv.delete_range(&Caller::anonymous(), delete).await?;
+    compact(server).await
+}
+
+async fn compact(server: Handle) -> Result<(), Error> {
     let compaction =
         api::CompactionRequest { revision: server.status.header().revision, physical: false };
-    match server.kv.compact(&caller, compaction).await {
+    match server.kv.compact(&Caller::anonymous(), compaction).await {
         Ok(_) | Err(Error::Compacted) => Ok(()),
         Err(error) => Err(error),
     }

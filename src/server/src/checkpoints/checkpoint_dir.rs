@@ -87,13 +87,11 @@ pub(crate) async fn run(
     }
 }
 
-/// Decides for how long free space is kept for a snapshot or a repair.
+/// Decides for how long a snapshot or a repair counts as waiting for space.
 #[derive(Default)]
 struct Shortage {
     /// When one of them last failed for lack of space.
     lacked_space: Option<Mono>,
-    /// Since when this member has had no state.
-    lost_at: Option<Mono>,
 }
 
 impl Shortage {
@@ -101,13 +99,7 @@ impl Shortage {
     fn update(&mut self, owner: &mut Checkpointer, done: &Result<(), StorageError>) {
         let handles = &owner.handles;
         let now = handles.clock.now();
-        // The space of a state that was given up is for the snapshot, also for some more tries. But
-        // then the log must go on, because an election may need this member's vote.
-        let is_lost = handles.state.read().is_lost();
-        self.lost_at = self.lost_at.or(Some(now)).filter(|_| is_lost);
-        if self.lost_at.is_none_or(|at| now - at >= AWAITED) {
-            handles.space.end_loan();
-        }
+        handles.space.end_loan();
         if is_no_space(done) && owner.reclaiming.lacks_space {
             self.lacked_space = Some(now);
         } else if std::mem::take(&mut owner.reclaiming.has_installed) {

@@ -74,6 +74,7 @@ pub(crate) async fn install(
     if offer.index <= applied {
         return Ok(());
     }
+    owner.release_log_for_snapshot().await?;
     let handles = owner.handles.clone();
     handles.recorder.record(&recorder::Event::Transfer(Step::Accepted));
     handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
@@ -117,6 +118,7 @@ pub(crate) async fn rebuild(
         from = owner.handles.state.named(request.from),
         "rebuilding the state from another member"
     );
+    owner.release_log_for_snapshot().await?;
     replace_state(owner, request.from, u64::MAX).await
 }
 
@@ -146,6 +148,7 @@ async fn replace_state(
     // If the consensus task has ended, the server is stopping.
     let _stopping = handles.inbox.send(Event::HoldApply { reply }).await;
     let Ok(Some(index_min)) = held.await else { return Ok(()) };
+    let index_min = index_min.max(owner.reclaiming.index_min);
     let is_of_leader = bytes_max < u64::MAX;
     let source = Source { from, index: index_min, index_min, bytes_max, is_of_leader };
     handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
@@ -246,6 +249,8 @@ async fn receive(
                     Broken::Storage(_) | Broken::TooLong => unreachable!("matched above"),
                 };
                 metrics.snapshot_receive_failures.with_label_values(&from).inc();
+                // The sender may be gone, and an election may need this member's vote.
+                handles.space.resume_log();
                 if source.is_replaced(owner) {
                     return Ok(None);
                 }
@@ -365,11 +370,13 @@ async fn fetch(
     let mut client = client.ok_or_else(|| Broken::Transfer("no address".to_string()))?;
     let begun = transfer.manifest.as_ref().map(|manifest| manifest.applied_index);
     let broke_at = begun.map_or(0, |_| transfer.received);
+    let wanted = source.bytes_max.min(owner.space_for_snapshot().unwrap_or(u64::MAX));
     let request = FetchSnapshotRequest {
         header: Some(owner.handles.peers.header(source.from)),
         index: begun.unwrap_or(source.index),
         index_min: source.index_min,
         offset: broke_at,
+        wanted_bytes: if wanted == u64::MAX { 0 } else { wanted },
     };
     // The sender first takes a new checkpoint, if none reaches the required index.
     let timeout =
@@ -469,6 +476,7 @@ async fn put_in_place(
         let _stopping = handles.inbox.send(Event::AbortInstall).await;
         return Err(error);
     }
+    handles.space.resume_log();
     let (done, swapped) = oneshot::channel();
     let swap = Swap { state, files: metas, done };
     let sent = handles.inbox.send(Event::Install(Box::new(swap))).await.is_ok();

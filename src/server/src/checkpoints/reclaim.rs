@@ -5,11 +5,13 @@
 //! takes checkpoints until both kept ones name only the new files. It does that when
 //!
 //! - an operator calls Defragment,
-//! - the disk becomes full, or has garbage while it is full, or
+//! - the disk becomes full, or has garbage while it is full,
+//! - only the garbage keeps its checkpoint from fitting on another member, or
 //! - there is much garbage, and no checkpoint was due for a while.
 
 use super::checkpointer::{BUSY_BURST, Checkpointer, REWRITES_IN_A_ROW};
 use crate::data_files::hint_file;
+use crate::member::Event;
 use detcd_env::{BURST, Threshold};
 use detcd_raft::{Index, majority};
 use detcd_storage::StorageError;
@@ -40,6 +42,11 @@ impl Checkpointer {
         let compacted = handles.state.read().store.compact_revision();
         if !handles.removal.is_done(compacted) {
             return Ok(false);
+        }
+        let (wanted, metas) = (handles.checkpoints.take_wanted_bytes(), handles.files.metas());
+        let bytes: u64 = metas.iter().map(|meta| meta.bytes).sum();
+        if wanted > 0 && (bytes - self.dead_bytes(THOROUGH_PART)..bytes).contains(&wanted) {
+            return self.reclaim(THOROUGH_PART, false).await.map(|()| true);
         }
         let is_short = handles.space.is_disk_full() || self.reclaiming.lacks_space;
         let was_short = std::mem::replace(&mut self.reclaiming.was_short, is_short);
@@ -93,9 +100,13 @@ impl Checkpointer {
     /// The bytes that `reclaim` would free.
     fn garbage_bytes(&self, part: u64) -> u64 {
         let files = &self.handles.files;
-        let dead: u64 = self.dead_files(part).iter().map(|meta| meta.bytes - meta.live_bytes).sum();
+
         let tombstones = files.behind_tombstones(part).map_or(0, |(_, bytes)| bytes);
-        dead + tombstones + files.dead_in_log() + self.reclaiming.superseded_bytes
+        self.dead_bytes(part) + tombstones + files.dead_in_log() + self.reclaiming.superseded_bytes
+    }
+
+    fn dead_bytes(&self, part: u64) -> u64 {
+        self.dead_files(part).iter().map(|meta| meta.bytes - meta.live_bytes).sum()
     }
 
     /// The data files of which more than `1 / part` is dead. Those that need the least space for a
@@ -199,7 +210,12 @@ impl Checkpointer {
             hint_file::remove_others(&*handles.disk, &self.dir, &handles.files.ids(), false).await;
         hints.unwrap_or_else(|error| tracing::warn!(%error, "cannot remove a hint file"));
         let needed = handles.peers.transfers.oldest_index().unwrap_or(Index::MAX);
-        let up_to = self.reclaiming.releasable.min(needed);
+        self.await_released(self.reclaiming.releasable.min(needed)).await
+    }
+
+    /// Waits until the space of the log up to this index is free.
+    async fn await_released(&self, up_to: Index) -> Result<(), StorageError> {
+        let handles = &self.handles;
         tokio::select! {
             biased;
             _ = handles.space.log_released.wait_for(|released| *released >= up_to) => {}
@@ -265,7 +281,7 @@ impl Checkpointer {
         self.remove_leftovers().await?;
         self.reclaiming.expect_leftovers();
         let handles = &self.handles;
-        handles.space.hold_log();
+        handles.space.hold_log(false);
         let free = handles.disk.free_bytes(&self.dir).unwrap_or(0);
         let before = self.reclaiming.free_bytes.swap(free, Ordering::Relaxed);
         // If somebody has made space since the last refusal, that is tried first.
@@ -273,8 +289,8 @@ impl Checkpointer {
         if self.reclaiming.refusals >= REFUSALS_MAX && !has_grown && self.fits_instead(bytes) {
             self.give_up_state(bytes, index_min).await;
         }
-        // Until a snapshot is refused, even corrupt files stay: they may have to be salvaged.
-        let must_free = handles.state.read().is_lost() && self.reclaiming.refusals > 0;
+        let must_free = self.must_free();
+        handles.space.hold_log(must_free);
         if !must_free && self.check_space(bytes).is_ok() {
             return Ok(());
         }
@@ -285,6 +301,39 @@ impl Checkpointer {
         self.await_freed().await?;
         self.borrow_for(bytes).await?;
         self.check_space(bytes)
+    }
+
+    /// Whether all that this member has must make way for a snapshot. Until one is refused, even
+    /// corrupt files stay: they may have to be salvaged.
+    fn must_free(&self) -> bool {
+        self.handles.state.read().is_lost() && self.reclaiming.refusals > 0
+    }
+
+    /// Releases the log of a member without a state, if a snapshot did not fit. Such a member takes
+    /// no checkpoint, so the space that its log takes would never come back.
+    ///
+    /// Only committed entries go that a majority has applied without this member. Its last entry
+    /// stays, so it votes as before.
+    pub(super) async fn release_log_for_snapshot(&mut self) -> Result<(), StorageError> {
+        if !self.must_free() {
+            return Ok(());
+        }
+        let Some(kept) = self.kept_by_majority().await else { return Ok(()) };
+        // A start must not find a checkpoint that the log does not continue.
+        remove_data_files(&*self.disk(), &self.dir, &[], &self.in_use()).await?;
+        let releasable = kept.min(self.handles.status.view().commit);
+        self.reclaiming.index_min = self.reclaiming.index_min.max(releasable);
+        let released = Event::Checkpointed { index: self.index, releasable };
+        let _stopping = self.handles.inbox.send(released).await;
+        self.await_released(releasable).await
+    }
+
+    /// The most bytes of a snapshot that this member could make space for. `None` if that is not
+    /// known, or none was refused.
+    pub(super) fn space_for_snapshot(&self) -> Option<u64> {
+        let free = self.handles.disk.free_bytes(&self.dir).ok();
+        let own = self.handles.space.lendable_bytes() + self.file_bytes();
+        free.filter(|_| self.reclaiming.refusals > 0).map(|free| free.saturating_add(own))
     }
 
     /// Whether so many bytes would fit if this member's data files were gone.
@@ -303,7 +352,8 @@ impl Checkpointer {
     async fn give_up_state(&self, bytes: u64, index_min: Index) {
         let handles = &self.handles;
         handles.checkpoints.may_give_up.set(true);
-        if self.is_kept_by_majority(index_min).await {
+        let kept = self.kept_by_majority().await;
+        if kept.is_some_and(|kept| kept >= handles.status.view().applied.max(index_min)) {
             tracing::warn!(
                 bytes,
                 "a snapshot fits only in the place of this member's state: quarantined until it \
@@ -321,18 +371,19 @@ impl Checkpointer {
         handles.checkpoints.may_give_up.set(false);
     }
 
-    /// Whether the other voters whose state could replace this member's are a majority. Of two
-    /// voters, the other one is enough.
-    async fn is_kept_by_majority(&self, index_min: Index) -> bool {
+    /// The last entry that the states of a majority of the voters hold, without this member's. Of
+    /// two voters, the other one is enough. `None` if too few of them tell of an intact state.
+    async fn kept_by_majority(&self) -> Option<Index> {
         let handles = &self.handles;
         let mut others = handles.state.read().members.voters();
         let majority = majority(others.len());
         others.retain(|id| *id != handles.settings.member_id);
         let asked = others.iter().map(|id| handles.peers.info(*id));
         let infos = join_all(asked).await.into_iter().flatten().flatten();
-        let applied = handles.status.view().applied.max(index_min);
-        let keeping = infos.filter(|info| !info.is_state_in_doubt && info.applied >= applied);
-        keeping.count() >= majority.min(others.len()).max(1)
+        let mut applied: Vec<Index> =
+            infos.filter(|info| !info.is_state_in_doubt).map(|info| info.applied).collect();
+        applied.sort_unstable();
+        applied.into_iter().nth_back(majority.min(others.len()).max(1) - 1)
     }
 
     /// The length of the data files of both checkpoints.

@@ -11,6 +11,8 @@ pub(super) struct Reclaiming {
     pub(super) superseded_bytes: u64,
     /// The log may be released up to this index.
     pub(super) releasable: Index,
+    /// The log was released up to this index without a checkpoint, so a snapshot must reach it.
+    pub(super) index_min: Index,
     /// The garbage that the last attempt could not free.
     pub(super) left_bytes: u64,
     /// A snapshot or a repair did not fit.

@@ -69,6 +69,8 @@ struct State {
     is_awaited: bool,
     /// A snapshot is arriving, and a log that waits must not take its space.
     is_log_held: bool,
+    /// The same for a log that has space: it takes no entries.
+    is_log_paused: bool,
     /// A checkpoint is using the space of the reserve.
     is_lent: bool,
     /// The last log line on the disk said that it is full.
@@ -200,19 +202,31 @@ impl Space {
         spend(self.of_checkpoints())
     }
 
-    /// Keeps a log that waits for space waiting, until `end_loan`.
-    pub(crate) fn hold_log(&self) {
-        self.lock().is_log_held = self.data.is_none();
+    /// Keeps a log that waits for space waiting, until `resume_log`. With `pauses`, one that has
+    /// space takes no entries either. A log on another file system goes on.
+    pub(crate) fn hold_log(&self, pauses: bool) {
+        let (mut state, is_shared) = (self.lock(), self.data.is_none());
+        (state.is_log_held, state.is_log_paused) = (is_shared, is_shared && pauses);
     }
 
     pub(crate) fn is_log_held(&self) -> bool {
         self.lock().is_log_held
     }
 
-    /// Lets `look_at_disk` restore the reserve again, and the log take what is free.
-    pub(crate) fn end_loan(&self) {
+    pub(crate) fn is_log_paused(&self) -> bool {
+        self.lock().is_log_paused
+    }
+
+    /// Lets the log take what is free.
+    pub(crate) fn resume_log(&self) {
         let mut state = self.lock();
-        (state.is_lent, state.is_log_held) = (false, false);
+        (state.is_log_held, state.is_log_paused) = (false, false);
+    }
+
+    /// Lets `look_at_disk` restore the reserve again, and resumes the log.
+    pub(crate) fn end_loan(&self) {
+        self.lock().is_lent = false;
+        self.resume_log();
     }
 
     /// Notes whether the last checkpoint found the disk full.

@@ -206,6 +206,11 @@ impl LogWriter {
 
     /// Makes the records durable. While the disk is full or too many files are open, it waits.
     async fn append(&mut self, records: &[WalBatch]) -> Result<(), StorageError> {
+        let has_entries = records.iter().any(|record| !record.entries.is_empty());
+        while has_entries && self.space.is_log_paused() && !self.jobs.is_closed() {
+            self.has_backlog = true;
+            self.clock.sleep(self.settings.election_timeout / 4).await;
+        }
         let mut records = records;
         loop {
             // At the same time, so that a vote takes no longer than one sync.
