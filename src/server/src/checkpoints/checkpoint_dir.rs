@@ -16,6 +16,9 @@ use tokio::sync::mpsc;
 /// A snapshot or a repair that does not fit is tried again sooner than this, if it is still needed.
 const AWAITED: Duration = Duration::from_secs(15);
 
+/// So many refusals may be needed to give up the state, release the log and borrow the reserve.
+const PROMPT_REFUSALS: u32 = 5;
+
 /// A member that has lacked space for so many election timeouts asks for a smaller state.
 const FULL_ELECTIONS: u32 = 3;
 
@@ -31,6 +34,7 @@ pub(crate) async fn run(
     let full_timeout = FULL_ELECTIONS * handles.settings.election_timeout;
     let mut fetch_at = handles.clock.now() + full_timeout;
     loop {
+        let begun = handles.clock.now();
         let mut transferred = tokio::select! {
             biased;
             offer = offers.recv() => {
@@ -79,12 +83,21 @@ pub(crate) async fn run(
         if failed {
             // No checkpoint has changed. Later there may be space, or fewer open files.
             owner.reclaiming.expect_leftovers();
-            handles.clock.sleep(handles.settings.election_timeout).await;
+            handles.clock.sleep(pause_after(&owner, handles.clock.now() - begun)).await;
         }
         if owner.is_due() || (is_intact(&owner) && handles.files.corruption.wants_checkpoint()) {
             handles.checkpoints.wake();
         }
     }
+}
+
+/// The pause after a round that took so long and failed. A snapshot that fails near its end again
+/// and again must not keep its senders busy, and a member without a state has no other job.
+fn pause_after(owner: &Checkpointer, took: Duration) -> Duration {
+    let is_repeated = owner.reclaiming.refusals > PROMPT_REFUSALS;
+    let is_lost = owner.handles.state.read().is_lost();
+    let pause = if is_lost && is_repeated { (4 * took).min(AWAITED) } else { Duration::ZERO };
+    pause.max(owner.handles.settings.election_timeout)
 }
 
 /// Decides for how long a snapshot or a repair counts as waiting for space.

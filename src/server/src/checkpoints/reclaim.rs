@@ -283,6 +283,7 @@ impl Checkpointer {
         let handles = &self.handles;
         handles.space.hold_log(false);
         let free = handles.disk.free_bytes(&self.dir).unwrap_or(0);
+        self.reclaiming.snapshot_bytes.store(bytes, Ordering::Relaxed);
         let before = self.reclaiming.free_bytes.swap(free, Ordering::Relaxed);
         // If somebody has made space since the last refusal, that is tried first.
         let has_grown = free.saturating_sub(before) > bytes / 8;
@@ -309,13 +310,15 @@ impl Checkpointer {
         self.handles.state.read().is_lost() && self.reclaiming.refusals > 0
     }
 
-    /// Releases the log of a member without a state, if a snapshot did not fit. Such a member takes
-    /// no checkpoint, so the space that its log takes would never come back.
+    /// Releases the log of a member without a state, if the last snapshot would fit then. Such a
+    /// member takes no checkpoint, so the space that its log takes would never come back. Otherwise
+    /// the log stays, because only a full log limits the entries that it keeps in memory.
     ///
     /// Only committed entries go that a majority has applied without this member. Its last entry
     /// stays, so it votes as before.
     pub(super) async fn release_log_for_snapshot(&mut self) -> Result<(), StorageError> {
-        if !self.must_free() {
+        let bytes = self.reclaiming.snapshot_bytes.load(Ordering::Relaxed);
+        if !self.must_free() || !self.could_fit(bytes) {
             return Ok(());
         }
         let Some(kept) = self.kept_by_majority().await else { return Ok(()) };
@@ -332,17 +335,28 @@ impl Checkpointer {
     /// known, or none was refused.
     pub(super) fn space_for_snapshot(&self) -> Option<u64> {
         let free = self.handles.disk.free_bytes(&self.dir).ok();
-        let own = self.handles.space.lendable_bytes() + self.file_bytes();
+        let own = self.handles.space.lendable_bytes() + self.own_bytes();
         free.filter(|_| self.reclaiming.refusals > 0).map(|free| free.saturating_add(own))
     }
 
-    /// Whether so many bytes would fit if this member's data files were gone.
+    /// The space that giving up the state would free: that of the data files and the log.
+    fn own_bytes(&self) -> u64 {
+        self.file_bytes() + self.handles.space.releasable_bytes()
+    }
+
+    /// Whether the free space, the reserve and `own_bytes` together hold so many bytes.
+    fn could_fit(&self, bytes: u64) -> bool {
+        let rest = bytes.saturating_sub(self.handles.space.lendable_bytes() + self.own_bytes());
+        self.check_space(rest).is_ok()
+    }
+
+    /// Whether this member has a state, and so many bytes would fit in its place.
     fn fits_instead(&self, bytes: u64) -> bool {
-        let own = self.file_bytes();
-        let rest = bytes.saturating_sub(self.handles.space.lendable_bytes() + own);
+        let own = self.own_bytes();
         // With a quota, or on btrfs, writes fail although the disk reports free space.
         let is_short = self.check_space(2 * bytes).is_err();
-        own > 0 && (own >= bytes || (is_short && self.check_space(rest).is_ok()))
+        let has_state = own > 0 && !self.handles.state.read().is_lost();
+        has_state && (own >= bytes || (is_short && self.could_fit(bytes)))
     }
 
     /// Stops using this member's state, if a majority keeps what its data files hold.
@@ -376,14 +390,17 @@ impl Checkpointer {
     async fn kept_by_majority(&self) -> Option<Index> {
         let handles = &self.handles;
         let mut others = handles.state.read().members.voters();
-        let majority = majority(others.len());
         others.retain(|id| *id != handles.settings.member_id);
         let asked = others.iter().map(|id| handles.peers.info(*id));
-        let infos = join_all(asked).await.into_iter().flatten().flatten();
-        let mut applied: Vec<Index> =
-            infos.filter(|info| !info.is_state_in_doubt).map(|info| info.applied).collect();
-        applied.sort_unstable();
-        applied.into_iter().nth_back(majority.min(others.len()).max(1) - 1)
+        let mut infos: Vec<_> = join_all(asked).await.into_iter().flatten().flatten().collect();
+        infos.retain(|info| !info.is_state_in_doubt);
+        infos.sort_by_key(|info| info.applied);
+        // A member without a state applies no change of the membership.
+        let members = &infos.last()?.members;
+        let voters: Vec<_> = members.iter().filter(|it| !it.is_learner).map(|it| it.id).collect();
+        let needed = majority(voters.len()).min(voters.len().saturating_sub(1)).max(1);
+        let of_voters = infos.iter().filter(|info| voters.contains(&info.member_id));
+        of_voters.map(|info| info.applied).nth_back(needed - 1)
     }
 
     /// The length of the data files of both checkpoints.

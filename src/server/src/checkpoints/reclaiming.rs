@@ -21,8 +21,9 @@ pub(super) struct Reclaiming {
     pub(super) refusals: u32,
     /// A snapshot was just installed, so none waits for space.
     pub(super) has_installed: bool,
-    /// The free space when the last transfer began.
+    /// The free space when the last transfer began, and the length of its data files.
     pub(super) free_bytes: AtomicU64,
+    pub(super) snapshot_bytes: AtomicU64,
     /// Space was short at the last look.
     pub(super) was_short: bool,
     /// There may be data files that no manifest names.

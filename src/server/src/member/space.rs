@@ -79,6 +79,8 @@ struct State {
     live_bytes: u64,
     /// The size of the next segment of the log.
     next_segment_bytes: u64,
+    /// The size of all segments but the one in use.
+    releasable_bytes: u64,
 }
 
 impl State {
@@ -164,6 +166,15 @@ impl Space {
     pub(crate) fn log_grew(&self, next_segment_bytes: u64) {
         let mut state = self.lock();
         (state.next_segment_bytes, state.log_failed) = (next_segment_bytes, false);
+    }
+
+    pub(crate) fn set_releasable_bytes(&self, bytes: u64) {
+        self.lock().releasable_bytes = bytes;
+    }
+
+    /// The most space for checkpoints that a release of the log would free.
+    pub(crate) fn releasable_bytes(&self) -> u64 {
+        if self.data.is_none() { self.lock().releasable_bytes } else { 0 }
     }
 
     /// The size that the reserve should have now: the share of `reserve_bytes` that the next

@@ -134,6 +134,7 @@ impl LogWriter {
     }
 
     async fn next(&mut self) -> Option<LogJob> {
+        self.space.set_releasable_bytes(self.wal.releasable_bytes());
         match self.put_off.pop_front() {
             Some(job) => Some(job),
             None => self.jobs.recv().await,
@@ -246,6 +247,7 @@ impl LogWriter {
         } else if self.full_warnings.allows(self.clock.now()).is_some() {
             tracing::error!("the log has no space left. Free some, or delete keys and compact");
         }
+        self.space.set_releasable_bytes(self.wal.releasable_bytes());
         let mut pause = std::pin::pin!(async {
             self.clock.sleep(self.settings.election_timeout / 4).await;
             while self.space.is_log_held() {
