@@ -6,7 +6,7 @@ use crate::data_files::table::DataFileTable;
 use crate::member::{Checkpointing, Space, State};
 use detcd_env::{Clock, Disk, Pace};
 use detcd_storage::StorageError;
-use detcd_storage::data_file::DataFileMeta;
+use detcd_storage::data_file::{self, DataFileMeta};
 use std::sync::Arc;
 
 /// The task that writes hint files.
@@ -53,7 +53,14 @@ impl HintWriter {
             // A data file that is missing was rewritten meanwhile.
             let Some(file) = self.files.get(meta.id) else { continue };
             if !self.files.corruption.is_corrupt(meta.id) && !self.space.is_disk_full() {
-                hint_file::write(disk, dir, &file, &mut pace).await?;
+                match hint_file::write(disk, dir, &file, &mut pace).await {
+                    Err(StorageError::Corrupt { path, .. })
+                        if path.ends_with(data_file::file_name(meta.id)) =>
+                    {
+                        self.files.corruption.report(meta.id);
+                    }
+                    written => written?,
+                }
             }
         }
         Ok(())
