@@ -259,6 +259,25 @@ async fn the_runbook_heals_a_follower_whose_rewrite_does_not_fit() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
+async fn one_of_two_voters_keeps_its_state() {
+    for volume in Volume::each().take(1) {
+        let (cluster, url) = volume.start(2, &["--disk-reserve-bytes=0"]).await;
+        let (urls, count) = (cluster.endpoints(), 120 * MIB / VALUE_BYTES);
+        move_leader(&urls, 1).await;
+        put_values(&urls[1], 0..count).await.expect("there is space");
+        check_values(&url, [count - 1].into_iter()).await;
+        defragment(&url).await;
+        volume.fill(2 * MIB);
+        await_refusal(&url).await;
+        compact(&urls[1], delete_one_in(3, &urls[1]).await).await;
+        let log = || cluster.log(0).expect("it has a log");
+        until("it has decided", || async { log().contains("keeps its state in the way") }).await;
+        assert!(!log().contains("fits only in the place"), "{}", log());
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
 async fn defragment_fails_if_the_disk_stays_full_with_garbage() {
     for volume in Volume::each() {
         let (_cluster, url) = volume.start(1, &["--disk-reserve-bytes=0"]).await;

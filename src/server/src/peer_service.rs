@@ -198,8 +198,9 @@ impl Peer for PeerService {
         let leader = self.status.view().leader;
         let is_disk_full = self.snapshots.space.is_disk_full();
         // In this order, a state that is being given up is seen at one of its steps.
-        let is_state_in_doubt =
-            self.snapshots.checkpoints.may_give_up.get() || self.lifecycle.is_quarantined();
+        let is_state_in_doubt = self.snapshots.checkpoints.may_give_up.get()
+            || self.lifecycle.is_quarantined()
+            || self.files.corruption.files() > 0;
         let state = self.state.read();
         if state.is_lost() {
             return Err(Status::unavailable(NO_STATE));

@@ -124,6 +124,14 @@ async fn defragment(cluster: &Cluster, member: usize) -> bool {
     done.is_ok()
 }
 
+/// Defragments a follower once it has the leader's data, so that its files show their size.
+async fn settle(cluster: &Cluster, follower: usize, leader: usize) -> Result<bool, String> {
+    let applied = |member| cluster.server(member).map(|it| it.state.read().applied().index);
+    let index = applied(leader);
+    await_all(cluster, &[follower], "does not catch up", |it| applied(it) >= index).await?;
+    Ok(defragment(cluster, follower).await)
+}
+
 async fn await_space(cluster: &Cluster, members: &[usize]) -> Result<(), String> {
     let has_space = |member| {
         let status = cluster.server(member).map(|it| it.maintenance.status(&Caller::anonymous()));
@@ -161,7 +169,7 @@ fn roles(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Option<(usize, V
 async fn lose_state(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
     let Some((leader, followers)) = roles(cluster, all, rng) else { return Ok(()) };
     let (lost, disk, dir) = (followers[0], cluster.disk(followers[0]), checkpoint_dir());
-    if !fill(cluster, leader, 4 * SEGMENTS, rng).await || !defragment(cluster, lost).await {
+    if !fill(cluster, leader, 4 * SEGMENTS, rng).await || !settle(cluster, lost, leader).await? {
         return Ok(());
     }
     cluster.hold_down(lost, false);
@@ -197,7 +205,7 @@ async fn fill_follower(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Re
     let event_log = cluster.event_log();
     let Some((leader, followers)) = roles(cluster, all, rng) else { return Ok(()) };
     let (full, disk) = (followers[0], cluster.disk(followers[0]));
-    if !fill(cluster, leader, 2 * SEGMENTS, rng).await || !defragment(cluster, full).await {
+    if !fill(cluster, leader, 2 * SEGMENTS, rng).await || !settle(cluster, full, leader).await? {
         return Ok(());
     }
     let capacity = disk.used_bytes();

@@ -13,7 +13,8 @@ use super::checkpointer::{BUSY_BURST, Checkpointer, REWRITES_IN_A_ROW};
 use crate::data_files::hint_file;
 use crate::member::Event;
 use detcd_env::{BURST, Threshold};
-use detcd_raft::{Index, majority};
+use detcd_proto::raftpb::{InfoResponse, Member};
+use detcd_raft::{Index, NodeId, majority};
 use detcd_storage::StorageError;
 use detcd_storage::checkpoint::{remove_data_files, remove_leftovers};
 use detcd_storage::data_file::DataFileMeta;
@@ -283,11 +284,11 @@ impl Checkpointer {
         let handles = &self.handles;
         handles.space.hold_log(false);
         let free = handles.disk.free_bytes(&self.dir).unwrap_or(0);
-        self.reclaiming.snapshot_bytes.store(bytes, Ordering::Relaxed);
+        let refused = self.reclaiming.snapshot_bytes.swap(bytes, Ordering::Relaxed);
         let before = self.reclaiming.free_bytes.swap(free, Ordering::Relaxed);
-        // If somebody has made space since the last refusal, that is tried first.
-        let has_grown = free.saturating_sub(before) > bytes / 8;
-        if self.reclaiming.refusals >= REFUSALS_MAX && !has_grown && self.fits_instead(bytes) {
+        // If there is more space or less data than at the last refusal, that is tried first.
+        let has_eased = free.saturating_sub(before).max(refused.saturating_sub(bytes)) > bytes / 8;
+        if self.reclaiming.refusals >= REFUSALS_MAX && !has_eased && self.fits_instead(bytes) {
             self.give_up_state(bytes, index_min).await;
         }
         let must_free = self.must_free();
@@ -318,7 +319,8 @@ impl Checkpointer {
     /// stays, so it votes as before.
     pub(super) async fn release_log_for_snapshot(&mut self) -> Result<(), StorageError> {
         let bytes = self.reclaiming.snapshot_bytes.load(Ordering::Relaxed);
-        if !self.must_free() || !self.could_fit(bytes) {
+        if !self.must_free() || self.handles.space.releasable_bytes() == 0 || !self.could_fit(bytes)
+        {
             return Ok(());
         }
         let Some(kept) = self.kept_by_majority().await else { return Ok(()) };
@@ -385,22 +387,33 @@ impl Checkpointer {
         handles.checkpoints.may_give_up.set(false);
     }
 
-    /// The last entry that the states of a majority of the voters hold, without this member's. Of
-    /// two voters, the other one is enough. `None` if too few of them tell of an intact state.
+    /// The last entry that the states of a majority of the voters hold, without this member's.
+    /// `None` if too few of them tell of an intact state, which is always so with two voters.
     async fn kept_by_majority(&self) -> Option<Index> {
         let handles = &self.handles;
-        let mut others = handles.state.read().members.voters();
-        others.retain(|id| *id != handles.settings.member_id);
-        let asked = others.iter().map(|id| handles.peers.info(*id));
-        let mut infos: Vec<_> = join_all(asked).await.into_iter().flatten().flatten().collect();
-        infos.retain(|info| !info.is_state_in_doubt);
+        let known = handles.state.read().members.voters();
+        let mut infos = self.intact_states(known.clone()).await;
+        // A member that lacks space may have missed changes of the membership.
+        let mut voters = infos.iter().max_by_key(|info| info.applied)?.members.clone();
+        voters.retain(|member| !member.is_learner);
+        let mut unknown = Vec::new();
+        for Member { id, peer_urls, .. } in &voters {
+            if !known.contains(id) && !handles.state.read().members.is_removed(*id) {
+                handles.peers.set(*id, peer_urls);
+                unknown.push(*id);
+            }
+        }
+        infos.extend(self.intact_states(unknown).await);
+        infos.retain(|info| voters.iter().any(|voter| voter.id == info.member_id));
         infos.sort_by_key(|info| info.applied);
-        // A member without a state applies no change of the membership.
-        let members = &infos.last()?.members;
-        let voters: Vec<_> = members.iter().filter(|it| !it.is_learner).map(|it| it.id).collect();
-        let needed = majority(voters.len()).min(voters.len().saturating_sub(1)).max(1);
-        let of_voters = infos.iter().filter(|info| voters.contains(&info.member_id));
-        of_voters.map(|info| info.applied).nth_back(needed - 1)
+        infos.iter().nth_back(majority(voters.len()) - 1).map(|info| info.applied)
+    }
+
+    /// The responses of those other members among `ids` that have an intact state.
+    async fn intact_states(&self, ids: Vec<NodeId>) -> Vec<InfoResponse> {
+        let others = ids.into_iter().filter(|id| *id != self.handles.settings.member_id);
+        let infos = join_all(others.map(|id| self.handles.peers.info(id))).await;
+        infos.into_iter().flatten().flatten().filter(|info| !info.is_state_in_doubt).collect()
     }
 
     /// The length of the data files of both checkpoints.
