@@ -138,6 +138,21 @@ async fn delete_one_in(step: usize, url: &str) -> i64 {
     status(url).await.expect("it runs").header.expect("one").revision
 }
 
+/// Starts a cluster whose first member follows, and is too full to rewrite its data files. A third
+/// of them is garbage, which the leader would keep, because it has space.
+async fn full_follower_with_garbage(volume: &Volume, members: usize) -> (Cluster, String) {
+    let (cluster, url) = volume.start(members, &["--disk-reserve-bytes=0"]).await;
+    let (urls, count) = (cluster.endpoints(), 120 * MIB / VALUE_BYTES);
+    move_leader(&urls, 1).await;
+    put_values(&urls[1], 0..count).await.expect("there is space");
+    check_values(&url, [count - 1].into_iter()).await;
+    defragment(&url).await;
+    volume.fill(2 * MIB);
+    await_refusal(&url).await;
+    compact(&urls[1], delete_one_in(3, &urls[1]).await).await;
+    (cluster, url)
+}
+
 async fn await_refusal(url: &str) {
     until("puts are refused", || async { put(url, "a", "b").await.is_err() }).await;
     assert_refused("a put on a full disk", put(url, "a", "b").await);
@@ -243,16 +258,7 @@ async fn a_full_member_does_not_stay_leader() {
 #[ignore = "it needs root"]
 async fn the_runbook_heals_a_follower_whose_rewrite_does_not_fit() {
     for volume in Volume::each() {
-        let (cluster, url) = volume.start(3, &["--disk-reserve-bytes=0"]).await;
-        let (urls, count) = (cluster.endpoints(), 120 * MIB / VALUE_BYTES);
-        move_leader(&urls, 1).await;
-        put_values(&urls[1], 0..count).await.expect("there is space");
-        check_values(&url, [count - 1].into_iter()).await;
-        defragment(&url).await;
-        volume.fill(2 * MIB);
-        await_refusal(&url).await;
-        // The leader has space, so it would keep this much garbage.
-        compact(&urls[1], delete_one_in(3, &urls[1]).await).await;
+        let (cluster, url) = full_follower_with_garbage(&volume, 3).await;
         assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
     }
 }
@@ -261,15 +267,7 @@ async fn the_runbook_heals_a_follower_whose_rewrite_does_not_fit() {
 #[ignore = "it needs root"]
 async fn one_of_two_voters_keeps_its_state() {
     for volume in Volume::each().take(1) {
-        let (cluster, url) = volume.start(2, &["--disk-reserve-bytes=0"]).await;
-        let (urls, count) = (cluster.endpoints(), 120 * MIB / VALUE_BYTES);
-        move_leader(&urls, 1).await;
-        put_values(&urls[1], 0..count).await.expect("there is space");
-        check_values(&url, [count - 1].into_iter()).await;
-        defragment(&url).await;
-        volume.fill(2 * MIB);
-        await_refusal(&url).await;
-        compact(&urls[1], delete_one_in(3, &urls[1]).await).await;
+        let (cluster, _) = full_follower_with_garbage(&volume, 2).await;
         let log = || cluster.log(0).expect("it has a log");
         until("it has decided", || async { log().contains("keeps its state in the way") }).await;
         assert!(!log().contains("fits only in the place"), "{}", log());
