@@ -126,6 +126,10 @@ impl Outgoing {
         to: NodeId,
         request: &FetchSnapshotRequest,
     ) -> Result<Outgoing, Status> {
+        // Opening many data files takes time. A checkpoint that is stored meanwhile must not
+        // release the log that the receiver will need, or it would need a second snapshot.
+        let _hold = source.peers.transfers.hold_log(source.checkpoints.newest());
+
         let begun = source.peers.transfers.begun(to, request.index).filter(|_| request.offset > 0);
         // A different checkpoint must be sent from its start.
         let offset = if begun.is_some() { request.offset } else { 0 };

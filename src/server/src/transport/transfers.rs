@@ -35,6 +35,22 @@ const FILE_TIME: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(crate) struct Transfers {
     inner: Mutex<BTreeMap<NodeId, Transfer>>,
+    /// The index of each [`LogHold`].
+    holds: Mutex<Vec<Index>>,
+}
+
+/// Keeps the log after an index for a transfer that is about to begin, until this is dropped.
+pub(crate) struct LogHold<'a> {
+    transfers: &'a Transfers,
+    index: Index,
+}
+
+impl Drop for LogHold<'_> {
+    fn drop(&mut self) {
+        let mut holds = self.transfers.holds();
+        let position = holds.iter().position(|index| *index == self.index);
+        holds.swap_remove(position.expect("each hold has entered its index"));
+    }
 }
 
 struct Transfer {
@@ -76,6 +92,16 @@ impl Transfers {
         self.inner.lock().expect("no holder of this lock panics and goes on")
     }
 
+    fn holds(&self) -> MutexGuard<'_, Vec<Index>> {
+        self.holds.lock().expect("no holder of this lock panics and goes on")
+    }
+
+    /// Keeps the log after `index` while the sender opens a checkpoint.
+    pub(crate) fn hold_log(&self, index: Index) -> LogHold<'_> {
+        self.holds().push(index);
+        LogHold { transfers: self, index }
+    }
+
     /// The data files of these checkpoints, which must not be deleted.
     pub(crate) fn files(&self) -> BTreeSet<u64> {
         let inner = self.lock();
@@ -83,9 +109,12 @@ impl Transfers {
         files.map(|file| file.id).collect()
     }
 
-    /// The oldest checkpoint in transfer. The log after its index must be kept.
+    /// The oldest checkpoint that is being opened or sent. The log after its index must be kept.
     pub(crate) fn oldest_index(&self) -> Option<Index> {
-        self.lock().values().map(|transfer| transfer.checkpoint.manifest.applied_index).min()
+        // A hold ends only after its transfer was entered. In this order, one of them is seen.
+        let held = self.holds().iter().copied().min();
+        let sent = self.lock().values().map(|sent| sent.checkpoint.manifest.applied_index).min();
+        held.into_iter().chain(sent).min()
     }
 
     /// The checkpoint at `index` that a member is receiving; `None` if it was given up.
@@ -214,6 +243,20 @@ mod tests {
         assert_eq!(transfers.oldest_index(), Some(7), "it has to load it yet");
         transfers.review(&input(14_000, 9_900), |to, index| (to, index) == (1, 7));
         assert_eq!(transfers.oldest_index(), None);
+    }
+
+    #[test]
+    fn the_log_is_kept_while_a_checkpoint_is_opened() {
+        let transfers = Transfers::default();
+        let successful = transfers.hold_log(7);
+        let failing = transfers.hold_log(7);
+        drop(failing);
+        assert_eq!(transfers.oldest_index(), Some(7));
+
+        // A newer checkpoint was stored just before the sender listed the manifests.
+        transfers.enter(1, checkpoint(9), at(0), 0);
+        drop(successful);
+        assert_eq!(transfers.oldest_index(), Some(9));
     }
 
     #[test]
