@@ -101,6 +101,7 @@ const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("sim/src/lib.rs", 2),
 ];
 
+/// The limits on length count only code. Blank lines and comments are free.
 const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
 /// A test that compares a structure with a simple model may be longer.
@@ -501,12 +502,13 @@ fn the_two_builds_differ_in_few_places() {
 fn files_open_with_a_sentence_and_stay_short() {
     let mut offences = Vec::new();
     for source in sources() {
-        let (path, lines) = (&source.path, source.text.lines().count());
+        let path = &source.path;
+        let lines = lines_of_code(&source.code);
         if !source.text.starts_with("//! ") {
             offences.push(format!("{path}: opens without a sentence on what it is"));
         }
         if lines > FILE_LINES_MAX {
-            offences.push(format!("{path}: {lines} lines, of {FILE_LINES_MAX}"));
+            offences.push(format!("{path}: {lines} lines of code, of {FILE_LINES_MAX}"));
         }
         let name = path.rsplit('/').next().unwrap_or(path).trim_end_matches(".rs");
         if EMPTY_WORDS.iter().any(|word| name.split('_').any(|part| part == *word)) {
@@ -549,16 +551,21 @@ fn functions_fit_a_screen() {
                 continue;
             }
             let Some(end) = body_end(&code[at..]) else { continue };
-            let lines = code[at..at + end].matches('\n').count() + 1;
+            let lines = lines_of_code(&code[at..=at + end]);
             let is_shipped = at < source.shipped.len() && source.in_src().is_some();
             let most = if is_shipped { FUNCTION_LINES_MAX } else { TEST_LINES_MAX };
             if lines > most {
                 let (path, line) = (&source.path, source.line_of(at));
-                offences.push(format!("{path}:{line}: {lines} lines, of {most}"));
+                offences.push(format!("{path}:{line}: {lines} lines of code, of {most}"));
             }
         }
     }
     assert_none(offences);
+}
+
+/// The number of lines in which [`blank`] has left something.
+fn lines_of_code(code: &str) -> usize {
+    code.lines().filter(|line| !line.trim().is_empty()).count()
 }
 
 /// The end of the body of the function that begins here. None for a declaration or a type.
@@ -594,6 +601,12 @@ fn blanking_keeps_lines_and_hides_words() {
     assert_eq!(code.matches('\n').count(), 2);
     assert!(!code.contains(['{', '}', '"']));
     assert!(code.contains("&'static str") && code.ends_with(" d"));
+}
+
+#[test]
+fn blank_lines_and_comments_do_not_count_as_code() {
+    let text = "/// Why.\nfn f() {\n    // A step.\n    g(); // More.\n\n    /* a\n b */\n}\n";
+    assert_eq!(lines_of_code(&blank(text)), 3);
 }
 
 #[test]
