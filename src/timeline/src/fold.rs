@@ -1,9 +1,9 @@
 //! Makes a timeline from events: for each member, what it was and for how long.
 
-use crate::record::{CallOutcome, Loss, Nanos, Record, TimedEvent, Watch, What};
+use crate::record::{CallOutcome, Loss, Lost, Nanos, Record, TimedEvent, Watch, What};
 use crate::timeline::{
     Band, CallBar, Flag, Kind, Lane, Leadership, Mark, Micros, Span, State, Timeline, WatchBar,
-    length,
+    counted, length,
 };
 use detcd_env::recorder::{Event, Integrity, RoleName};
 use std::collections::BTreeMap;
@@ -11,6 +11,12 @@ use std::time::Duration;
 
 /// Points of an index curve are at least this far apart.
 const INDEX_STEP: Micros = 1_000;
+
+/// A call that succeeds after this long is shown as late. For its client, that was an outage.
+const LATE_CALL: Nanos = 500_000_000;
+
+/// For so long after the end of a stall, a report of an outstanding sync still belongs to it.
+const STALL_AFTERMATH: Micros = 100_000;
 
 /// Makes the timeline of a record.
 pub fn fold(record: &Record) -> Timeline {
@@ -21,6 +27,8 @@ pub fn fold(record: &Record) -> Timeline {
         bands: BTreeMap::new(),
         closed: Vec::new(),
         marks: Vec::new(),
+        membership_index: 0,
+        membership: Vec::new(),
     };
     for event in &record.events {
         fold.take(event);
@@ -74,6 +82,10 @@ struct Fold<'a> {
     bands: BTreeMap<usize, Band>,
     closed: Vec<Band>,
     marks: Vec<Mark>,
+    /// The entry of the newest change of membership that was reported.
+    membership_index: u64,
+    /// The members after that entry, as the story names them.
+    membership: Vec<String>,
 }
 
 /// A lane whose last span is not over.
@@ -149,6 +161,12 @@ impl OpenLane {
 
     /// Handles a sync that has not ended yet. Returns words for the first report of it.
     fn sync_stalled(&mut self, at: Micros, outstanding: Duration) -> Option<(Kind, String)> {
+        // A write that waited behind the last stall is reported once more when that has just ended.
+        let last_stall_ended = self.lane.stalls.last().map(|(_, to)| *to);
+        if last_stall_ended.is_some_and(|ended| at.saturating_sub(ended) < STALL_AFTERMATH) {
+            return None;
+        }
+
         let outstanding = whole_micros(outstanding);
         let first = self.stalled.is_none();
         self.stalled.get_or_insert(at.saturating_sub(outstanding));
@@ -210,7 +228,7 @@ impl Fold<'_> {
     /// The name of the member with this id.
     fn name(&self, id: u64) -> String {
         let member = self.record.ids.get(&id);
-        member.map_or_else(|| format!("{id:x}"), |member| self.record.names[*member].clone())
+        member.map_or_else(|| format!("member {id:x}"), |member| self.record.names[*member].clone())
     }
 
     /// Handles an event of a member's process.
@@ -234,13 +252,13 @@ impl Fold<'_> {
                 let words = match loss {
                     // The fault says it.
                     Loss::Gone => return,
-                    Loss::Killed => format!("killed; its log reached {durable}"),
-                    Loss::PowerCut(lost) => format!(
-                        "loses power: {} unsynced writes, {} half written, {} changes of names \
-                         lost; \
-                         durable to {durable}",
-                        lost.changes, lost.torn, lost.names
-                    ),
+                    Loss::Killed => format!("is killed; its log is durable to entry {durable}"),
+                    Loss::PowerCut(lost) => {
+                        format!(
+                            "loses power{}; its log is durable to entry {durable}",
+                            losses(lost)
+                        )
+                    }
                 };
                 self.mark(at, Some(member), Kind::Crash, words);
             }
@@ -264,8 +282,9 @@ impl Fold<'_> {
             }
             Event::RoleChanged { role, term, leader } => {
                 let leader = self.record.ids.get(leader).copied();
+                let has_led = lane.open.state == State::Leader;
                 lane.become_state(at, state(*role), *term, leader);
-                campaign(*role, *term)
+                role_change(has_led, *role, *term)
             }
             Event::HardState { commit: index, .. } | Event::Committed { index, .. } => {
                 lane.commit = lane.commit.max(*index);
@@ -289,13 +308,13 @@ impl Fold<'_> {
                 lane.point(at);
                 Some((Kind::Snapshot, format!("installed entry {index}{}", revised(*revision))))
             }
+            Event::MembersChanged { index, members, .. } => self.members_changed(*index, members),
             Event::Checkpointed { .. }
             | Event::Rewritten { .. }
             | Event::PeerLost { .. }
             | Event::PeerGone { .. }
             | Event::PeerBack { .. }
             | Event::Alarm { .. }
-            | Event::MembersChanged { .. }
             | Event::AutoCompaction { .. }
             | Event::Integrity { .. }
             | Event::FellBack
@@ -323,20 +342,49 @@ impl Fold<'_> {
         }
     }
 
+    /// The text for a change of membership. Every member reports it, and again after a restart, but
+    /// it is told only once.
+    fn members_changed(
+        &mut self,
+        index: u64,
+        members: &[(u64, bool, String)],
+    ) -> Option<(Kind, String)> {
+        if index <= self.membership_index {
+            return None;
+        }
+        self.membership_index = index;
+
+        let mut names = Vec::new();
+        for (id, is_voter, _) in members {
+            let role = if *is_voter { "" } else { " (learner)" };
+            names.push(format!("{}{role}", self.name(*id)));
+        }
+        names.sort();
+
+        // The first entries of a cluster add its founders one by one, and a member that installs a
+        // snapshot reports the members that it finds there. Neither is news.
+        let is_bootstrap = index <= members.len() as u64;
+        let is_news = !is_bootstrap && names != self.membership;
+        self.membership = names;
+        let words = format!("membership changes to {}", self.membership.join(", "));
+        is_news.then_some((Kind::Other, words))
+    }
+
     /// The text for an event that changes no lane.
     fn remark(&self, event: &Event) -> Option<(Kind, String)> {
         match event {
             Event::Checkpointed { index, revision, .. } => {
                 Some((Kind::Snapshot, format!("checkpoint at entry {index}{}", revised(*revision))))
             }
-            Event::Rewritten { files, .. } => {
-                Some((Kind::Snapshot, format!("{files} data files written as one")))
-            }
+            Event::Rewritten { files, .. } => Some((
+                Kind::Snapshot,
+                format!("rewrites {} as one", counted(*files as u64, "data file")),
+            )),
             Event::PeerLost { peer } => {
                 Some((Kind::Links, format!("loses touch with {}", self.name(*peer))))
             }
             Event::PeerGone { peer } => {
-                Some((Kind::Links, format!("finds that {} is gone", self.name(*peer))))
+                Some((Kind::Links, format!("can't connect to {}", self.name(*peer))))
             }
             Event::PeerBack { peer } => {
                 Some((Kind::Links, format!("hears {} again", self.name(*peer))))
@@ -347,11 +395,6 @@ impl Fold<'_> {
             }
             Event::AutoCompaction { revision } => {
                 Some((Kind::Other, format!("compacts history before revision {revision}")))
-            }
-            Event::MembersChanged { index, members, .. } => {
-                let (count, voters) = (members.len(), members.iter().filter(|m| m.1).count());
-                let words = format!("{count} members after entry {index}, {voters} of them vote");
-                Some((Kind::Other, words))
             }
             Event::Integrity { integrity, .. } => Some((Kind::Other, integrity_text(*integrity))),
             Event::DiskFull { full } => Some((Kind::Disk, full_words(*full))),
@@ -365,9 +408,10 @@ impl Fold<'_> {
                 Some((Kind::Disk, "has recovered its log".to_string()))
             }
             Event::ScrubFound => Some((Kind::Disk, "the scrub finds corruption".to_string())),
-            Event::ValuesRepaired { values, .. } => {
-                Some((Kind::Disk, format!("{values} values come from others")))
-            }
+            Event::ValuesRepaired { values, .. } => Some((
+                Kind::Disk,
+                format!("gets {} from other members", counted(*values as u64, "value")),
+            )),
             Event::FileRepaired { file } => {
                 Some((Kind::Disk, format!("data file {file:x} is repaired")))
             }
@@ -377,6 +421,7 @@ impl Fold<'_> {
             | Event::Persisted { .. }
             | Event::Committed { .. }
             | Event::Applied { .. }
+            | Event::MembersChanged { .. }
             | Event::ChangeProposed { .. }
             | Event::LeaseGranted { .. }
             | Event::LeaseEnded { .. }
@@ -389,6 +434,18 @@ impl Fold<'_> {
             | Event::Stopped { .. } => None,
         }
     }
+}
+
+/// What a power cut has destroyed, in parentheses; nothing if all was synced.
+fn losses(lost: &Lost) -> String {
+    let counts = [
+        (lost.changes, "unsynced write"),
+        (lost.torn, "torn write"),
+        (lost.names, "lost file name"),
+    ];
+    let nonzero = counts.into_iter().filter(|(count, _)| *count > 0);
+    let texts: Vec<String> = nonzero.map(|(count, noun)| counted(count, noun)).collect();
+    if texts.is_empty() { String::new() } else { format!(" ({})", texts.join(", ")) }
 }
 
 /// The revision of a state; a flight recording does not have it.
@@ -419,12 +476,14 @@ fn state(role: RoleName) -> State {
     }
 }
 
-fn campaign(role: RoleName, term: u64) -> Option<(Kind, String)> {
+/// The text for a new role. That a member leads is told with the time that it took.
+fn role_change(has_led: bool, role: RoleName, term: u64) -> Option<(Kind, String)> {
     match role {
         RoleName::PreCandidate => {
             Some((Kind::Election, format!("asks for votes, still in term {term}")))
         }
         RoleName::Candidate => Some((Kind::Election, format!("campaigns in term {term}"))),
+        RoleName::Follower if has_led => Some((Kind::Election, "steps down".to_string())),
         RoleName::Follower | RoleName::Leader => None,
     }
 }
@@ -496,6 +555,7 @@ fn calls(record: &Record) -> (Vec<String>, Vec<CallBar>) {
         from: micros(call.called),
         to: micros(call.returned),
         outcome: match call.outcome {
+            CallOutcome::Done if call.returned - call.called >= LATE_CALL => "late",
             CallOutcome::Done => "done",
             CallOutcome::Refused => "refused",
             CallOutcome::Failed => "failed",
@@ -616,6 +676,23 @@ mod tests {
             [(1, 9_000_000, 13_000_000), (0, 2_000_000, 6_000_000), (1, 2_000_000, 6_000_000)]
         );
         assert_eq!(timeline.watches[0].deliveries, [(10_000_000, 3), (11_000_000, 0)]);
+    }
+
+    #[test]
+    fn a_change_of_membership_is_told_once_and_the_bootstrap_not_at_all() {
+        let changed = |index, ids: &[(u64, bool)]| {
+            let members = ids.iter().map(|(id, is_voter)| (*id, *is_voter, String::new()));
+            let members = members.collect();
+            What::Reported(Event::MembersChanged { index, members, removed: Vec::new() })
+        };
+        let timeline = fold(&record(vec![
+            (0, 0, changed(1, &[(7, true)])),
+            (3, 0, changed(9, &[(7, true), (8, false)])),
+            (4, 1, changed(9, &[(7, true), (8, false)])),
+        ]));
+
+        let words: Vec<&str> = timeline.marks.iter().map(|mark| mark.words.as_str()).collect();
+        assert_eq!(words, ["membership changes to m0, m1 (learner)"]);
     }
 
     #[test]

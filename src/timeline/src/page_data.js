@@ -15,7 +15,8 @@ const KINDS = {
   snapshot: "checkpoints", links: "links", other: "other",
 };
 const ANSWERS = {
-  done: "answered", refused: "refused", failed: "failed", unknown: "outcome unknown",
+  done: "answered", late: "answered late", refused: "refused", failed: "failed",
+  unknown: "outcome unknown",
 };
 
 function seconds(micros, digits = 3) {
@@ -149,8 +150,8 @@ function describe() {
   for (const call of data.calls) sums[call.answer] = (sums[call.answer] || 0) + 1;
   const answers = Object.keys(ANSWERS).filter((a) => sums[a]).map((a) => `${sums[a]} ${ANSWERS[a]}`);
   const leaders = new Set(data.reigns.map((reign) => reign.member).filter((m) => m !== null));
-  const led = leaders.size ? `, ${leaders.size} of them led` : "";
-  const parts = [`${length(END)} with ${data.members.length} members${led}.`, leaderless(leaders)];
+  const members = data.members.length === 1 ? "one member" : `${data.members.length} members`;
+  const parts = [`${length(END)} with ${members}.`, leaderless(leaders)];
   if (answers.length) parts.push(`Of ${data.calls.length} calls: ${answers.join(", ")}.`);
   if (SHOWS_DURABLE && data.violation) {
     const at = data.violation.at;
@@ -164,7 +165,7 @@ function describe() {
 
 function leaderless(leaders) {
   if (!leaders.size) return "No leader was elected.";
-  if (!gaps.length) return "There was always a leader after the first election.";
+  if (!gaps.length) return "After the first election, no time without a leader reached 10 ms.";
   const lengths = gaps.map((gap) => gap.to - gap.from);
   if (gaps.length === 1) {
     return `No leader for ${length(lengths[0])}, from ${moment(gaps[0].from)}.`;

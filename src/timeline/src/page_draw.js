@@ -12,8 +12,8 @@ let colours = {};
 function readColours() {
   const style = getComputedStyle(document.documentElement);
   const names = ["paper", "panel", "ink", "soft", "line", "accent", "bad", "bad-soft", "good",
-    "warn", "down", "starting", "candidate", "pre", "unseen", "fault", "done", "refused",
-    "failed", "unknown", "stall", "commit", "applied"];
+    "warn", "down", "starting", "candidate", "pre", "unseen", "fault", "done", "late",
+    "refused", "failed", "unknown", "stall", "commit", "applied"];
   colours = {};
   for (const name of names) colours[name] = style.getPropertyValue("--" + name).trim();
   colours.members = data.members.map((_, m) => style.getPropertyValue("--m" + (m % 9)).trim());
@@ -258,7 +258,10 @@ function drawClients(pen) {
       if (call.to < view.from || call.from > view.to) continue;
       pen.fillStyle = colours[call.answer];
       pen.globalAlpha = call.answer === "done" ? 0.75 : 1;
-      box(pen, call.from, call.to, y + 2, CALL - 5, 1.5);
+      const place = box(pen, call.from, call.to, y + 2, CALL - 5, 1.5);
+      if (call.answer === "late") {
+        label(pen, `waits ${length(call.to - call.from)}`, place, y + CALL / 2, "#241a06");
+      }
     }
     pen.globalAlpha = 1;
   });

@@ -235,8 +235,8 @@ function fillLegend() {
     entries.push(["slow sync", colours.stall, 1]);
   }
   if (data.calls.length) {
-    entries.push(["answered", colours.done, 1], ["failed", colours.failed, 1],
-      ["unknown", colours.unknown, 1]);
+    entries.push(["answered", colours.done, 1], ["answered late", colours.late, 1],
+      ["failed", colours.failed, 1], ["unknown", colours.unknown, 1]);
   }
   element("legend").replaceChildren(...entries.map(([text, colour, alpha]) => {
     const entry = document.createElement("span"), swatch = document.createElement("i");

@@ -1,6 +1,6 @@
 //! Prints the timeline as text for a terminal: what happened, in order.
 
-use crate::timeline::{Flag, HANDOVER_MAX, Kind, Micros, Timeline, length};
+use crate::timeline::{Flag, HANDOVER_MAX, Kind, Micros, Timeline, counted, length};
 use crate::utc::utc;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,12 +9,14 @@ use std::fmt::Write;
 const REPEATS_MAX: usize = 3;
 /// The narrowest column for the names of members.
 const NAME_COLUMNS: usize = 6;
+/// The width at which a long fact continues on the next line.
+const FACT_COLUMNS: usize = 100;
 
 /// Returns the story of a timeline.
 pub fn story(timeline: &Timeline) -> String {
     let mut out = format!("# {}\n", timeline.title);
     for (name, text) in &timeline.facts {
-        line(&mut out, format_args!("{name}: {text}"));
+        fact(&mut out, name, text);
     }
     out.push('\n');
     events(&mut out, timeline);
@@ -32,6 +34,20 @@ pub fn story(timeline: &Timeline) -> String {
 
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     writeln!(out, "{text}").expect("a String takes everything");
+}
+
+/// Adds a fact. A long one continues on indented lines.
+fn fact(out: &mut String, name: &str, text: &str) {
+    let mut current = format!("{name}:");
+    for word in text.split(' ') {
+        if current.len() + 1 + word.len() > FACT_COLUMNS {
+            line(out, format_args!("{current}"));
+            current = " ".to_string();
+        }
+        current += " ";
+        current += word;
+    }
+    line(out, format_args!("{current}"));
 }
 
 /// The time of day in a real cluster, otherwise the seconds since the run began.
@@ -73,36 +89,56 @@ fn events(out: &mut String, timeline: &Timeline) {
         event(flag.at, "***", &broken(flag));
     }
     if silent > 0 {
-        line(out, format_args!("({silent} similar events are left out; the page has them all)"));
+        let left_out = counted(silent, "similar event");
+        line(out, format_args!("({left_out} left out; the page has them all)"));
     }
 }
 
-/// Adds the times without a leader, and how many calls got a response meanwhile.
+/// Adds the times without a leader, and what became of the calls that were made meanwhile.
 fn leaders(out: &mut String, timeline: &Timeline) {
     if timeline.leaderships.iter().all(|leadership| leadership.member.is_none()) {
         return line(out, format_args!("no leader was elected"));
     }
     let gaps = timeline.leaderless(HANDOVER_MAX);
-    let total = length(gaps.iter().map(|(from, to)| to - from).sum());
-    match gaps.len() {
-        0 => line(out, format_args!("there was always a leader after the first election")),
-        1 => line(out, format_args!("no leader for {total}:")),
-        times => line(out, format_args!("no leader {times} times, for {total} in all:")),
+    if gaps.is_empty() {
+        let handover = length(HANDOVER_MAX);
+        let words = "after the first election, no time without a leader reached";
+        return line(out, format_args!("{words} {handover}"));
     }
-    for (from, to) in gaps {
-        let met = timeline.calls.iter().filter(|call| call.from >= from && call.from < to);
-        let (calls, done) = met.fold((0, 0), |(calls, done), call| {
-            (calls + 1, done + u64::from(call.outcome == "done"))
-        });
-        let responses = match calls {
-            0 => String::new(),
-            1 if done == 1 => "; the call made then got a response".to_string(),
-            1 => "; the call made then got no response".to_string(),
-            _ => format!("; {done} of the {calls} calls made then got a response"),
-        };
-        let (from, lasted) = (moment(timeline, from), length(to - from));
-        line(out, format_args!("  from {from} for {lasted}{responses}"));
+
+    for (from, to) in &gaps {
+        let lasted = length(to - from);
+        let since = moment(timeline, *from);
+        let calls = calls_between(timeline, *from, *to);
+        line(out, format_args!("no leader for {lasted} from {since}{calls}"));
     }
+    if gaps.len() > 1 {
+        let total = length(gaps.iter().map(|(from, to)| to - from).sum());
+        line(out, format_args!("no leader {} times, for {total} in all", gaps.len()));
+    }
+}
+
+/// What became of the calls that were under way during an outage; nothing if there were none.
+fn calls_between(timeline: &Timeline, from: Micros, to: Micros) -> String {
+    let mut answered = 0;
+    let mut waited = 0;
+    let mut failed = 0;
+    for call in timeline.calls.iter().filter(|call| call.from < to && call.to > from) {
+        match call.outcome {
+            "failed" | "unknown" => failed += 1,
+            _ if call.to < to => answered += 1,
+            _ => waited += 1,
+        }
+    }
+
+    let fates =
+        [(answered, "answered meanwhile"), (waited, "answered after it"), (failed, "failed")];
+    let mut text = String::new();
+    for (count, fate) in fates.into_iter().filter(|(count, _)| *count > 0) {
+        let separator = if text.is_empty() { "; " } else { ", " };
+        text += &format!("{separator}{} {fate}", counted(count, "call"));
+    }
+    text
 }
 
 fn clients(out: &mut String, timeline: &Timeline) {
@@ -173,12 +209,42 @@ mod tests {
     fn a_real_cluster_has_times_of_day_and_a_simulated_one_has_seconds() {
         let simulated = story(&fold(&record()));
         assert!(simulated.contains("\n    1.000 s  m0     leads term 2\n"), "{simulated}");
-        assert!(simulated.contains("no leader for 2.00 s:\n  from 5.000 s for 2.00 s\n"));
+        assert!(simulated.contains("\n    5.000 s  m0     steps down\n"), "{simulated}");
+        assert!(simulated.contains("\nno leader for 2.00 s from 5.000 s\n"));
         let wall_us = Some(1_797_536_063_012_345);
         let real = story(&fold(&Record { wall_us, ..record() }));
         assert!(real.contains("\n2026-12-17T19:34:24.012345Z  m0     leads term 2\n"), "{real}");
-        assert!(real.contains("\n  from 2026-12-17T19:34:28.012345Z for 2.00 s\n"), "{real}");
+        assert!(real.contains(" for 2.00 s from 2026-12-17T19:34:28.012345Z\n"), "{real}");
         assert!(!real.contains("guarantee"), "{real}");
+    }
+
+    #[test]
+    fn a_stall_and_a_membership_are_each_told_once() {
+        let took = Duration::from_secs(2);
+        let members = vec![(7, true, String::new()), (8, true, String::new())];
+        let mut record = record();
+        for event in [
+            Event::Persisted { last_index: 11, entries: 1, took },
+            Event::SyncStalled { outstanding: took },
+            Event::MembersChanged { index: 2, members: members.clone(), removed: Vec::new() },
+            Event::MembersChanged { index: 40, members, removed: Vec::new() },
+        ] {
+            let what = What::Reported(event);
+            record.events.push(TimedEvent { at: 8 * SECOND, member: Some(1), what });
+        }
+
+        let text = story(&fold(&record));
+
+        assert!(text.contains("a sync took 2.00 s"), "{text}");
+        assert!(!text.contains("outstanding") && !text.contains("membership"), "{text}");
+    }
+
+    #[test]
+    fn a_long_fact_continues_on_an_indented_line() {
+        let facts = vec![("story".to_string(), ["word"; 25].join(" "))];
+        let text = story(&fold(&Record { facts, ..record() }));
+        let expected = format!("story: {}\n  {}\n", ["word"; 18].join(" "), ["word"; 7].join(" "));
+        assert!(text.contains(&expected), "{text}");
     }
 
     #[test]
@@ -186,7 +252,8 @@ mod tests {
         let call = |outcome| Call {
             client: "client 0".into(),
             member: 0,
-            called: 6 * SECOND,
+            // That is before the outage begins.
+            called: 4 * SECOND,
             returned: 8 * SECOND,
             outcome,
             words: String::new(),
@@ -194,7 +261,8 @@ mod tests {
         let calls =
             vec![call(CallOutcome::Done), call(CallOutcome::Failed), call(CallOutcome::Unknown)];
         let text = story(&fold(&Record { calls, ..record() }));
-        assert!(text.contains("for 2.00 s; 1 of the 3 calls made then got a response\n"), "{text}");
+        assert!(text.contains("5.000 s; 1 call answered after it, 2 calls failed\n"), "{text}");
+        assert!(text.contains("client 0: 1 failed, 1 late, 1 unknown\n"), "{text}");
         let silent = story(&fold(&Record { names: vec!["m0".into()], ..Record::default() }));
         assert!(silent.contains("no leader was elected\n"), "{silent}");
     }

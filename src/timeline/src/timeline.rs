@@ -166,6 +166,12 @@ impl Timeline {
     }
 }
 
+/// A number with its noun, such as `1 call` or `2 calls`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{count} {noun}{plural}")
+}
+
 /// A length of time in the unit that suits it.
 pub fn length(micros: Micros) -> String {
     match micros {

@@ -18,7 +18,7 @@ const SLOW_SYNC: Duration = Duration::from_millis(100);
 pub fn merge(recordings: &[Recording], roster: &Roster, faults: &[ObservedFault]) -> Record {
     let incarnations = || recordings.iter().flat_map(|recording| &recording.incarnations);
     let start = incarnations().map(|incarnation| incarnation.from()).min().unwrap_or(0);
-    let mut merge = Merge { start, events: Vec::new() };
+    let mut merge = Merge { start, end: end(recordings), events: Vec::new() };
     for (member, recording) in recordings.iter().enumerate() {
         for incarnation in &recording.incarnations {
             merge.push(incarnation.from(), Some(member), What::Started);
@@ -59,6 +59,7 @@ pub fn merge(recordings: &[Recording], roster: &Roster, faults: &[ObservedFault]
 
 struct Merge {
     start: WallMicros,
+    end: WallMicros,
     events: Vec<TimedEvent>,
 }
 
@@ -173,13 +174,18 @@ impl Merge {
     fn fault(&mut self, number: usize, fault: &ObservedFault, roster: &Roster) {
         let member = fault.member;
         let name = &roster.names[member];
-        let lasted = length(fault.to - fault.from);
+        // The length of a fault that outlasts the recordings is not known.
+        let lasted = if fault.to < self.end {
+            format!("for {}", length(fault.to - fault.from))
+        } else {
+            "until the recordings end".to_string()
+        };
         let (class, words) = match fault.kind {
-            Kind::Down => ("down", format!("{name} is down for {lasted}")),
-            Kind::Paused => ("pause", format!("{name} does not run for {lasted}")),
-            Kind::Stalled => ("fsync-stall", format!("the disk of {name} stalls for {lasted}")),
+            Kind::Down => ("down", format!("{name} is down {lasted}")),
+            Kind::Paused => ("pause", format!("{name} does not run {lasted}")),
+            Kind::Stalled => ("fsync-stall", format!("the disk of {name} stalls {lasted}")),
             Kind::CutFrom(peer) => {
-                ("cut-links", format!("{name} and {} are cut for {lasted}", roster.names[peer]))
+                ("cut-links", format!("{name} and {} are cut {lasted}", roster.names[peer]))
             }
             Kind::Jumped(ms) => ("wall-jump", format!("the clock of {name} jumps by {ms} ms")),
         };
