@@ -154,7 +154,21 @@ impl ClusterService {
     /// # Errors
     /// `NotLeader` when nothing was proposed because this member is not the leader; the reason of a
     /// refusal; `Timeout` when the outcome is unknown.
-    async fn change_here(&self, mut change: ConfChange, who: Identity) -> Result<Vec<Member>> {
+    async fn change_here(&self, change: ConfChange, who: Identity) -> Result<Vec<Member>> {
+        let changed = self.propose_change(change.clone(), who.clone()).await;
+        if !changed.as_ref().is_err_and(tells_of_members) {
+            return changed;
+        }
+
+        // This member may have been deposed without knowing it. It would then say "member not
+        // found" of a member that the new leader has added. Nothing was changed, so catch up with
+        // the cluster and decide again.
+        self.consensus.linearizable_barrier().await?;
+        self.propose_change(change, who).await
+    }
+
+    /// Lets the consensus task check a change against this member's state, and propose it.
+    async fn propose_change(&self, mut change: ConfChange, who: Identity) -> Result<Vec<Member>> {
         let (id, response) = self.proposer.enter(prost::Message::encoded_len(&change), None)?;
         change.id = id;
         self.consensus
@@ -241,6 +255,18 @@ impl ClusterService {
             changed => to_response(changed),
         }
     }
+}
+
+/// Whether a refusal tells the caller who is a member. Like a read, it must not be stale.
+fn tells_of_members(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::MemberExists
+            | Error::MemberNotFound
+            | Error::MemberNotLearner
+            | Error::PeerUrlExists
+            | Error::TooManyLearners
+    )
 }
 
 fn to_response(changed: Result<Vec<Member>>) -> raftpb::ChangeMembersResponse {
