@@ -1,19 +1,27 @@
 //! The command line of `cargo sim`.
 
-use crate::incident::{self, Incident};
+use crate::incident::{self, INCIDENTS, Incident};
+use crate::options::Size;
 use crate::plan::Plan;
+use crate::random::SimRng;
 use crate::search::{CORPUS, explore, mutants};
-use crate::sweep::{Plans, Report, Sweep, describe};
-use crate::{histories, raft_fuzz, run};
+use crate::sweep::{Modes, Plans, Report, Sweep, describe, verdict};
+use crate::{histories, raft_fuzz, run, summary};
 use clap::{Args, Parser};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-/// The default time limit of a sweep. It is never reached.
-const SWEEP_MINUTES: u64 = 60 * 24 * 365;
-/// A sweep that its time limit cut short must still have run this many seeds.
-const SEEDS_MIN: u64 = 1000;
+/// The number of seeds that `cargo test` runs.
+const TEST_SEEDS: u64 = 2_000;
+/// The number of seeds of other commands, if neither a number nor a time is given.
+const DEFAULT_SEEDS: u64 = 1_000;
+/// A deep search begins at a random seed of this range. The seeds that people type are below it.
+/// It is so wide that searches on different days and machines practically never meet.
+const FRESH_SEEDS: Range<u64> = (1 << 32)..(1 << 48);
+/// The hashes of the traces of a few seeds.
+const TRACE_HASHES: &str = "sim/trace-hashes.toml";
 /// The number of steps with faults in one run of the Raft fuzzer.
 const RAFT_STEPS: usize = 2_000;
 
@@ -24,15 +32,30 @@ enum Command {
     /// Sweep seeds (1,000 by default) and list those that fail, or run one with its whole trace
     Run {
         /// Run only this seed
-        #[arg(long)]
+        #[arg(long, conflicts_with_all = ["count", "first", "minutes", "counts"])]
         seed: Option<u64>,
+        #[command(flatten)]
+        seeds: Seeds,
+        #[command(flatten)]
+        plans: PlanArgs,
         #[command(flatten)]
         sweep: SweepArgs,
     },
-    /// Check that a seed gives the same trace twice
-    Twice(Seed),
-    /// Print the plan of a seed
-    Plan(Seed),
+    /// The deep search: run large plans of seeds that have not been run, for a given time
+    Search {
+        /// The time limit; it may be a fraction
+        #[arg(long, value_parser = parse_minutes)]
+        minutes: Duration,
+        /// The first seed; a random one by default
+        #[arg(long, value_parser = clap::value_parser!(u64).range(..FRESH_SEEDS.end))]
+        first: Option<u64>,
+        #[command(flatten)]
+        sweep: SweepArgs,
+    },
+    /// What `cargo test` runs: the trace hashes, the incidents, the corpus, and 2,000 seeds
+    Test(SweepArgs),
+    /// List the incidents that can be replayed
+    Incidents,
     /// Print a run as a story, and write its timeline page
     Replay {
         #[command(flatten)]
@@ -41,23 +64,26 @@ enum Command {
         #[arg(long)]
         page: Option<String>,
     },
+    /// Check that a seed gives the same trace twice
+    Twice(Seed),
+    /// Print the plan of a seed
+    Plan(Seed),
     /// Print a plan with the faults of flight recordings (files or directories)
     FromRecording { paths: Vec<PathBuf> },
     /// Shrink a failing plan
     Shrink(Source),
     /// Compare the trace hashes in a file; REWRITE=1 accepts new ones
     Hashes { file: String },
-    /// What `cargo test` runs: the incidents, the corpus, and a sweep (5,000 seeds by default)
-    Everyday {
-        #[command(flatten)]
-        sweep: SweepArgs,
-        /// Compare the trace hashes in this file first
-        file: Option<String>,
-    },
-    /// Write the histories of seeds (200 by default) for an independent checker
+    /// Write the histories of seeds for an independent checker
     Histories {
+        /// The number of seeds
+        #[arg(long, default_value_t = 200)]
+        seeds: u64,
+        /// The first seed
+        #[arg(long, default_value_t)]
+        first: u64,
         #[command(flatten)]
-        seeds: Seeds,
+        plans: PlanArgs,
         dir: PathBuf,
     },
     /// Fuzz the Raft core alone, until the first failure
@@ -73,37 +99,53 @@ enum Command {
 }
 
 #[derive(Args)]
-struct ModeArg {
-    /// safety, liveness, partial-cut, slow-disk or lite; standard or idle (to measure speed);
-    /// halves (standard and lite in turn); quorums (liveness, partial-cut and slow-disk in turn);
-    /// switches (two clusters); or any (drawn from the seed)
-    #[arg(long = "mode", value_name = "MODE", default_value = "any")]
-    plans: Plans,
+struct PlanArgs {
+    /// safety, liveness, partial-cut, slow-disk or lite; switches (two clusters); idle (no faults);
+    /// or any (drawn from the seed)
+    #[arg(long, default_value = "any")]
+    mode: Modes,
+    /// Draw the large plans of the deep search
+    #[arg(long)]
+    large: bool,
+}
+
+impl PlanArgs {
+    fn plans(&self) -> Plans {
+        Plans { modes: self.mode, size: if self.large { Size::Large } else { Size::Small } }
+    }
 }
 
 #[derive(Args)]
 struct Seed {
+    /// The seed that the plan is drawn from
     #[arg(long)]
     seed: u64,
     #[command(flatten)]
-    mode: ModeArg,
+    plans: PlanArgs,
+}
+
+impl Seed {
+    fn plan(&self) -> Plan {
+        self.plans.plans().draw(self.seed)
+    }
 }
 
 #[derive(Args)]
 struct Source {
     /// A plan file, or an incident such as incidents/no-leader-partition
-    #[arg(required_unless_present = "seed")]
+    #[arg(required_unless_present = "seed", conflicts_with_all = ["seed", "mode", "large"])]
     file: Option<String>,
+    /// The seed that the plan is drawn from
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]
-    mode: ModeArg,
+    plans: PlanArgs,
 }
 
 impl Source {
     fn incident(&self) -> Result<Incident, String> {
         match self.seed {
-            Some(seed) => Ok(Incident::of_seed(self.mode.plans.draw(seed))),
+            Some(seed) => Ok(Incident::of_seed(self.plans.plans().draw(seed))),
             None => Incident::read(self.file.as_deref().expect("clap requires a file or a seed")),
         }
     }
@@ -112,22 +154,34 @@ impl Source {
 #[derive(Args)]
 struct Seeds {
     /// The number of seeds
-    #[arg(long = "seeds")]
+    #[arg(long = "seeds", value_parser = clap::value_parser!(u64).range(1..1 << 40))]
     count: Option<u64>,
     /// The first seed
-    #[arg(long, default_value_t)]
+    #[arg(long, default_value_t, value_parser = clap::value_parser!(u64).range(..1 << 62))]
     first: u64,
-    /// The time limit
-    #[arg(long)]
-    minutes: Option<u64>,
-    #[command(flatten)]
-    mode: ModeArg,
+    /// The time limit; it may be a fraction
+    #[arg(long, value_parser = parse_minutes)]
+    minutes: Option<Duration>,
+}
+
+impl Seeds {
+    /// The number of seeds; `None` if only the time is limited.
+    fn count(&self) -> Option<u64> {
+        match (self.count, self.minutes) {
+            (None, None) => Some(DEFAULT_SEEDS),
+            (count, _) => count,
+        }
+    }
+}
+
+fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
+    let minutes = text.parse::<f64>().ok().filter(|minutes| *minutes > 0.0);
+    let time = minutes.and_then(|minutes| Duration::try_from_secs_f64(minutes * 60.0).ok());
+    time.ok_or("expected a number above 0, such as 30 or 0.5")
 }
 
 #[derive(Args)]
 struct SweepArgs {
-    #[command(flatten)]
-    seeds: Seeds,
     /// The number of threads; 0 is one for each core
     #[arg(long, default_value_t)]
     jobs: usize,
@@ -152,13 +206,23 @@ pub fn main() -> ExitCode {
 
 fn execute(command: Command) -> Result<(), String> {
     match command {
-        Command::Run { seed: Some(seed), sweep } => one(seed, sweep.seeds.mode.plans)?,
-        Command::Run { seed: None, sweep: args } => {
-            sweep(&args, args.seeds.mode.plans, args.seeds.count.unwrap_or(1000))?.check()?;
+        Command::Run { seed: Some(seed), plans, .. } => one(seed, plans.plans())?,
+        Command::Run { seed: None, seeds, plans, sweep: args } => {
+            let sweep = Sweep {
+                first: seeds.first,
+                seeds: seeds.count(),
+                time: seeds.minutes,
+                jobs: args.jobs,
+                plans: plans.plans(),
+            };
+            run_sweep(&sweep, &args)?;
         }
-        Command::Twice(Seed { seed, mode }) => twice(&mode.plans.draw(seed))?,
-        Command::Plan(Seed { seed, mode }) => print!("{}", mode.plans.draw(seed).to_toml()),
+        Command::Search { minutes, first, sweep: args } => deep_search(minutes, first, &args)?,
+        Command::Test(args) => test(&args)?,
+        Command::Incidents => print!("{}", incident::list(Path::new(INCIDENTS))?),
         Command::Replay { source, page } => replay(&source.incident()?, page.as_deref())?,
+        Command::Twice(seed) => twice(&seed.plan())?,
+        Command::Plan(seed) => print!("{}", seed.plan().to_toml()),
         Command::FromRecording { paths } => print!("{}", incident::from_recordings(&paths)?),
         Command::Shrink(source) => {
             let shrunk = incident::shrink_failure(&source.incident()?.plan)?;
@@ -166,9 +230,8 @@ fn execute(command: Command) -> Result<(), String> {
             print!("{}", shrunk.plan.to_toml());
         }
         Command::Hashes { file } => hashes(&file)?,
-        Command::Everyday { sweep, file } => everyday(&sweep, file.as_deref())?,
-        Command::Histories { seeds: Seeds { count, first, mode, .. }, dir } => {
-            println!("{:?}", histories::write(mode.plans, first, count.unwrap_or(200), &dir)?);
+        Command::Histories { seeds, first, plans, dir } => {
+            println!("{:?}", histories::write(plans.plans(), first, seeds, &dir)?);
         }
         Command::RaftFuzz(seeds) => fuzz_raft(&seeds)?,
         Command::Explore(args) => explore::run(&args)?,
@@ -186,36 +249,63 @@ fn one(seed: u64, plans: Plans) -> Result<(), String> {
 
 fn replay(incident: &Incident, page: Option<&str>) -> Result<(), String> {
     let outcome = run::run(&incident.plan, true);
-    let (story, page) = incident.render(&outcome, page)?;
-    print!("{story}\ntimeline: {}\n", page.display());
+    if incident.plan.switches {
+        print!("{}", outcome.trace.concat());
+        println!("\nThis run switches between two clusters, so it has a trace and no timeline.");
+        println!("{}", verdict(&outcome));
+    } else {
+        let (story, page) = incident.render(&outcome, page)?;
+        print!("{story}");
+        if outcome.inconclusive {
+            println!("{}", verdict(&outcome));
+        }
+        println!("\ntimeline: {}", page.display());
+    }
     outcome.check()
 }
 
-/// Runs a sweep, and shrinks the failure with the lowest seed.
-fn sweep(args: &SweepArgs, plans: Plans, seeds: u64) -> Result<Report, String> {
-    let time = Duration::from_secs(args.seeds.minutes.unwrap_or(SWEEP_MINUTES) * 60);
-    let report = Sweep { first: args.seeds.first, seeds, jobs: args.jobs, plans, time }.run();
-    print!("{}", report.table());
+/// Runs a sweep and prints its summary. If seeds have failed, it shrinks the lowest one, and
+/// returns an error.
+fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report, String> {
+    let report = sweep.run();
     if args.counts {
-        print!("{}", report.counts());
+        print!("{}", summary::counts(&report.totals, &report.coverage));
     }
-    if let Some((seed, violation)) = report.failures.first().filter(|_| !args.no_shrink) {
-        print!("{}", incident::keep_failure(&plans.draw(*seed), violation)?);
+    print!("{}", sweep.summary(&report));
+
+    if let Some((seed, violation)) = report.failures.first()
+        && !args.no_shrink
+    {
+        println!("\nshrinking seed {seed}, for two minutes at most");
+        print!("{}", incident::keep_failure(&sweep.plans.draw(*seed), violation)?);
     }
-    let runs = report.totals.runs;
-    if runs < seeds {
-        println!("the time was over after {runs} of {seeds} seeds");
-    }
-    if report.failures.is_empty() {
-        println!("{runs} seeds passed");
-    }
+    report.check()?;
     Ok(report)
 }
 
+fn deep_search(time: Duration, first: Option<u64>, args: &SweepArgs) -> Result<(), String> {
+    let first = first.unwrap_or_else(fresh_seed);
+    println!("searching with large plans for {}, from seed {first}", summary::duration(time));
+
+    let plans = Plans { modes: Modes::Any, size: Size::Large };
+    let sweep = Sweep { first, seeds: None, time: Some(time), jobs: args.jobs, plans };
+    run_sweep(&sweep, args).map(drop)
+}
+
+/// A seed of [`FRESH_SEEDS`]. Machines that start together differ in the nanoseconds.
+fn fresh_seed() -> u64 {
+    let nanos = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_nanos() as u64);
+    let mut rng = SimRng::new(nanos, &format!("process {}", std::process::id()));
+    rng.between(FRESH_SEEDS.start, FRESH_SEEDS.end - 1)
+}
+
 fn fuzz_raft(seeds: &Seeds) -> Result<(), String> {
-    let time = Duration::from_secs(seeds.minutes.unwrap_or(SWEEP_MINUTES) * 60);
-    let (began, mut passed) = (Instant::now(), 0);
-    while passed < seeds.count.unwrap_or(1000) && began.elapsed() < time {
+    let count = seeds.count().unwrap_or(u64::MAX);
+    let time = seeds.minutes.unwrap_or(Duration::MAX);
+    let began = Instant::now();
+
+    let mut passed = 0;
+    while passed < count && began.elapsed() < time {
         let seed = seeds.first + passed;
         raft_fuzz::run(seed, RAFT_STEPS).map_err(|text| format!("seed {seed}: {text}"))?;
         passed += 1;
@@ -224,26 +314,21 @@ fn fuzz_raft(seeds: &Seeds) -> Result<(), String> {
     Ok(())
 }
 
-fn everyday(args: &SweepArgs, hash_file: Option<&str>) -> Result<(), String> {
-    hash_file.map_or(Ok(()), hashes)?;
-    incident::replay_all(Path::new("sim/incidents"))?;
-    incident::replay_all(Path::new(CORPUS))?;
+/// The simulator's part of `cargo test`.
+fn test(args: &SweepArgs) -> Result<(), String> {
+    let plans = Plans::default();
+    hashes(TRACE_HASHES)?;
     for seed in [1, 2] {
-        twice(&Plan::draw(seed, None))?;
+        twice(&plans.draw(seed))?;
     }
-    let seeds = args.seeds.count.unwrap_or(5000);
-    let mut report = sweep(args, Plans::Halves, seeds)?;
-    report.check()?;
-    for plans in [Plans::Quorums, Plans::Switches] {
-        let more = sweep(args, plans, seeds / 10)?;
-        more.check()?;
-        report.add(more);
-    }
-    if report.totals.runs < seeds && report.totals.runs >= SEEDS_MIN {
-        // Too few seeds for the rare coverage points.
-        return Ok(());
-    }
-    report.check_coverage()
+
+    incident::replay_all(Path::new(INCIDENTS), args.jobs)?;
+    incident::check_no_leader_stories(Path::new(INCIDENTS))?;
+    incident::replay_all(Path::new(CORPUS), args.jobs)?;
+
+    println!("sweeping {TEST_SEEDS} seeds");
+    let sweep = Sweep { first: 0, seeds: Some(TEST_SEEDS), time: None, jobs: args.jobs, plans };
+    run_sweep(&sweep, args)?.check_coverage()
 }
 
 fn twice(plan: &Plan) -> Result<(), String> {
@@ -274,7 +359,10 @@ fn hashes(file: &str) -> Result<(), String> {
     let mut wrong = Vec::new();
     let hash_of = |seed: &String| {
         let number = seed.parse().map_err(|_| format!("{file}: {seed} is no seed"))?;
-        Ok::<_, String>(format!("{:016x}", run::run(&Plan::draw(number, None), false).trace_hash))
+        Ok::<_, String>(format!(
+            "{:016x}",
+            run::run(&Plans::default().draw(number), false).trace_hash
+        ))
     };
     let backwards = known.keys().rev().map(hash_of).collect::<Result<Vec<_>, _>>()?;
     for ((seed, hash), before) in known.iter().zip(backwards.iter().rev()) {
@@ -295,4 +383,21 @@ fn hashes(file: &str) -> Result<(), String> {
         return std::fs::write(file, rewritten).map_err(|e| format!("{file}: {e}"));
     }
     Err(format!("{}\nif the trace was meant to change: REWRITE=1", wrong.join("\n")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_that_would_have_no_effect_are_refused() {
+        let is_accepted = |line: &str| Command::try_parse_from(line.split(' ')).is_ok();
+
+        assert!(is_accepted("sim replay mine.toml"));
+        assert!(is_accepted("sim replay --seed 1 --mode lite --large"));
+        assert!(!is_accepted("sim replay mine.toml --mode lite"));
+        assert!(!is_accepted("sim replay mine.toml --large"));
+        assert!(!is_accepted("sim run --seed 0 --counts"));
+        assert!(!is_accepted("sim run --seeds 18446744073709551615"));
+    }
 }

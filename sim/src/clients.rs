@@ -17,6 +17,10 @@ pub struct Workload {
     /// The number of distinct keys.
     pub keys: u64,
     pub(crate) timeout_ms: u64,
+    /// When these clients begin. An incident lets them wait for the first leader, so that all
+    /// their failed calls belong to its story.
+    #[serde(default)]
+    pub(crate) start_ms: u64,
     #[serde(default)]
     pub(crate) watchers: u64,
     /// Clients that hold leases.
@@ -106,6 +110,7 @@ impl Workload {
             operations,
             keys,
             timeout_ms,
+            start_ms: 0,
             watchers: beside(watchers),
             lease_clients: beside(lease_clients),
             lock_clients: beside(lock_clients),
@@ -117,6 +122,19 @@ impl Workload {
             users,
             weights,
         }
+    }
+
+    /// Reduces this to few clients, which have a few seconds.
+    pub(crate) fn make_small(&mut self, seed: u64) {
+        let mut rng = SimRng::new(seed, "workload/small");
+        self.operations = rng.between(100, 250);
+        // A client that waits for most of the run sends little.
+        self.timeout_ms = rng.log_between(400, 2_500);
+
+        self.clients = self.clients.min(rng.between(2, 3));
+        self.api_clients = self.api_clients.min(3);
+        self.fuzz_clients = self.fuzz_clients.min(2);
+        self.lock_clients = self.lock_clients.min(2);
     }
 
     /// Whether the model of `model.rs` knows all requests. Otherwise that of `api/` judges alone.

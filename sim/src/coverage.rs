@@ -1,7 +1,7 @@
 //! Coverage points: named states that a sweep should reach, and how often it did.
 //!
-//! If the simulator never reaches a state, it proves nothing about it. The everyday sweep must
-//! reach everything in `EVERYDAY`; a long sweep must reach all coverage points.
+//! If the simulator never reaches a state, it proves nothing about it. The default sweep must
+//! reach everything in `REQUIRED`.
 
 use std::collections::BTreeMap;
 
@@ -169,8 +169,8 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("large keyspace", "a member got tens of thousands of keys to write and to delete"),
 ];
 
-/// What the everyday sweep must reach.
-pub(crate) const EVERYDAY: &[&str] = &[
+/// What the default sweep must reach.
+pub(crate) const REQUIRED: &[&str] = &[
     "write of a user",
     "permission denied",
     "page read",
@@ -238,6 +238,8 @@ pub(crate) const EVERYDAY: &[&str] = &[
     "checkpoints lost behind a release",
     "cold value read",
     "backup taken",
+    "switched and went back",
+    "member joined",
 ];
 
 /// For each coverage point, the number of runs that reached it.
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_everyday_coverage_points_exist() {
-        assert!(EVERYDAY.iter().all(|point| ALL.iter().any(|(name, _)| name == point)));
+    fn the_required_coverage_points_exist() {
+        assert!(REQUIRED.iter().all(|point| ALL.iter().any(|(name, _)| name == point)));
     }
 }

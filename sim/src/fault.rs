@@ -2,6 +2,9 @@
 //! that causes them.
 
 pub(crate) mod describe;
+mod kind;
+
+pub(crate) use kind::FaultKind;
 
 use crate::random::SimRng;
 use serde::{Deserialize, Serialize};
@@ -68,7 +71,7 @@ impl Damage {
 
 /// One fault. All times are simulated time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "fault", rename_all = "kebab-case")]
+#[serde(tag = "fault", rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Fault {
     // --- network ---
     Isolate {

@@ -5,14 +5,20 @@ use crate::checker::Violation;
 use crate::outcome::Outcome;
 use crate::plan::Plan;
 use crate::replan::replan;
-use crate::run;
 use crate::shrink::{Shrunk, shrink};
+use crate::{run, threads};
 use detcd_env::RealDisk;
+use detcd_timeline::record::CallOutcome;
 use detcd_timeline::recording::{Roster, find_faults, merge};
 use detcd_timeline::{Timeline, fold, page, recording, story, utc};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+/// The directory of the incidents.
+pub(crate) const INCIDENTS: &str = "sim/incidents";
+const FINDING_INCIDENTS: &str =
+    "`cargo sim incidents` lists the incidents, if it is run in the top directory of the source";
 /// The directory for pages without a given name.
 pub(crate) const PAGES: &str = "target/timelines";
 
@@ -39,7 +45,8 @@ impl Incident {
 
     /// Reads an incident by its path, or by its name below `sim/`.
     pub fn read(name: &str) -> Result<Incident, String> {
-        let path = find(name).ok_or_else(|| format!("there is no incident {name}"))?;
+        let unknown = || format!("there is no file or incident {name}; {FINDING_INCIDENTS}");
+        let path = find(name).ok_or_else(unknown)?;
         let shown = path.display();
         let text = std::fs::read_to_string(&path).map_err(|e| format!("{shown}: {e}"))?;
         let plan = Plan::from_toml(&text).map_err(|e| format!("{shown}: {e}"))?;
@@ -54,6 +61,9 @@ impl Incident {
         outcome: &Outcome,
         page: Option<&str>,
     ) -> Result<(String, PathBuf), String> {
+        if self.plan.switches {
+            return Err("a run with two clusters has no timeline".to_string());
+        }
         let Some(mut record) = outcome.record.clone() else {
             let what = outcome.violation.as_ref().map_or(String::new(), ToString::to_string);
             return Err(format!("the run ended with a panic, and nothing of it is left: {what}"));
@@ -82,16 +92,108 @@ pub(crate) fn read_all(dir: &Path) -> Result<Vec<Incident>, String> {
     paths.iter().map(|path| Incident::read(&path.to_string_lossy())).collect()
 }
 
-/// Replays every plan of a directory. Each must pass.
-pub(crate) fn replay_all(dir: &Path) -> Result<(), String> {
+/// Replays every plan of a directory, on `jobs` threads. Each must pass.
+pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<(), String> {
     let incidents = read_all(dir)?;
-    for incident in &incidents {
-        if let Some(violation) = run::run(&incident.plan, false).violation {
-            return Err(format!("{}/{}: {violation}", dir.display(), incident.name));
+    let next = AtomicUsize::new(0);
+    let failures = threads::run(jobs, || {
+        let mut failures = Vec::new();
+        while let Some(incident) = incidents.get(next.fetch_add(1, Ordering::SeqCst)) {
+            if let Some(violation) = run::run(&incident.plan, false).violation {
+                let path = dir.join(&incident.name);
+                let path = path.display();
+                failures.push(format!("FAILED {violation}\n  see it: cargo sim replay {path}"));
+            }
         }
+        failures
+    });
+
+    let failures = failures.concat();
+    if !failures.is_empty() {
+        return Err(failures.join("\n"));
     }
     println!("{} plans of {} hold", incidents.len(), dir.display());
     Ok(())
+}
+
+/// Checks that each incident of "no leader" still tells its story: there is one outage of a second
+/// or more, and no call fails before the first fault. A change of the server may change who leads,
+/// and then the same faults may miss the leader.
+pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<(), String> {
+    for incident in read_all(dir)? {
+        if Group::of(&incident.name) != Group::NoLeader {
+            continue;
+        }
+        let name = &incident.name;
+        let outcome = run::run(&incident.plan, true);
+        let record = outcome.record.ok_or_else(|| format!("{name} ends with a panic"))?;
+
+        let timeline = fold(&record);
+        let text = story(&timeline);
+        let outages = text.lines().filter(|line| line.starts_with("no leader for ")).count();
+        let longest = timeline.longest_gap().map_or(0, |(from, to)| to - from);
+        if outages != 1 || longest < 1_000_000 {
+            return Err(format!("{name} does not show one long outage:\n{text}"));
+        }
+
+        let first_fault = incident.plan.actions.first().map_or(0, |it| it.at_ms * 1_000_000);
+        let mut early_calls = record.calls.iter().filter(|call| call.returned < first_fault);
+        if let Some(call) = early_calls.find(|call| call.outcome == CallOutcome::Failed) {
+            return Err(format!("in {name}, a call fails before any fault: {}", call.words));
+        }
+    }
+    Ok(())
+}
+
+/// Lists the incidents of a directory with their titles: first the guide's three causes of "no
+/// leader", then its other stories, and then the numbered plans that the simulator has found.
+pub(crate) fn list(dir: &Path) -> Result<String, String> {
+    if !dir.is_dir() {
+        return Err(format!("there is no {} here; {FINDING_INCIDENTS}", dir.display()));
+    }
+
+    let mut incidents = read_all(dir)?;
+    incidents.sort_by_key(|incident| Group::of(&incident.name));
+    let width = incidents.iter().map(|incident| incident.name.len()).max().unwrap_or(0);
+
+    let mut text = String::new();
+    for group in incidents.chunk_by(|a, b| Group::of(&a.name) == Group::of(&b.name)) {
+        text += &format!("{}:\n", Group::of(&group[0].name).heading());
+        for Incident { name, story, .. } in group {
+            let title = story.as_ref().map_or("", |(title, _)| title);
+            text += &format!("  {name:width$}  {title}\n");
+        }
+        text += "\n";
+    }
+    Ok(text + "Replay one: cargo sim replay incidents/no-leader-majority-down\n")
+}
+
+/// The parts of the list of incidents, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Group {
+    NoLeader,
+    OtherStory,
+    Found,
+}
+
+impl Group {
+    fn of(name: &str) -> Group {
+        if name.starts_with("no-leader") {
+            Group::NoLeader
+        } else if name.starts_with(|first: char| first.is_ascii_digit()) {
+            Group::Found
+        } else {
+            Group::OtherStory
+        }
+    }
+
+    fn heading(self) -> &'static str {
+        match self {
+            Group::NoLeader => "The three causes of \"no leader\"",
+            Group::OtherStory => "Corruption, and exceeded space",
+            Group::Found => "Failures that the simulator has found, and that are fixed",
+        }
+    }
 }
 
 /// Makes a plan with the faults of recordings, and puts its story at the top.
@@ -184,6 +286,30 @@ fn parse_story(text: &str) -> Option<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn incidents() -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("incidents")
+    }
+
+    #[test]
+    fn the_list_begins_with_the_three_causes_of_no_leader() {
+        let text = list(&incidents()).unwrap();
+        let names: Vec<&str> =
+            text.lines().skip(1).take(3).flat_map(|line| line.split_whitespace().next()).collect();
+        assert_eq!(
+            names,
+            ["no-leader-majority-down", "no-leader-partition", "no-leader-slow-disk"]
+        );
+    }
+
+    #[test]
+    fn a_story_has_no_checks_that_would_disturb_the_healed_cluster() {
+        for Incident { name, plan, .. } in read_all(&incidents()).unwrap() {
+            if Group::of(&name) != Group::Found {
+                assert!(plan.checks.is_empty() && plan.disaster.is_none(), "{name}");
+            }
+        }
+    }
 
     #[test]
     fn the_comment_above_a_plan_is_its_story() {

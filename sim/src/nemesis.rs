@@ -6,13 +6,14 @@
 //! same ones in one run, and never a cluster of one member.
 
 use crate::fault::{Action, Damage, Direction, Fault, Shape, Target};
-use crate::options::{Mode, Options};
+use crate::options::{Mode, Options, Size};
 use crate::random::SimRng;
 
 /// The parts of a plan that are known before its faults are drawn.
 pub(crate) struct Frame<'a> {
     pub(crate) seed: u64,
     pub(crate) mode: Mode,
+    pub(crate) size: Size,
     pub(crate) duration_ms: u64,
     pub(crate) options: &'a Options,
     /// The model of the whole API judges the run. It can't tell which responses are corrupt.
@@ -116,6 +117,18 @@ const ROT: [Class; 9] = [
     Class { name: "misdirected-write", draw: misdirected_write, per_ten_seconds: 1 },
 ];
 
+/// The classes that are common in small plans too: partitions, crashes, slow syncs and clock skew.
+const COMMON: [&str; 8] = [
+    "isolate",
+    "cut-links",
+    "kill",
+    "power-cut",
+    "fsync-stall",
+    "fsync-slow",
+    "clock-rate",
+    "wall-jump",
+];
+
 /// The classes that a cluster of one member does not get.
 const NEED_SEVERAL_MEMBERS: [&str; 21] = [
     "isolate",
@@ -173,11 +186,12 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
         let fault = Fault::Upgrade { gap_ms: span(&mut s, frame) / 2, rolls_back: s.chance(400) };
         actions.push(Action { at_ms: s.below(frame.duration_ms / 2), fault });
     }
-    if actions.len() < 5 {
+    let faults_min = if frame.size == Size::Small { 3 } else { 5 };
+    if actions.len() < faults_min {
         // Nearly all classes are off. A run without faults finds little, so add some power
         // failures.
         let mut s = SimRng::new(frame.seed, "swarm/filler");
-        for _ in actions.len()..6 {
+        for _ in actions.len()..=faults_min {
             actions.push(at_some_time(&mut s, frame, power_cut));
         }
     }
@@ -217,8 +231,25 @@ fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
     });
 }
 
-/// Swarm testing: each class is on in half of the runs (corruption in fewer), and then its number
-/// of faults is drawn.
+/// The share of plans, in a thousand, in which a class is on.
+fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
+    let usual = match class.name {
+        "bit-rot" | "data-file-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
+        "log-damage" => 300,
+        "checkpoint-rot" | "released-rot" | "misdirected-write" | "corrupt" => 150,
+        "freeze" => 150,
+        "log-outage" | "accept-error" | "address-passes" | "wrong-token" => 150,
+        _ => 500,
+    };
+    if frame.size == Size::Large || frame.mode == Mode::Lite {
+        return usual;
+    }
+
+    // With half of all classes, a cluster would hardly work during the few seconds of a small plan.
+    if COMMON.contains(&class.name) { 400 } else { (usual / 4).max(60) }
+}
+
+/// Swarm testing: each class is on in some of the runs, and then its number of faults is drawn.
 fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
     // The label decides what a seed draws, so it is fixed even where it is not the name.
     let label = match class.name {
@@ -229,15 +260,7 @@ fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
         name => name,
     };
     let mut s = SimRng::new(frame.seed, &format!("nemesis/{label}"));
-    let on = match class.name {
-        "bit-rot" | "data-file-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
-        "log-damage" => 300,
-        "checkpoint-rot" | "released-rot" | "misdirected-write" | "corrupt" => 150,
-        "freeze" => 150,
-        "log-outage" | "accept-error" | "address-passes" | "wrong-token" => 150,
-        _ => 500,
-    };
-    if !s.chance(on) {
+    if !s.chance(share_per_mille(frame, class)) {
         return;
     }
     let most = (class.per_ten_seconds * frame.duration_ms).div_ceil(10_000).max(1);
@@ -263,12 +286,10 @@ fn target(s: &mut SimRng, frame: &Frame) -> Target {
 }
 
 /// Draws a duration, from one heartbeat interval to several election timeouts. It is shorter in
-/// lite runs, so that time is left for what comes after the fault.
+/// short runs, so that time is left for what comes after the fault.
 fn span(s: &mut SimRng, frame: &Frame) -> u64 {
-    let longest = match frame.mode {
-        Mode::Lite => frame.duration_ms / 5,
-        Mode::Safety | Mode::Liveness | Mode::PartialCut | Mode::SlowDisk => u64::MAX,
-    };
+    let is_short = frame.size == Size::Small || frame.mode == Mode::Lite;
+    let longest = if is_short { frame.duration_ms / 4 } else { u64::MAX };
     s.log_between(frame.options.heartbeat_ms, longest.min(frame.options.election_ms * 6))
 }
 
@@ -447,7 +468,12 @@ fn crash_next_leader(s: &mut SimRng, frame: &Frame) -> Fault {
 
 fn fsync_stall(s: &mut SimRng, frame: &Frame) -> Fault {
     let target = if s.chance(500) { Target::Leader } else { target(s, frame) };
-    Fault::FsyncStall { target, for_ms: s.log_between(frame.options.heartbeat_ms, 6_000) }
+    Fault::FsyncStall { target, for_ms: stall(s, frame) }
+}
+
+/// Draws how long a disk stalls.
+fn stall(s: &mut SimRng, frame: &Frame) -> u64 {
+    s.log_between(frame.options.heartbeat_ms, (frame.duration_ms / 2).min(6_000))
 }
 
 fn fsync_slow(s: &mut SimRng, frame: &Frame) -> Fault {
@@ -458,7 +484,7 @@ fn fsync_slow(s: &mut SimRng, frame: &Frame) -> Fault {
 
 fn read_stall(s: &mut SimRng, frame: &Frame) -> Fault {
     let target = if s.chance(500) { Target::Leader } else { target(s, frame) };
-    Fault::ReadStall { target, for_ms: s.log_between(frame.options.heartbeat_ms, 6_000) }
+    Fault::ReadStall { target, for_ms: stall(s, frame) }
 }
 
 fn write_error(s: &mut SimRng, frame: &Frame) -> Fault {

@@ -8,6 +8,9 @@ use detcd_state::lease::CHECKPOINT_INTERVAL;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The highest limit of pending requests that counts as low.
+const FEW_PENDING_MAX: u64 = 100;
+
 /// The mode of a run: which faults it has, and what is demanded at its end. See
 /// `docs/simulation.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -21,8 +24,21 @@ pub enum Mode {
     PartialCut,
     /// One member's disk is slow or stalls, mostly the leader's.
     SlowDisk,
-    /// Three members, five seconds, crashes only. Many such runs fit into a second.
+    /// Only crashes, and corrupted or rolled-back disks.
     Lite,
+}
+
+/// How much a drawn plan simulates, and so what its run costs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Size {
+    /// A few seconds, few clients and faults, and one check after the healing. Clusters have the
+    /// sizes that people run: mostly three members, often one, sometimes five. Most bugs show in
+    /// the first few runs that reach them, so many small runs find more than few large ones.
+    #[default]
+    Small,
+    /// Up to twenty seconds, often five members, dozens of faults, and several checks. The deep
+    /// search runs these.
+    Large,
 }
 
 impl Mode {
@@ -40,10 +56,12 @@ impl Mode {
     }
 
     /// Draws the mode of a seed, if the caller did not choose one.
-    pub(crate) fn draw(seed: u64) -> Mode {
-        let mut rng = SimRng::new(seed, "mode");
-        // Most seeds are lite ones, because they are fast.
-        Mode::ALL[rng.weighted(&[340, 120, 60, 80, 400])]
+    pub(crate) fn draw(seed: u64, size: Size) -> Mode {
+        let weights = match size {
+            Size::Small => [680, 100, 40, 60, 120],
+            Size::Large => [500, 150, 70, 80, 200],
+        };
+        Mode::ALL[SimRng::new(seed, "mode").weighted(&weights)]
     }
 }
 
@@ -238,15 +256,15 @@ pub(crate) struct HostNames {
 }
 
 impl HostNames {
-    /// Draws them for some of the long runs. Most lookups take longer than an election timeout.
-    pub(crate) fn draw(seed: u64, mode: Mode, election_ms: u64) -> Option<HostNames> {
+    /// Draws them for some runs. Most lookups take longer than an election timeout.
+    pub(crate) fn draw(seed: u64, mode: Mode, election_ms: u64, run_ms: u64) -> Option<HostNames> {
         let mut s = SimRng::new(seed, "options/host-names");
         (matches!(mode, Mode::Safety | Mode::Liveness) && s.chance(150)).then(|| {
-            let outage_at_ms = s.below(10_000);
+            let outage_at_ms = s.below(run_ms / 2);
             HostNames {
                 lookup_ms: s.between(election_ms / 2, 2 * election_ms),
-                outage_ms: (outage_at_ms, outage_at_ms + s.below(6_000)),
-                silent_at_ms: s.below(12_000),
+                outage_ms: (outage_at_ms, outage_at_ms + s.below(run_ms * 3 / 10)),
+                silent_at_ms: s.below(run_ms * 3 / 5),
             }
         })
     }
@@ -371,6 +389,11 @@ impl Options {
         self.limits.contains_key("memory_bytes") || self.flags.contains_key("memory-limit-bytes")
     }
 
+    /// Whether a flood of requests can fill a member's table of pending ones.
+    pub(crate) fn takes_few_requests(&self) -> bool {
+        self.pending_max <= FEW_PENDING_MAX as usize
+    }
+
     /// The rate of a member's clock in thousandths. A member that is added later has a true clock.
     pub(crate) fn clock_rate(&self, member: usize) -> u64 {
         self.clock_rates.get(member).copied().unwrap_or(1000)
@@ -438,16 +461,12 @@ impl Options {
         }
     }
 
-    pub(crate) fn draw(seed: u64, mode: Mode) -> Options {
+    pub(crate) fn draw(seed: u64, mode: Mode, size: Size) -> Options {
         let mut s = SimRng::new(seed, "options");
-        let members = match mode {
-            Mode::Lite => 3,
-            Mode::Safety => [1, 3, 5][s.weighted(&[1, 4, 5])],
-            Mode::Liveness | Mode::SlowDisk => [3, 5][s.weighted(&[1, 1])],
-            Mode::PartialCut => 5,
-        };
-        // A lite run lasts five seconds, so its elections have to be short.
-        let heartbeat_ms = s.log_between(20, if mode == Mode::Lite { 50 } else { 150 });
+        let members = draw_members(&mut s, mode, size);
+        // A run of a few seconds needs short elections.
+        let is_short = size == Size::Small || mode == Mode::Lite;
+        let heartbeat_ms = s.log_between(20, if is_short { 50 } else { 150 });
         let election_ms = heartbeat_ms * s.between(5, 12);
         let wal_segment_bytes = s.log_between(4 << 10, 1 << 20) & !4095;
         let wal_segment_bytes = draw_small_segments(seed).unwrap_or(wal_segment_bytes);
@@ -497,6 +516,21 @@ impl Options {
     }
 }
 
+/// The number of founders.
+fn draw_members(rng: &mut SimRng, mode: Mode, size: Size) -> usize {
+    // The modes that spare a quorum need more than one member.
+    let weights = match (size, mode) {
+        (Size::Small, Mode::Safety | Mode::Lite) => [24, 66, 10],
+        (Size::Small, Mode::Liveness | Mode::SlowDisk) => [0, 85, 15],
+        (Size::Small, Mode::PartialCut) => [0, 60, 40],
+        (Size::Large, Mode::Safety) => [1, 4, 5],
+        (Size::Large, Mode::Lite) => [0, 1, 0],
+        (Size::Large, Mode::Liveness | Mode::SlowDisk) => [0, 1, 1],
+        (Size::Large, Mode::PartialCut) => [0, 0, 1],
+    };
+    [1, 3, 5][rng.weighted(&weights)]
+}
+
 /// In some runs the members have quotas, and in half of these runs the quotas differ. The smallest
 /// quota has space for the tombstones of all keys, so deletes can help.
 pub(crate) fn draw_quotas(seed: u64, members: usize) -> Vec<i64> {
@@ -540,7 +574,7 @@ fn draw_pending_max(seed: u64, mode: Mode) -> usize {
     let mut s = SimRng::new(seed, "options/pending-max");
     let has_bursts = matches!(mode, Mode::Safety | Mode::Liveness);
     if has_bursts && s.chance(500) {
-        s.log_between(16, 100) as usize
+        s.log_between(16, FEW_PENDING_MAX) as usize
     } else {
         default_pending_max()
     }

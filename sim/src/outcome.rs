@@ -2,6 +2,7 @@
 
 use crate::checker::{Guarantee, Violation};
 use crate::coverage::Coverage;
+use crate::fault::{Fault, FaultKind};
 use crate::history::History;
 use crate::plan::Plan;
 use detcd_timeline::record::Record;
@@ -43,7 +44,7 @@ impl Outcome {
             trace_lines: 0,
             trace: Vec::new(),
             coverage: Coverage::default(),
-            totals: Totals::default(),
+            totals: Totals { runs: 1, ..Totals::default() },
             record: None,
             history: None,
         }
@@ -62,26 +63,33 @@ pub(crate) struct Totals {
     pub(crate) faults: u64,
     /// Faults by class.
     pub(crate) drawn: BTreeMap<&'static str, u64>,
+    pub(crate) faults_by_kind: BTreeMap<FaultKind, u64>,
+    pub(crate) runs_with_fault: BTreeMap<FaultKind, u64>,
+    /// Runs by the number of members that they began with.
+    pub(crate) clusters: BTreeMap<usize, u64>,
+    /// Runs with two clusters. They do not count in `clusters`, and their faults are not counted.
+    pub(crate) switch_runs: u64,
+    /// What the checkers have compared with the model, beside the operations.
+    pub(crate) watch_events: u64,
+    pub(crate) leases: u64,
+    pub(crate) locks: u64,
+    pub(crate) backups: u64,
+    /// The checks that ran after the healing, by name.
+    pub(crate) post_heal_checks: BTreeMap<&'static str, u64>,
     /// Runs that acknowledged nothing after their first fault.
     pub(crate) silent_runs: u64,
-    /// Runs with 3 to 5 members, 5 faults or more and 100 acknowledged operations or more.
+    /// Runs with 3 members or more, 3 faults or more and 50 acknowledged operations or more.
     pub(crate) full_runs: u64,
     pub(crate) inconclusive_runs: u64,
-    /// The most tasks that a member had.
-    pub(crate) tasks_max: u64,
-    /// The highest number of records that a task looked at without letting others run.
-    pub(crate) step_records_max: u64,
 }
 
 impl Totals {
-    /// Notes how many tasks a member has.
-    pub(crate) fn note_tasks(&mut self, tasks: u64) {
-        self.tasks_max = self.tasks_max.max(tasks);
-    }
-
-    /// Notes how many records a task looked at without letting others run.
-    pub(crate) fn note_step(&mut self, records: u64) {
-        self.step_records_max = self.step_records_max.max(records);
+    /// Counts a fault of a single run.
+    pub(crate) fn note_fault(&mut self, fault: &Fault) {
+        self.faults += 1;
+        *self.drawn.entry(fault.class()).or_default() += 1;
+        *self.faults_by_kind.entry(fault.kind()).or_default() += 1;
+        self.runs_with_fault.insert(fault.kind(), 1);
     }
 
     pub(crate) fn add(&mut self, other: &Totals) {
@@ -95,10 +103,22 @@ impl Totals {
         self.silent_runs += other.silent_runs;
         self.full_runs += other.full_runs;
         self.inconclusive_runs += other.inconclusive_runs;
-        self.note_tasks(other.tasks_max);
-        self.note_step(other.step_records_max);
-        for (class, count) in &other.drawn {
-            *self.drawn.entry(class).or_default() += count;
-        }
+        self.switch_runs += other.switch_runs;
+        self.watch_events += other.watch_events;
+        self.leases += other.leases;
+        self.locks += other.locks;
+        self.backups += other.backups;
+
+        add_counts(&mut self.drawn, &other.drawn);
+        add_counts(&mut self.faults_by_kind, &other.faults_by_kind);
+        add_counts(&mut self.runs_with_fault, &other.runs_with_fault);
+        add_counts(&mut self.clusters, &other.clusters);
+        add_counts(&mut self.post_heal_checks, &other.post_heal_checks);
+    }
+}
+
+fn add_counts<K: Copy + Ord>(sums: &mut BTreeMap<K, u64>, counts: &BTreeMap<K, u64>) {
+    for (key, count) in counts {
+        *sums.entry(*key).or_default() += count;
     }
 }

@@ -7,10 +7,19 @@
 use crate::clients::Workload;
 use crate::fault::{Action, Fault};
 use crate::nemesis::{self, Frame};
-use crate::options::{HostNames, Mode, Options};
+use crate::options::{HostNames, Mode, Options, Size};
+use crate::post_heal_check::{
+    PostHealCheck, WEIGHTS, suits_many_keys, takeover_limit_ms, write_limit,
+};
 use crate::random::SimRng;
 use crate::settings;
 use serde::{Deserialize, Serialize};
+
+/// The share of the suitable checks that a large plan runs.
+const LARGE_PLAN_PER_MILLE: u64 = 400;
+/// The longest duration of a plan. A run that simulates ten minutes counts as stuck, and healing
+/// needs some of that time.
+const DURATION_MS_MAX: u64 = 480_000;
 
 /// Everything that a run depends on: seed, mode, cluster options, workload and faults. Edit it as
 /// TOML; `docs/simulation.md` describes the format.
@@ -21,6 +30,9 @@ pub struct Plan {
     pub(crate) mode: Mode,
     /// How long clients work and faults begin, before the cluster is healed.
     pub(crate) duration_ms: u64,
+    /// What is tried on the cluster after it has healed. With none, a run shows only its faults.
+    #[serde(default)]
+    pub(crate) checks: Vec<PostHealCheck>,
     pub(crate) options: Options,
     pub(crate) workload: Workload,
     #[serde(default)]
@@ -61,13 +73,12 @@ pub(crate) struct Disaster {
 impl Disaster {
     /// Draws a disaster for some seeds. There is none if disks were corrupted already, if members
     /// come and go, or if quotas may leave no space for a write.
-    fn draw(plan: &Plan) -> Option<Disaster> {
+    fn draw(plan: &Plan, size: Size) -> Option<Disaster> {
         let mut s = SimRng::new(plan.seed, "disaster");
         let has_all = matches!(plan.mode, Mode::Safety | Mode::Lite) && plan.options.members > 1;
         let is_sound = !plan.changes_members() && !plan.corrupts();
-        // In most safety seeds members come and go, so the rest needs a high share. Lite seeds are
-        // numerous, so a low share is enough.
-        let on = if plan.mode == Mode::Safety { 600 } else { 150 };
+        // In most large safety plans members come and go, so the rest needs a high share.
+        let on = if plan.mode == Mode::Safety && size == Size::Large { 600 } else { 120 };
         if !has_all || !is_sound || !plan.options.quotas.is_empty() || !s.chance(on) {
             return None;
         }
@@ -85,20 +96,34 @@ impl Disaster {
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// The plan that the deep search draws from a seed. Without a mode, that is drawn too.
     pub fn draw(seed: u64, mode: Option<Mode>) -> Plan {
-        let mode = mode.unwrap_or_else(|| Mode::draw(seed));
-        let options = Options::draw(seed, mode);
-        let workload = Workload::draw(seed, mode);
-        let duration_ms = match mode {
-            Mode::Lite => 5_000,
-            Mode::Safety | Mode::Liveness => 20_000,
-            Mode::PartialCut => 15_000,
-            Mode::SlowDisk => 20_000,
+        Plan::draw_sized(seed, mode, Size::Large)
+    }
+
+    pub(crate) fn draw_sized(seed: u64, mode: Option<Mode>, size: Size) -> Plan {
+        let mode = mode.unwrap_or_else(|| Mode::draw(seed, size));
+        let duration_ms = match (size, mode) {
+            (Size::Small, _) => SimRng::new(seed, "duration").between(30, 50) * 100,
+            (Size::Large, Mode::Lite) => 5_000,
+            (Size::Large, Mode::PartialCut) => 15_000,
+            (Size::Large, Mode::Safety | Mode::Liveness | Mode::SlowDisk) => 20_000,
         };
-        let (actions, disaster, switches) = (Vec::new(), None, false);
-        let mut plan =
-            Plan { seed, mode, duration_ms, options, workload, actions, disaster, switches };
+        let mut plan = Plan {
+            seed,
+            mode,
+            duration_ms,
+            checks: Vec::new(),
+            options: Options::draw(seed, mode, size),
+            workload: Workload::draw(seed, mode),
+            actions: Vec::new(),
+            disaster: None,
+            switches: false,
+        };
+        if size == Size::Small {
+            plan.workload.make_small(seed);
+        }
+
         plan.options.flags =
             settings::draw_flags(seed, mode, &plan.options, plan.workload.api_clients > 0);
         plan.options.limits = settings::draw_limits(seed);
@@ -110,39 +135,107 @@ impl Plan {
             }
             _ => plan.options.follow_kubeadm(),
         }
-        plan.draw_actions();
+
+        plan.draw_actions(size);
+        plan.checks = plan.draw_checks(size);
+        // This fault only copies a disk. Without the check that puts the copy back, it is no fault.
+        if !plan.checks.contains(&PostHealCheck::Rollback) {
+            plan.actions.retain(|action| !matches!(action.fault, Fault::Rollback { .. }));
+        }
         plan
     }
 
-    fn draw_actions(&mut self) {
+    fn draw_actions(&mut self, size: Size) {
         let (seed, mode, duration_ms) = (self.seed, self.mode, self.duration_ms);
         let has_api_clients = self.workload.api_clients > 0;
-        let frame = Frame { seed, mode, duration_ms, options: &self.options, has_api_clients };
+        let options = &self.options;
+        let frame = Frame { seed, mode, size, duration_ms, options, has_api_clients };
         self.actions = nemesis::draw(&frame);
         if self.corrupts() {
             // Lock holders write what they have read, and that may be a corrupt value.
             self.workload.lock_clients = 0;
             self.workload.retrying_lock_clients = 0;
         }
-        self.disaster = Disaster::draw(self);
+        self.disaster = Disaster::draw(self, size);
         // The operator of a disaster knows the members by their addresses.
-        let host_names = HostNames::draw(seed, mode, self.options.election_ms);
+        let host_names = HostNames::draw(seed, mode, self.options.election_ms, duration_ms);
         self.options.host_names = host_names.filter(|_| self.disaster.is_none());
     }
 
-    /// The standard plan, which is used to measure speed: five members, thirty simulated seconds,
-    /// 1,500 operations, ten to thirty faults.
-    pub(crate) fn standard(seed: u64) -> Plan {
-        let mut plan = Plan::draw(seed, Some(Mode::Safety));
-        plan.duration_ms = 30_000;
-        plan.options.members = 5;
-        plan.options.old_members = if plan.options.old_members > 0 { 5 } else { 0 };
-        plan.options.clock_rates.resize(5, 1000);
-        plan.workload.operations = 1_500;
-        plan.draw_actions();
-        plan.actions.truncate(30);
-        plan.options.host_names = None;
-        plan
+    /// Draws the checks of a plan whose faults are drawn: at most one for a small plan.
+    fn draw_checks(&self, size: Size) -> Vec<PostHealCheck> {
+        let mut rng = SimRng::new(self.seed, "post-heal checks");
+        let (mut checks, weights): (Vec<PostHealCheck>, Vec<u64>) =
+            WEIGHTS.into_iter().filter(|(check, _)| self.suits(*check)).unzip();
+
+        match size {
+            Size::Large => {
+                checks.retain(|_| rng.chance(LARGE_PLAN_PER_MILLE));
+                checks
+            }
+            // The disaster takes the place of the check.
+            Size::Small if checks.is_empty() || self.disaster.is_some() => Vec::new(),
+            Size::Small => vec![checks[rng.weighted(&weights)]],
+        }
+    }
+
+    /// Whether the check is worth drawing for this plan. It may still find that the run has left
+    /// nothing for it to do, for example because a member's disk was corrupted.
+    pub(crate) fn suits(&self, check: PostHealCheck) -> bool {
+        use PostHealCheck::*;
+
+        let options = &self.options;
+        let heals_all = matches!(self.mode, Mode::Safety | Mode::Lite);
+        let keeps_members = heals_all && !self.changes_members();
+        let spares_one = keeps_members && options.members >= 3;
+        let accepts_all_writes = options.quotas.is_empty() && !self.corrupts();
+        let has_model = self.workload.has_model();
+        // Without a pre-vote, a member that starts may depose the leader, or split the vote.
+        let has_pre_vote = !options.flags.contains_key("pre-vote");
+        let has_leases = self.workload.has_leases() && options.quotas.is_empty();
+
+        match check {
+            LeaderTransfer | LeaderExit | RollingStop => spares_one,
+            WriteLatency => {
+                // Frequent heartbeats would hide a delay. The clocks may be a tenth fast.
+                let heartbeat = options.heartbeat_ms * 900_000;
+                spares_one && write_limit(options) * 4 <= heartbeat * 3
+            }
+            LeaderIsolation => {
+                // Election timeouts are drawn between this time and twice as much. So a longer
+                // limit would hardly show that the others waited for one.
+                let shows_a_wait = takeover_limit_ms(options) < options.election_ms * 5 / 4;
+                spares_one && has_pre_vote && shows_a_wait
+            }
+            Reconfiguration | CatchUp => spares_one && accepts_all_writes,
+            Balancing => spares_one && accepts_all_writes && has_pre_vote,
+            GreedyClient => {
+                let can_run_short = options.has_little_memory() && options.wire.is_some();
+                spares_one && accepts_all_writes && can_run_short
+            }
+            LeaseFailover => spares_one && has_leases,
+            LeaseOverload => {
+                self.mode == Mode::Safety && has_leases && options.takes_few_requests()
+            }
+            Freeze => {
+                let freezes = self.has_fault(|fault| matches!(fault, Fault::Freeze { .. }));
+                self.mode == Mode::Safety && options.members >= 3 && freezes
+            }
+            Rollback => {
+                let copies_a_disk = self.has_fault(|fault| matches!(fault, Fault::Rollback { .. }));
+                spares_one && accepts_all_writes && has_model && copies_a_disk
+            }
+            Space => keeps_members && accepts_all_writes && has_model,
+            LargeKeyspace => {
+                heals_all && options.quotas.is_empty() && has_model && suits_many_keys(options)
+            }
+        }
+    }
+
+    /// The plan of a run with two clusters, whose faults follow from the seed.
+    pub(crate) fn switches(seed: u64) -> Plan {
+        let plan = Plan::draw(seed, Some(Mode::Safety));
+        Plan { switches: true, checks: Vec::new(), actions: Vec::new(), disaster: None, ..plan }
     }
 
     /// The plan of a nearly idle cluster: three members, five simulated minutes, one operation a
@@ -162,6 +255,7 @@ impl Plan {
         (workload.lock_clients, workload.backups) = (0, 0);
         (workload.retrying_lock_clients, workload.lock_waiters) = (0, 0);
         (plan.actions, plan.disaster) = (Vec::new(), None);
+        plan.checks.clear();
         plan
     }
 
@@ -193,6 +287,11 @@ impl Plan {
         self.actions.iter().any(changes)
     }
 
+    /// Whether `is_meant` holds for any fault.
+    pub(crate) fn has_fault(&self, is_meant: impl Fn(&Fault) -> bool) -> bool {
+        self.actions.iter().any(|action| is_meant(&action.fault))
+    }
+
     /// Whether a fault corrupts a state in memory.
     pub(crate) fn corrupts(&self) -> bool {
         self.actions.iter().any(|action| matches!(action.fault, Fault::Corrupt { .. }))
@@ -210,15 +309,33 @@ impl Plan {
         toml::to_string(self).expect("a plan consists of what TOML has")
     }
 
-    /// Reads a plan from a file.
+    /// Reads a plan from a file, whose actions may be in any order.
+    ///
+    /// # Errors
+    /// A text for the author of the file, if it is no plan or could not be run as it is written.
     pub fn from_toml(text: &str) -> Result<Plan, String> {
-        toml::from_str(text).map_err(|e| e.to_string())
+        let mut plan: Plan = toml::from_str(text).map_err(|e| e.to_string())?;
+        plan.actions.sort_by_key(|action| action.at_ms);
+
+        if plan.options.members == 0 {
+            return Err("`members` must be at least 1".to_string());
+        }
+        if plan.duration_ms > DURATION_MS_MAX {
+            return Err(format!("`duration_ms` must be at most {DURATION_MS_MAX}"));
+        }
+        if let Some(last) = plan.actions.last()
+            && last.at_ms > plan.duration_ms
+        {
+            return Err(format!("the action at {} ms begins after `duration_ms`", last.at_ms));
+        }
+        Ok(plan)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fault::FaultKind;
     use std::collections::BTreeMap;
 
     #[test]
@@ -228,6 +345,22 @@ mod tests {
             let text = plan.to_toml();
             assert_eq!(Plan::from_toml(&text), Ok(plan), "{text}");
         }
+    }
+
+    #[test]
+    fn an_edited_plan_runs_as_it_is_written_or_is_refused() {
+        let text = Plan::draw(7, Some(Mode::Lite)).to_toml();
+        let with_kill = |fields: &str| {
+            let kill = "[[actions]]\nfault = 'kill'\ntarget = 'leader'\ndown_ms = 1";
+            Plan::from_toml(&format!("{text}\n{kill}\n{fields}"))
+        };
+        let refusal = |from, to| Plan::from_toml(&text.replacen(from, to, 1)).unwrap_err();
+
+        assert_eq!(with_kill("at_ms = 0").unwrap().actions[0].at_ms, 0);
+        assert!(with_kill("at_ms = 9000").unwrap_err().contains("after `duration_ms`"));
+        assert!(with_kill("at_ms = 0\nfor_ms = 1").unwrap_err().contains("unknown field"));
+        assert!(refusal("\nmembers = 3", "\nmembers = 0").contains("at least 1"));
+        assert!(refusal("duration_ms = 5000", "duration_ms = 700000").contains("at most"));
     }
 
     #[test]
@@ -241,14 +374,14 @@ mod tests {
             for action in &lite.actions {
                 if let Fault::Kill { down_ms, .. } | Fault::PowerCutAll { down_ms } = &action.fault
                 {
-                    assert!(*down_ms <= 1_000, "{lite:?}");
+                    assert!(*down_ms <= 1_250, "{lite:?}");
                 }
             }
             let plan = Plan::draw(seed, None);
             assert!([1, 3, 5].contains(&plan.options.members));
             assert!(plan.actions.windows(2).all(|w| w[0].at_ms <= w[1].at_ms));
             assert!(plan.actions.iter().all(|a| a.at_ms < plan.duration_ms), "{plan:?}");
-            for action in &plan.actions {
+            for action in plan.actions.iter().chain(&lite.actions) {
                 *classes.entry(action.fault.class()).or_default() += 1;
             }
         }
@@ -256,11 +389,42 @@ mod tests {
     }
 
     #[test]
-    fn a_standard_plan_has_ten_to_thirty_faults() {
-        for seed in 0..200 {
-            let plan = Plan::standard(seed);
-            assert!((5..=30).contains(&plan.actions.len()), "{}", plan.actions.len());
-            assert_eq!(plan.options.clock_rates.len(), 5);
+    fn a_small_plan_has_one_check_at_most_and_each_is_drawn() {
+        let mut drawn = std::collections::BTreeSet::new();
+        for seed in 0..2_000 {
+            let plan = Plan::draw_sized(seed, None, Size::Small);
+            assert!(plan.checks.len() + usize::from(plan.disaster.is_some()) <= 1, "{plan:?}");
+
+            let copies_a_disk = plan.has_fault(|fault| matches!(fault, Fault::Rollback { .. }));
+            assert_eq!(copies_a_disk, plan.checks.contains(&PostHealCheck::Rollback), "{plan:?}");
+            drawn.extend(plan.checks);
+        }
+        assert_eq!(drawn.len(), WEIGHTS.len(), "{drawn:?}");
+    }
+
+    /// The percentage of the first 2,000 small plans for which `holds` is true.
+    fn percent_of_small_plans(holds: impl Fn(&Plan) -> bool) -> usize {
+        let plans = (0..2_000).map(|seed| Plan::draw_sized(seed, None, Size::Small));
+        plans.filter(holds).count() / 20
+    }
+
+    #[test]
+    fn small_plans_have_the_clusters_that_people_run() {
+        for (members, expected) in [(1, 15..30), (3, 55..80), (5, 5..20)] {
+            let percent = percent_of_small_plans(|plan| plan.options.members == members);
+            assert!(expected.contains(&percent), "{percent} % have {members} members");
+        }
+
+        let changes_three = |plan: &Plan| plan.options.members == 3 && plan.changes_members();
+        assert!(percent_of_small_plans(changes_three) >= 10);
+    }
+
+    #[test]
+    fn partitions_crashes_slow_syncs_and_clock_skew_are_common_in_small_plans() {
+        use FaultKind::{Clock, Crash, Partition, SlowDisk};
+        for kind in [Partition, Crash, SlowDisk, Clock] {
+            let percent = percent_of_small_plans(|plan| plan.has_fault(|it| it.kind() == kind));
+            assert!(percent >= 45, "{percent} % have {}", kind.plural());
         }
     }
 }

@@ -8,7 +8,7 @@
 
 use crate::clients::{Weights, Workload};
 use crate::fault::{Action, Fault, Shape, Target};
-use crate::options::{Checkpoints, Mode, Options};
+use crate::options::{Mode, Options};
 use crate::plan::Plan;
 use detcd_env::flight::line::{Summary, What};
 use detcd_timeline::recording::{Kind, ObservedFault, Recording, Roster, WallMicros};
@@ -105,20 +105,17 @@ fn base_plan(recordings: &[Recording], roster: &Roster) -> Plan {
     let one_way = (median(means, 1_000) / 2).clamp(50, 200_000);
     let syncs = summaries(recordings).filter(|(_, s)| s.syncs > 0).map(|(_, s)| s.sync_mean_us);
     let sync = median(syncs.collect(), 2_000).clamp(50, 100_000);
-    let mut options = Options::draw(0, Mode::Lite);
-    options.members = members;
+    let mut options = Options::shipped(members);
     options.heartbeat_ms = writer.heartbeat_ms.max(1);
     options.election_ms = writer.election_ms.max(5);
     options.latency_us = (one_way / 2, one_way * 2);
     options.fsync_us = (sync / 2, sync * 2);
     options.clock_rates = vec![1000; members];
-    options.wal_segment_bytes = 1 << 20;
-    options.checkpoint_entries = 10_000;
-    options.checkpoints = Checkpoints::default();
     Plan {
         seed: 0,
         mode: Mode::Safety,
         duration_ms: 0,
+        checks: Vec::new(),
         options,
         workload: Workload {
             clients: 4,

@@ -86,7 +86,7 @@ impl Search<'_> {
         fails
     }
 
-    /// Drops all actions of one class after the other.
+    /// Drops all actions of one class after the other, and then what comes after the healing.
     fn drop_classes(&mut self) {
         let mut classes: Vec<&str> = self.best.actions.iter().map(|a| a.fault.class()).collect();
         classes.sort_unstable();
@@ -94,6 +94,11 @@ impl Search<'_> {
         for class in classes {
             let mut plan = self.best.clone();
             plan.actions.retain(|action| action.fault.class() != class);
+            self.attempt(plan);
+        }
+        for check in self.best.checks.clone() {
+            let mut plan = self.best.clone();
+            plan.checks.retain(|other| *other != check);
             self.attempt(plan);
         }
         let mut plan = self.best.clone();

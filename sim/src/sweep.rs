@@ -2,92 +2,104 @@
 
 use crate::checker::Violation;
 use crate::coverage::{self, Coverage};
-use crate::options::Mode;
+use crate::options::{Mode, Size};
 use crate::outcome::{Outcome, Totals};
 use crate::plan::Plan;
-use crate::run;
+use crate::random::SimRng;
+use crate::summary::{self, duration};
+use crate::{run, threads};
 use std::fmt::Write;
 use std::str::FromStr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+/// The time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// The share of seeds with two clusters, if no mode is chosen.
+const SWITCHES_PER_MILLE: u64 = 25;
+
 /// Which seeds to run, and how.
 #[derive(Clone, Debug)]
 pub(crate) struct Sweep {
     pub(crate) first: u64,
-    pub(crate) seeds: u64,
-    /// 0 is one for each core.
+    /// The sweep ends after so many seeds, or after so much time, whichever comes first.
+    pub(crate) seeds: Option<u64>,
+    pub(crate) time: Option<Duration>,
+    /// The number of threads; 0 is one for each core.
     pub(crate) jobs: usize,
     pub(crate) plans: Plans,
-    /// No seed begins after this time.
-    pub(crate) time: Duration,
 }
 
-/// The kind of plan that is made from a seed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Plans {
+/// How a seed becomes a plan. The default is that of `cargo test`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Plans {
+    pub(crate) modes: Modes,
+    pub(crate) size: Size,
+}
+
+/// The value of `--mode`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Modes {
     /// The mode is drawn from the seed too.
+    #[default]
     Any,
     Only(Mode),
-    /// The plan that is used to measure speed.
-    Standard,
-    /// The plan that is used to measure the speed of a nearly idle cluster.
-    Idle,
-    /// Half of them standard, half of them lite.
-    Halves,
-    /// The modes that heal only a quorum, or leave one undisturbed.
-    Quorums,
     /// Two clusters, between which an operator switches.
     Switches,
+    /// A nearly idle cluster without faults, to measure what that costs.
+    Idle,
 }
 
 impl Plans {
     pub(crate) fn draw(self, seed: u64) -> Plan {
-        match self {
-            Plans::Any => Plan::draw(seed, None),
-            Plans::Only(mode) => Plan::draw(seed, Some(mode)),
-            Plans::Standard => Plan::standard(seed),
-            Plans::Idle => Plan::idle(seed),
-            Plans::Halves if seed.is_multiple_of(2) => Plan::standard(seed),
-            Plans::Halves => Plan::draw(seed, Some(Mode::Lite)),
-            Plans::Switches => Plan { switches: true, ..Plan::draw(seed, Some(Mode::Safety)) },
-            Plans::Quorums => {
-                let modes = [Mode::Liveness, Mode::PartialCut, Mode::SlowDisk];
-                Plan::draw(seed, Some(modes[(seed % 3) as usize]))
-            }
+        let mut modes = self.modes;
+        if modes == Modes::Any && SimRng::new(seed, "switches").chance(SWITCHES_PER_MILLE) {
+            modes = Modes::Switches;
+        }
+
+        match modes {
+            Modes::Any => Plan::draw_sized(seed, None, self.size),
+            Modes::Only(mode) => Plan::draw_sized(seed, Some(mode), self.size),
+            Modes::Switches => Plan::switches(seed),
+            Modes::Idle => Plan::idle(seed),
         }
     }
 
-    /// The arguments that repeat a seed.
+    /// The arguments that repeat a seed, beside `--seed`.
     pub(crate) fn arguments(self) -> String {
-        match self {
-            Plans::Any => String::new(),
-            named => format!(" --mode {}", named.name()),
+        let mut arguments = String::new();
+        if self.modes != Modes::Any {
+            arguments += &format!(" --mode {}", self.modes.name());
         }
+        if self.size == Size::Large {
+            arguments += " --large";
+        }
+        arguments
     }
+}
 
+impl Modes {
     fn name(self) -> &'static str {
         match self {
-            Plans::Any => "any",
-            Plans::Only(mode) => mode.name(),
-            Plans::Standard => "standard",
-            Plans::Idle => "idle",
-            Plans::Halves => "halves",
-            Plans::Quorums => "quorums",
-            Plans::Switches => "switches",
+            Modes::Any => "any",
+            Modes::Only(mode) => mode.name(),
+            Modes::Switches => "switches",
+            Modes::Idle => "idle",
         }
     }
 }
 
-impl FromStr for Plans {
+impl FromStr for Modes {
     type Err = String;
 
-    fn from_str(name: &str) -> Result<Plans, String> {
-        use Plans::{Any, Halves, Idle, Only, Quorums, Standard, Switches};
-        let others = [Any, Standard, Idle, Halves, Quorums, Switches];
-        let mut all = Mode::ALL.map(Only).into_iter().chain(others);
-        all.find(|plans| plans.name() == name).ok_or(format!("there is no mode {name:?}"))
+    fn from_str(name: &str) -> Result<Modes, String> {
+        let mut all = Mode::ALL.map(Modes::Only).to_vec();
+        all.extend([Modes::Switches, Modes::Idle, Modes::Any]);
+        all.iter().copied().find(|modes| modes.name() == name).ok_or_else(|| {
+            let names: Vec<&str> = all.iter().map(|modes| modes.name()).collect();
+            format!("the modes are {}", names.join(", "))
+        })
     }
 }
 
@@ -96,48 +108,85 @@ impl FromStr for Plans {
 pub(crate) struct Report {
     pub(crate) totals: Totals,
     pub(crate) coverage: Coverage,
+    /// In the order of their seeds, once the sweep has ended.
     pub(crate) failures: Vec<(u64, Violation)>,
-    pub(crate) inconclusive: Vec<u64>,
-    pub(crate) wall: Duration,
-    /// The time of the slowest seed, and the seed.
-    pub(crate) slowest: (Duration, u64),
-    pub(crate) jobs: usize,
+    /// The time from the start of the sweep to its last line of progress, or to its end.
+    took: Duration,
 }
 
 impl Sweep {
+    /// Runs the seeds. It prints each failure at once, and its progress every ten seconds.
     pub(crate) fn run(&self) -> Report {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let jobs = if self.jobs == 0 { cores } else { self.jobs };
-        let next = AtomicU64::new(self.first);
-        let report = Mutex::new(Report { jobs, ..Report::default() });
+        let begun_seeds = AtomicU64::new(0);
+        let report = Mutex::new(Report::default());
         let began = Instant::now();
-        std::thread::scope(|scope| {
-            for _ in 0..jobs {
-                scope.spawn(|| self.work(began + self.time, &next, &report));
-            }
-        });
+        threads::run(self.jobs, || self.work(began, &begun_seeds, &report));
+
         let mut report = report.into_inner().expect("no worker panics with the report in hand");
         report.failures.sort_by_key(|(seed, _)| *seed);
-        report.wall = began.elapsed();
+        report.took = began.elapsed();
         report
     }
 
-    fn work(&self, until: Instant, next: &AtomicU64, report: &Mutex<Report>) {
+    fn work(&self, began: Instant, begun_seeds: &AtomicU64, report: &Mutex<Report>) {
         loop {
-            let seed = next.fetch_add(1, Ordering::SeqCst);
-            if seed >= self.first + self.seeds || Instant::now() >= until {
+            let number = begun_seeds.fetch_add(1, Ordering::SeqCst);
+            let has_all_seeds = self.seeds.is_some_and(|seeds| number >= seeds);
+            let is_out_of_time = self.time.is_some_and(|time| began.elapsed() >= time);
+            if has_all_seeds || is_out_of_time {
                 return;
             }
-            let began = Instant::now();
+
+            let seed = self.first + number;
             let outcome = run::run(&self.plans.draw(seed), false);
-            let took = began.elapsed();
             if let Some(violation) = &outcome.violation {
                 println!("{}", failure(seed, violation, self.plans));
             }
+
             let mut report = report.lock().expect("no worker panics with the report in hand");
-            report.slowest = report.slowest.max((took, seed));
             report.take(seed, outcome);
+            if began.elapsed() >= report.took + PROGRESS_INTERVAL {
+                report.took = began.elapsed();
+                println!("{}", self.progress(&report));
+            }
         }
+    }
+
+    /// A line such as `  640 of 2000 seeds, 0 failed, about 2 min 10 s left`.
+    fn progress(&self, report: &Report) -> String {
+        let runs = report.totals.runs;
+        let left_by_seeds =
+            self.seeds.map(|seeds| report.took.mul_f64((seeds - runs) as f64 / runs as f64));
+        let left_by_time = self.time.map(|time| time.saturating_sub(report.took));
+        let left = left_by_seeds.into_iter().chain(left_by_time).min().unwrap_or_default();
+
+        let of_all = self.seeds.map_or(String::new(), |seeds| format!(" of {seeds}"));
+        let failed = report.failures.len();
+        format!("{runs:6}{of_all} seeds, {failed} failed, about {} left", duration(left))
+    }
+
+    /// What the sweep has done, for a person.
+    pub(crate) fn summary(&self, report: &Report) -> String {
+        let runs = report.totals.runs;
+        let mut text = match report.failures.len() {
+            0 if runs == 1 => "\n1 seed passed".to_string(),
+            0 => format!("\n{runs} seeds passed"),
+            failed => format!("\n{failed} of {runs} seeds FAILED"),
+        };
+        if runs > 0 {
+            text += &format!(" (seeds {} to {})", self.first, self.first + runs - 1);
+        }
+        if let Some(seeds) = self.seeds
+            && runs < seeds
+        {
+            text += &format!("; the time was over before the other {}", seeds - runs);
+        }
+
+        text += "\n";
+        text += &summary::summary(&report.totals, &report.coverage, report.took);
+
+        let seed = report.failures.first().map_or(self.first, |(seed, _)| *seed);
+        text + &format!("Replay one: cargo sim replay --seed {seed}{}\n", self.plans.arguments())
     }
 }
 
@@ -145,109 +194,37 @@ impl Report {
     fn take(&mut self, seed: u64, outcome: Outcome) {
         self.totals.add(&outcome.totals);
         self.coverage.add(&outcome.coverage);
-        if outcome.inconclusive {
-            self.inconclusive.push(seed);
-        }
         if let Some(violation) = outcome.violation {
             self.failures.push((seed, violation));
         }
     }
 
-    /// Checks that the sweep found no failure, and that it did enough to be able to find one.
+    /// Checks that the sweep found no failure.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let f = &self.totals;
         if !self.failures.is_empty() {
-            return Err(format!("{} of {} seeds failed", self.failures.len(), f.runs));
-        }
-        if f.silent_runs * 20 > f.runs {
-            let share = f.silent_runs * 100 / f.runs.max(1);
-            return Err(format!(
-                "{share} % of the seeds acknowledge nothing after their first fault"
-            ));
+            return Err(format!("{} of {} seeds failed", self.failures.len(), self.totals.runs));
         }
         Ok(())
     }
 
-    /// Checks that the sweep is good enough for every day: most seeds disturb a working cluster,
-    /// and all coverage points of the everyday list are reached.
+    /// Checks that the default sweep did enough to be able to find failures: its seeds disturb a
+    /// cluster that works, and reach all required coverage points.
     pub(crate) fn check_coverage(&self) -> Result<(), String> {
-        let f = &self.totals;
-        if f.full_runs * 2 < f.runs {
-            return Err(format!("only {} of {} seeds are full ones", f.full_runs, f.runs));
+        let Totals { runs, silent_runs, full_runs, .. } = self.totals;
+        if silent_runs * 20 > runs {
+            return Err(format!("{silent_runs} of {runs} seeds acknowledge nothing after a fault"));
         }
-        let missing = self.coverage.missing(coverage::EVERYDAY);
+        if full_runs * 2 < runs {
+            return Err(format!(
+                "only {full_runs} of {runs} seeds have 3 members, 3 faults and 50 responses"
+            ));
+        }
+
+        let missing = self.coverage.missing(coverage::REQUIRED);
         if !missing.is_empty() {
             return Err(format!("coverage points that were never reached: {}", missing.join(", ")));
         }
         Ok(())
-    }
-
-    /// Adds the results of another sweep.
-    pub(crate) fn add(&mut self, other: Report) {
-        self.totals.add(&other.totals);
-        self.coverage.add(&other.coverage);
-        self.failures.extend(other.failures);
-        self.inconclusive.extend(other.inconclusive);
-        self.wall += other.wall;
-        self.slowest = self.slowest.max(other.slowest);
-    }
-
-    /// The figures, for a person.
-    pub(crate) fn table(&self) -> String {
-        let f = &self.totals;
-        let mut out = String::new();
-        let wall = self.wall.as_secs_f64().max(1e-9);
-        let runs = f.runs.max(1);
-        let mut line = |text: String| {
-            out.push_str(&text);
-            out.push('\n');
-        };
-        line(format!(
-            "{} seeds in {wall:.1} s on {} threads: {:.1} seeds/s, {:.0} simulated s per wall s",
-            f.runs,
-            self.jobs,
-            f.runs as f64 / wall,
-            f.simulated_ms as f64 / 1000.0 / wall
-        ));
-        line(format!(
-            "slowest: seed {} with {:.2} s",
-            self.slowest.1,
-            self.slowest.0.as_secs_f64()
-        ));
-        line(format!(
-            "operations {} (a seed: {}), acknowledged {}, outcome unknown {}, elections {}",
-            f.operations,
-            f.operations / runs,
-            f.acknowledged,
-            f.unknown,
-            f.elections
-        ));
-        line(format!(
-            "most tasks of a member: {}; most records that one looked at without yielding: {}",
-            f.tasks_max, f.step_records_max
-        ));
-        line(format!(
-            "full seeds (3 to 5 members, 5 faults, 100 acknowledged operations): {} of {}",
-            f.full_runs, f.runs
-        ));
-        line(format!(
-            "silent after the first fault: {}; inconclusive: {:?}; faults: {}",
-            f.silent_runs, self.inconclusive, f.faults
-        ));
-        out
-    }
-
-    /// How often each fault was drawn, and each coverage point reached.
-    pub(crate) fn counts(&self) -> String {
-        let mut out = String::new();
-        for (class, count) in &self.totals.drawn {
-            writeln!(out, "  fault {class:28} {count:8}").expect("a String takes everything");
-        }
-        for (point, _) in coverage::ALL {
-            let count = self.coverage.count(point);
-            writeln!(out, "  point {point:42} {count:6} seeds").expect("a String takes everything");
-        }
-        out
     }
 }
 
@@ -267,16 +244,11 @@ pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
     outcome.trace.iter().for_each(|line| out.push_str(line));
     let f = &outcome.totals;
     let seed = format!("{}{}", plan.seed, plans.arguments());
-    let verdict = match &outcome.violation {
-        Some(violation) => format!("VIOLATION {violation}"),
-        None if outcome.inconclusive => "inconclusive: a search ran out of steps".into(),
-        None => "all guarantees held".into(),
-    };
+    let verdict = verdict(outcome);
     writeln!(
         out,
         "# the verdict\n{verdict}\n{} operations, {} acknowledged, {} unknown, {} faults, {} \
-         elections\ntrace: {} lines, hash {:016x}\nas a page: cargo sim replay --seed {seed}\nmade \
-         small: cargo sim shrink --seed {seed}",
+         elections\ntrace: {} lines, hash {:016x}",
         f.operations,
         f.acknowledged,
         f.unknown,
@@ -286,5 +258,51 @@ pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
         outcome.trace_hash,
     )
     .expect("a String takes everything");
+
+    // A run with two clusters has no timeline, and its faults are not in its plan.
+    if !plan.switches {
+        out += &format!("as a page: cargo sim replay --seed {seed}\n");
+        out += &format!("made small: cargo sim shrink --seed {seed}\n");
+    }
     out
+}
+
+/// Whether the guarantees held, in one line.
+pub(crate) fn verdict(outcome: &Outcome) -> String {
+    match &outcome.violation {
+        Some(violation) => format!("VIOLATION {violation}"),
+        None if outcome.inconclusive => "inconclusive: a search ran out of steps".into(),
+        None => "all guarantees held".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sweep_of(seeds: u64) -> Sweep {
+        Sweep { first: 7, seeds: Some(seeds), time: None, jobs: 1, plans: Plans::default() }
+    }
+
+    #[test]
+    fn a_seed_that_panics_counts_as_run_and_as_failed() {
+        let sweep = sweep_of(1);
+        let mut report = Report::default();
+        report.take(7, Outcome::panicked(&sweep.plans.draw(7), "a bug".into()));
+
+        let text = sweep.summary(&report);
+
+        assert!(text.starts_with("\n1 of 1 seeds FAILED (seeds 7 to 7)\n"), "{text}");
+        assert!(text.ends_with("Replay one: cargo sim replay --seed 7\n"), "{text}");
+    }
+
+    #[test]
+    fn progress_says_how_long_the_rest_will_take() {
+        let totals = Totals { runs: 500, ..Totals::default() };
+        let report = Report { totals, took: Duration::from_secs(30), ..Report::default() };
+
+        let line = sweep_of(2_000).progress(&report);
+
+        assert_eq!(line, "   500 of 2000 seeds, 0 failed, about 1 min 30 s left");
+    }
 }

@@ -9,6 +9,9 @@ use super::{Guarantee, Violation};
 use crate::time::Nanos;
 use std::collections::BTreeMap;
 
+/// The term of the entries that add the founders of a cluster. No leader has this term.
+const BOOTSTRAP_TERM: u64 = 1;
+
 /// Something that a member reported, or that the simulator did to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fact {
@@ -317,14 +320,21 @@ impl Raft {
         images: &[DurableEntry],
     ) -> Result<(), Violation> {
         let index = self.highest_committed;
-        let Some(((term, _), _)) = self.committed.get(&index) else { return Ok(()) };
+        let Some(((term, _), reporter)) = self.committed.get(&index) else { return Ok(()) };
         let holds = |durable: &&DurableEntry| match durable {
             DurableEntry::Holds { term: held } => held == term,
             DurableEntry::EndsAt(_) => false,
             DurableEntry::Covered | DurableEntry::Destroyed => true,
         };
         let held = |slot: usize| images.get(slot).is_some_and(|durable| holds(&durable));
-        if self.on_quorum(index, images.len(), held) {
+        // The first entries of a cluster are not replicated. Each founder writes them from its own
+        // flags, and the other founders may not have started yet.
+        let is_durable = if *term == BOOTSTRAP_TERM {
+            held(*reporter)
+        } else {
+            self.on_quorum(index, images.len(), held)
+        };
+        if is_durable {
             return Ok(());
         }
         let text = format!(

@@ -27,24 +27,30 @@ pub(crate) fn aimed_at(fault: &Fault, resolve: impl Fn(Target) -> usize) -> Vec<
 pub(crate) fn describe(fault: &Fault, members: &[usize]) -> String {
     let fields = fields(fault);
     let mut describe = fault.class().replace('-', " ");
-    let is_cut = !links(&fields).is_empty();
-    if !members.is_empty() && !is_cut {
+    let links = links(&fields);
+    for (from, to) in &links {
+        describe.push_str(&format!(" m{from}>m{to}"));
+    }
+    if !members.is_empty() && links.is_empty() {
         describe.push_str(&format!(" {}", names(members)));
     }
     for (name, value) in &fields {
         let text = match (name.as_str(), value) {
-            ("fault" | "target" | "from" | "to", _) => continue,
-            ("links", _) => {
-                let arrow = |(from, to): &(usize, usize)| format!("m{from}>m{to}");
-                let arrows: Vec<String> = links(&fields).iter().map(arrow).collect();
-                format!(" {}", arrows.join(" "))
-            }
+            // The links tell more than the name of the shape that they were drawn from.
+            ("fault" | "target" | "from" | "to" | "links" | "shape", _) => continue,
             (name, Value::Number(number)) if name.ends_with("_ms") => {
                 let ms = number.as_i64().unwrap_or_default();
+                if ms == 0 {
+                    continue;
+                }
                 let sign = if ms < 0 { "-" } else { "" };
                 let name = name.trim_end_matches("_ms").replace('_', " ");
                 format!(", {name} {sign}{}", length(ms.unsigned_abs() * 1_000))
             }
+            (_, Value::Null | Value::Bool(false)) => continue,
+            (name, Value::Bool(true)) => format!(", {}", name.replace('_', " ")),
+            ("direction", Value::String(text)) if text == "both" => ", both ways".to_string(),
+            ("direction", Value::String(text)) => format!(", {text}bound"),
             (_, Value::String(text)) => format!(", {text}"),
             (name, value) => format!(", {} {value}", name.replace('_', " ")),
         };
@@ -81,15 +87,17 @@ mod tests {
         let members = aimed_at(&kill, |_| 2);
         assert_eq!(members, [2]);
         assert_eq!(describe(&kill, &members), "kill m2, down 4.00 s");
+        let restart = Fault::Kill { target: Target::Leader, down_ms: 0 };
+        assert_eq!(describe(&restart, &members), "kill m2");
         let jump = Fault::WallJump { target: Target::Member(1), by_ms: -10_785 };
         assert_eq!(describe(&jump, &[1]), "wall jump m1, by -10.78 s");
         let fault =
             Fault::Isolate { target: Target::OldLeader, direction: Direction::In, for_ms: 249 };
-        assert_eq!(describe(&fault, &[0]), "isolate m0, in, for 249 ms");
+        assert_eq!(describe(&fault, &[0]), "isolate m0, inbound, for 249 ms");
         let cut = Fault::CutLinks { shape: Shape::Halves, links: vec![(0, 2), (2, 1)], for_ms: 9 };
         let members = aimed_at(&cut, |_| unreachable!("no target"));
         assert_eq!(members, [0, 1, 2]);
-        assert_eq!(describe(&cut, &members), "cut links, for 9 ms m0>m2 m2>m1, halves");
+        assert_eq!(describe(&cut, &members), "cut links m0>m2 m2>m1, for 9 ms");
         let loss = Fault::Loss { per_mille: 50, for_ms: 700 };
         assert_eq!(describe(&loss, &[]), "loss, for 700 ms, per mille 50");
     }

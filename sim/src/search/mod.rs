@@ -10,7 +10,7 @@ mod variation;
 use crate::incident::{self, Incident};
 use crate::outcome::Outcome;
 use crate::plan::Plan;
-use crate::{run, world};
+use crate::{run, threads, world};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -81,16 +81,11 @@ fn on_threads<T: Send>(
     jobs: usize,
     work: impl Fn() -> Result<Vec<T>, String> + Sync,
 ) -> Result<Vec<T>, String> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| {
-        let count = if jobs == 0 { cores } else { jobs };
-        let workers: Vec<_> = (0..count).map(|_| scope.spawn(&work)).collect();
-        let mut all = Vec::new();
-        for worker in workers {
-            all.extend(worker.join().map_err(|_| "a worker has panicked")??);
-        }
-        Ok(all)
-    })
+    let mut all = Vec::new();
+    for results in threads::run(jobs, work) {
+        all.extend(results?);
+    }
+    Ok(all)
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 
 use super::{become_instrumented, cpu_time, on_threads, probe, read_corpus, run_probed, write};
 use crate::incident::Incident;
-use crate::plan::Plan;
 use crate::random::{SimRng, fnv1a};
+use crate::sweep::Plans;
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -30,8 +30,8 @@ pub(crate) struct Args {
     /// The seed of the draw
     #[arg(long, default_value_t)]
     seed: u64,
-    /// The number of seeds that run clean, beside the corpus
-    #[arg(long, default_value_t = 400)]
+    /// The number of seeds of the default sweep that run clean, beside the corpus
+    #[arg(long, default_value_t = 2000)]
     seeds: u64,
     /// The CPU time of one mutant
     #[arg(long, default_value_t = 60)]
@@ -108,11 +108,7 @@ fn run_clean(args: &Args) -> Result<Vec<Clean>, String> {
     let binary = std::fs::read("/proc/self/exe").map_err(|e| e.to_string())?;
     let dir = Path::new(CACHE).join(format!("{:016x}", fnv1a(0, &binary)));
     let mut plans = read_corpus()?;
-    plans.extend((0..args.seeds).map(|seed| Incident::of_seed(Plan::draw(seed, None))));
-    plans.extend((0..args.seeds / 10).map(|seed| Incident {
-        name: format!("switches-{seed}"),
-        ..Incident::of_seed(crate::sweep::Plans::Switches.draw(seed))
-    }));
+    plans.extend((0..args.seeds).map(|seed| Incident::of_seed(Plans::default().draw(seed))));
     let next = AtomicUsize::new(0);
     let mut clean = on_threads(args.jobs, || {
         let mut clean = Vec::new();

@@ -1,7 +1,7 @@
 //! Varies a plan, within the rules by which plans are drawn (`plan.rs`, `nemesis.rs`).
 
 use crate::fault::Fault;
-use crate::options::{Mode, Options};
+use crate::options::{Mode, Options, Size};
 use crate::plan::Plan;
 use crate::random::SimRng;
 
@@ -11,7 +11,7 @@ pub(super) const SEEDS: u64 = 1 << 48;
 /// The plan under a new seed, mostly with one more change.
 pub(super) fn vary(plan: &Plan, rng: &mut SimRng) -> Plan {
     let mut plan = Plan { seed: rng.below(SEEDS), ..plan.clone() };
-    let drawn = Options::draw(plan.seed, plan.mode);
+    let drawn = Options::draw(plan.seed, plan.mode, Size::Large);
     // In the other modes, what is demanded depends on the faults and their times.
     let has_free_faults = matches!(plan.mode, Mode::Safety | Mode::Liveness | Mode::Lite);
     match rng.weighted(&[3, 4, 2, 2, 1, 1]) {

@@ -25,6 +25,7 @@ use crate::model::Model;
 use crate::options::Mode;
 use crate::outcome::Outcome;
 use crate::plan::Plan;
+use crate::post_heal_check::PostHealCheck;
 use crate::random::SimRng;
 use actors::{
     api_client, backups, client, fuzz_client, hostile, lease_client, lock_client, membership,
@@ -38,7 +39,7 @@ use harness::nodes::{
     BACKUP_NODES, LEASE_CLIENT_NODES, LOCK_CLIENT_NODES, RETRYING_NODES, WAITERS_NODE,
 };
 
-use post_heal::{heal, large_keyspace, rollback, space};
+use post_heal::{heal, large_keyspace, planned, rollback, space};
 use probes::{bounds, durable_images, logs, values};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -97,12 +98,7 @@ async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
         finish(&cluster, clients, watchers).await;
         check_api(&event_log);
         logs::check(&cluster);
-
-        if !rollback::check(&cluster).await {
-            space::check(&cluster).await;
-            large_keyspace::run(&cluster).await;
-            disaster::run(&cluster).await;
-        }
+        check_last(&cluster).await;
     }
     supervisor.abort();
     starter.abort();
@@ -119,6 +115,21 @@ async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.prune();
     outcome
+}
+
+/// The checks that leave the cluster unfit for the others, or whose requests are in no history.
+async fn check_last(cluster: &Cluster) {
+    let rolled_back = planned::run(cluster, PostHealCheck::Rollback, rollback::check(cluster));
+    if rolled_back.await {
+        return;
+    }
+
+    planned::run(cluster, PostHealCheck::Space, space::check(cluster)).await;
+    planned::run(cluster, PostHealCheck::LargeKeyspace, large_keyspace::run(cluster)).await;
+    if cluster.plan().disaster.is_some() {
+        let action = "a majority is lost, and one member is forced into a new cluster";
+        planned::labelled(cluster, "disaster", action, disaster::run(cluster)).await;
+    }
 }
 
 /// Begins every action at its time, until `until` or until a guarantee is broken.
@@ -251,6 +262,7 @@ fn check_run(cluster: &Cluster) -> Outcome {
         Ok((linearizability::Verdict::Consistent, model)) => {
             if violation.is_none() && plan.workload.has_model() {
                 violation = check_against_model(&event_log, &model).err();
+                count_compared(&mut event_log);
             }
         }
         Ok((linearizability::Verdict::Inconclusive, _)) => inconclusive = true,
@@ -282,13 +294,14 @@ fn check_run(cluster: &Cluster) -> Outcome {
     let record = record::record(plan, &mut event_log, violation.as_ref());
     let history = record.is_some().then(|| std::mem::take(&mut event_log.history));
     let totals = &mut event_log.totals;
+    totals.clusters.insert(plan.options.members, 1);
     totals.simulated_ms = simulated_ms;
     totals.operations = operations;
     totals.acknowledged = acknowledged as u64;
     totals.unknown = unknown;
     totals.elections = elections;
     totals.silent_runs = u64::from(first_fault.is_some() && after_fault == 0 && !api_is_late);
-    let full = plan.options.members >= 3 && totals.faults >= 5 && acknowledged >= 100;
+    let full = plan.options.members >= 3 && totals.faults >= 3 && acknowledged >= 50;
     totals.full_runs = u64::from(full);
     totals.inconclusive_runs = u64::from(inconclusive);
     Outcome {
@@ -337,6 +350,16 @@ fn check_against_model(event_log: &event_log::EventLog, model: &Model) -> Result
     lease::check_failover(&history.leases, &event_log.carried)?;
     lock::check(model, &history.queues)?;
     lock::check_losses(model, history)
+}
+
+/// Counts what `check_against_model` has compared, for the summary of a sweep.
+fn count_compared(event_log: &mut event_log::EventLog) {
+    let event_log::EventLog { history, totals, .. } = event_log;
+    let deliveries = history.streams.iter().flat_map(|stream| &stream.deliveries);
+    totals.watch_events = deliveries.map(|delivery| delivery.events.len() as u64).sum();
+    totals.leases = history.leases.grants.len() as u64;
+    totals.locks = history.queues.acquisitions.len() as u64;
+    totals.backups = history.backups.len() as u64;
 }
 
 /// Records the coverage points for writes of unknown outcome: some were applied, or some were lost.

@@ -181,14 +181,26 @@ fn a_commit_before_a_quorum_has_it_durable_is_seen() {
 #[test]
 fn a_commit_without_a_quorum_of_durable_images_is_seen() {
     let mut raft = Raft::default();
-    let commit = Fact::Committed { index: 5, term: 1, checksum: 0 };
+    let commit = Fact::Committed { index: 5, term: 2, checksum: 0 };
     raft.observe(0, 1, commit).expect("true");
-    let (held, other) = (DurableEntry::Holds { term: 1 }, DurableEntry::Holds { term: 2 });
+    let (held, other) = (DurableEntry::Holds { term: 2 }, DurableEntry::Holds { term: 3 });
     let quorum = [held, DurableEntry::EndsAt(4), held];
     raft.check_durable(0, &quorum).expect("a quorum holds it");
     raft.check_durable(0, &[held, other, DurableEntry::EndsAt(4)]).expect_err("one holds it");
     let corrupt = [held, DurableEntry::Destroyed, DurableEntry::EndsAt(4)];
     raft.check_durable(0, &corrupt).expect("what was destroyed may have held it");
+}
+
+#[test]
+fn a_bootstrap_entry_must_be_on_the_disk_of_the_founder_that_reported_it() {
+    let mut raft = Raft::default();
+    let commit = Fact::Committed { index: 3, term: BOOTSTRAP_TERM, checksum: 0 };
+    raft.observe(0, 1, commit).expect("true");
+
+    let held = DurableEntry::Holds { term: BOOTSTRAP_TERM };
+    let empty = DurableEntry::EndsAt(0);
+    raft.check_durable(0, &[empty, held, empty]).expect("the others have not started yet");
+    raft.check_durable(0, &[held, empty, held]).expect_err("the reporter has lost it");
 }
 
 fn members(index: u64, voters: MemberSet, removed: MemberSet) -> (usize, Fact) {

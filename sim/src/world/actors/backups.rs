@@ -32,9 +32,12 @@ const PAUSES: u64 = 8;
 pub(crate) async fn run(cluster: Cluster, number: u64, until: Instant) {
     let plan = cluster.plan().clone();
     let mut rng = SimRng::new(plan.seed, &format!("backup/{number}"));
+    // A run of a few seconds must have backups too. Its last one may end after the healing.
+    let pause_ms_max = (plan.duration_ms / 2).clamp(200, 10_000);
+    let margin = TIMEOUT.min(Duration::from_millis(plan.duration_ms / 4));
     loop {
-        let pause = Duration::from_millis(rng.log_between(200, 10_000));
-        if Instant::now() + pause + TIMEOUT >= until {
+        let pause = Duration::from_millis(rng.log_between(200, pause_ms_max));
+        if Instant::now() + pause + margin >= until {
             return;
         }
         tokio::time::sleep(pause).await;

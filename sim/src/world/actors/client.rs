@@ -84,7 +84,8 @@ pub(crate) async fn run(plan: Plan, client: u64, event_log: SharedEventLog, unti
     let pause_us =
         plan.duration_ms * 1000 * plan.workload.clients / plan.workload.operations.max(1);
     let mut member = rng.below(members as u64) as usize;
-    let mut next = Instant::now() + Duration::from_micros(rng.below(pause_us + 1));
+    let start = Instant::now() + Duration::from_millis(plan.workload.start_ms);
+    let mut next = start + Duration::from_micros(rng.below(pause_us + 1));
     while next < until {
         tokio::time::sleep_until(next).await;
         let request = generator.request();

@@ -6,11 +6,10 @@ use crate::history::leases::LeaseResponse;
 use crate::random::SimRng;
 use crate::time::Nanos;
 use crate::world::harness::cluster::Cluster;
+use crate::world::harness::nodes::LEASE_PROBE_NODES;
 use madsim::runtime::NodeHandle;
 use std::time::Duration;
 
-/// The numbers of these clients' nodes come after all others.
-const NODES: u64 = 400;
 /// Only the first faults of a run have such clients, up to this number.
 const FAULTS_MAX: u64 = 20;
 const MILLISECOND: Nanos = 1_000_000;
@@ -55,7 +54,7 @@ fn next_client(cluster: &Cluster) -> Option<u64> {
     }
     let mut event_log = cluster.event_log().lock();
     event_log.lease_probes += 1;
-    (event_log.lease_probes <= FAULTS_MAX).then_some(NODES + event_log.lease_probes - 1)
+    (event_log.lease_probes <= FAULTS_MAX).then_some(LEASE_PROBE_NODES + event_log.lease_probes - 1)
 }
 
 /// The time of the last call. Every call must be answered or given up before the cluster is healed.

@@ -12,6 +12,7 @@ use crate::timer;
 use crate::world::event_log::SharedEventLog;
 use crate::world::harness::addresses::{channel, peer_url, second_peer_url};
 use crate::world::harness::cluster::{Cluster, Stop};
+use crate::world::harness::nodes::MEMBERSHIP_OPERATOR_NODES;
 use crate::world::harness::owned::Owned;
 use detcd_proto::Channel;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -24,8 +25,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// The numbers of the operators' nodes come after those of the ordinary clients.
-const OPERATOR_NODES: u64 = 200;
 /// The number of attempts before an operator gives up.
 const ATTEMPTS: u64 = 15;
 /// How long it waits for a response.
@@ -74,7 +73,7 @@ pub(crate) fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
 pub(crate) async fn change(cluster: &Cluster, action: &Action) {
     let mut changes = cluster.changes().lock().await;
     changes.operators += 1;
-    let node = cluster.client_node(OPERATOR_NODES + changes.operators);
+    let node = cluster.client_node(MEMBERSHIP_OPERATOR_NODES + changes.operators);
     let label = format!("nemesis/members at {}", action.at_ms);
     let operator = Operator {
         cluster: cluster.clone(),

@@ -11,6 +11,7 @@ use crate::timer;
 use crate::world::event_log::SharedEventLog;
 use crate::world::harness::addresses::channel;
 use crate::world::harness::cluster::{Cluster, id_of};
+use crate::world::harness::nodes::QUOTA_OPERATOR_NODES;
 use detcd_proto::Channel;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -23,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The client number of the operator in the history. It comes after all clients and probes, even if
 /// members are added.
-pub(crate) const CLIENT: u64 = 60;
+pub(crate) const CLIENT: u64 = QUOTA_OPERATOR_NODES;
 
 /// Works until `until`: lists alarms and clears one, compacts, or deletes everything.
 pub(crate) async fn run(plan: Plan, event_log: SharedEventLog, until: Instant) {

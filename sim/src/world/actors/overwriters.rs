@@ -7,10 +7,9 @@ use crate::model::{Delete, Put, Range, Request, Span, Txn};
 use crate::random::SimRng;
 use crate::time::Nanos;
 use crate::world::harness::cluster::Cluster;
+use crate::world::harness::nodes::OVERWRITER_NODES;
 use std::time::Duration;
 
-/// The numbers of these clients' nodes come after those of `stale_read_probe`.
-const NODES: u64 = 450;
 /// Only the first faults of a run have such clients, up to this number.
 const FAULTS_MAX: u64 = 20;
 /// The highest number of keys that are overwritten.
@@ -29,7 +28,7 @@ pub(crate) fn send(cluster: &Cluster, keys: Vec<String>) {
     // Every call must be answered or given up before the cluster is healed.
     let election_ms = cluster.plan().options.election_ms;
     let until = cluster.plan().duration_ms.saturating_sub(election_ms) * 1_000_000;
-    let client = NODES + number;
+    let client = OVERWRITER_NODES + number;
     let task = overwrite(cluster.clone(), client, keys, until);
     drop(cluster.client_node(client).spawn(task));
 }

@@ -8,10 +8,9 @@ use crate::history::Outcome;
 use crate::model::{Delete, Put, Request, Span};
 use crate::time::Nanos;
 use crate::world::harness::cluster::Cluster;
+use crate::world::harness::nodes::SLOW_DISK_PROBE_NODES;
 use std::time::Duration;
 
-/// The numbers of the nodes that write during a stall come after those of the watchers.
-const PROBE_NODES: u64 = 150;
 /// The time that is allowed for messages, in addition to the election timeouts.
 const SLACK_MS: u64 = 500;
 
@@ -43,14 +42,14 @@ pub(crate) async fn observe(cluster: &Cluster, member: usize, for_ms: u64) {
     let limit_ms = cluster.plan().options.election_ms * 33 / 10 + SLACK_MS;
     let led = is_settled_leader(cluster, member, stall_began);
     let number = cluster.event_log().lock().fault_windows.len() as u64;
-    let node = cluster.client_node(PROBE_NODES + number);
+    let node = cluster.client_node(SLOW_DISK_PROBE_NODES + number);
     let expectation = Expectation {
         stalled: member,
         limit: stall_began + limit_ms * 1_000_000,
         until: stall_began + for_ms * 1_000_000,
         is_due: led.is_some(),
     };
-    let writer = node.spawn(write_on(cluster.clone(), PROBE_NODES + number, expectation));
+    let writer = node.spawn(write_on(cluster.clone(), SLOW_DISK_PROBE_NODES + number, expectation));
     tokio::time::sleep(Duration::from_millis(for_ms.min(limit_ms))).await;
     let still_leads = led == Some(true) && cluster.event_log().lock().members[member].leads;
     if still_leads && for_ms > limit_ms && !cluster.event_log().is_broken() {

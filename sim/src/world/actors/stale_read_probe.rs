@@ -6,11 +6,9 @@ use super::slow_disk::write_of;
 use crate::model::{Range, Request, Span};
 use crate::time::Nanos;
 use crate::world::harness::cluster::Cluster;
+use crate::world::harness::nodes::STALE_READ_PROBE_NODES;
 use std::time::Duration;
 
-/// The numbers of these clients' nodes come after the others, two for each fault that has such
-/// clients.
-const NODES: u64 = 300;
 /// Only the first faults of a run have such clients, up to this number.
 const FAULTS_MAX: u64 = 20;
 
@@ -28,7 +26,8 @@ pub(crate) fn send(cluster: &Cluster, member: usize, for_ms: u64) {
     let options = &cluster.plan().options;
     let last = cluster.plan().duration_ms.saturating_sub(options.election_ms) * 1_000_000;
     let until = last.min(cluster.event_log().now() + for_ms * 1_000_000);
-    let (reader, writer) = (NODES + 2 * number, NODES + 2 * number + 1);
+    let (reader, writer) =
+        (STALE_READ_PROBE_NODES + 2 * number, STALE_READ_PROBE_NODES + 2 * number + 1);
     let task = read(cluster.clone(), reader, member, until);
     drop(cluster.client_node(reader).spawn(task));
     let task = write(cluster.clone(), writer, member, until);

@@ -15,6 +15,7 @@ use crate::plan::Disaster;
 use crate::timer;
 use crate::world::harness::addresses::{channel, peer_url};
 use crate::world::harness::cluster::{Cluster, id_of};
+use crate::world::harness::nodes::DISASTER_OPERATOR_NODE;
 use crate::world::harness::waiting::wait_for_leader;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -22,8 +23,6 @@ use detcd_proto::etcdserverpb::kv_client::KvClient;
 use std::time::Duration;
 use tonic::Status;
 
-/// The number of the operator's node comes after those of all other operators.
-const OPERATOR_NODE: u64 = 240;
 /// How long one call may take.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -42,7 +41,7 @@ pub(crate) async fn run(cluster: &Cluster) {
         return;
     }
     let recovery = Recovery { cluster: cluster.clone(), survivor: disaster.survivor };
-    let node = cluster.client_node(OPERATOR_NODE);
+    let node = cluster.client_node(DISASTER_OPERATOR_NODE);
     let work = node.spawn(async move { recovery.play(disaster).await });
     if let Err(violation) = work.await.expect("the operator does not panic") {
         cluster.event_log().violated(violation);

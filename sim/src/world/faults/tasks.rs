@@ -103,8 +103,7 @@ fn announce(cluster: &Cluster, number: usize, fault: &Fault) {
     cluster.event_log().keep(None, || What::Fault { number, class, words, members });
     let at = cluster.event_log().now();
     let mut event_log = cluster.event_log().lock();
-    event_log.totals.faults += 1;
-    *event_log.totals.drawn.entry(class).or_default() += 1;
+    event_log.totals.note_fault(fault);
     event_log.first_fault.get_or_insert(at);
 }
 

@@ -196,7 +196,6 @@ impl Cluster {
             self.block_member(member, until);
             self.event_log().reach("stood still for its work");
         }
-        self.event_log().lock().totals.note_step(done);
         let step = Step { at: self.event_log().now(), member, records: done };
         if let Err(violation) = responsive::check(&step, options.apply_step_keys as u64) {
             self.event_log().violated(violation);

@@ -1,8 +1,11 @@
-//! Numbers of simulated nodes that are not members. Some others are in the files of `actors/`, and
-//! in `faults/disaster.rs`.
+//! Numbers of simulated nodes that are not members. A number gives a node its address and names its
+//! client in the history, so no two nodes may share one.
+//!
+//! The ordinary clients and the probes of the healed cluster begin at 0. All other numbers are in
+//! this file, in ascending order. A name in the plural is the first of a range, which ends before
+//! the next number.
 
-/// The watchers come after all clients and the operator. The others follow, each kind with space
-/// for as many as a plan has. The same numbers are used in the history.
+pub(crate) const QUOTA_OPERATOR_NODES: u64 = 60;
 pub(crate) const WATCHER_NODES: u64 = 100;
 pub(crate) const LEASE_CLIENT_NODES: u64 = 120;
 pub(crate) const LOCK_CLIENT_NODES: u64 = 140;
@@ -23,3 +26,9 @@ pub(crate) const CALM_NODE: u64 = 177;
 pub(crate) const ROLLBACK_NODE: u64 = 178;
 pub(crate) const FREEZE_CLIENT: u64 = 179;
 pub(crate) const BURST_NODES: u64 = 180;
+pub(crate) const MEMBERSHIP_OPERATOR_NODES: u64 = 200;
+pub(crate) const DISASTER_OPERATOR_NODE: u64 = 240;
+pub(crate) const STALE_READ_PROBE_NODES: u64 = 300;
+pub(crate) const LEASE_PROBE_NODES: u64 = 400;
+pub(crate) const OVERWRITER_NODES: u64 = 450;
+pub(crate) const SLOW_DISK_PROBE_NODES: u64 = 500;

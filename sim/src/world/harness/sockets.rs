@@ -251,9 +251,14 @@ impl AsyncWrite for SimSocket {
         if is_reset || pipe.has_lost_reader || pipe.is_shut_down {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         }
-        let space = with(|sockets| sockets.wire.unwrap_or_default().buffer_bytes) - pipe.unread;
+        let buffer_bytes = with(|sockets| sockets.wire.unwrap_or_default().buffer_bytes);
+        let space = buffer_bytes - pipe.unread;
         let part = &bytes[..bytes.len().min(space)];
-        if space == 0 {
+        // As on Linux, a write that does not fit waits until a third of the buffer is free. madsim
+        // needs a millisecond for each packet. If every gap were filled at once, the packets of a
+        // busy connection would get ever shorter, and the connection ever slower (the silly window
+        // syndrome of RFC 813).
+        if space < bytes.len().min(buffer_bytes.div_ceil(3)) {
             pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }

@@ -68,8 +68,12 @@ impl Balancer {
             match sender.try_send_request(request).await {
                 Ok(response) => return Ok(response.map(Body::new)),
                 Err(mut failure) => {
-                    let (is_unsent, error) =
-                        (failure.take_message().is_some(), failure.into_error());
+                    let is_returned = failure.take_message().is_some();
+                    let error = failure.into_error();
+                    // A call may wait in hyper for a stream, because of `--max-concurrent-streams`.
+                    // After a GOAWAY, hyper drops it with an error of the user, where grpc-go sends
+                    // it elsewhere. If it had been sent, the checkers would see the write twice.
+                    let is_unsent = is_returned || error.is_user();
                     let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
                     let is_refused = |cause: &h2::Error| {
                         cause.is_go_away() || cause.reason() == Some(h2::Reason::REFUSED_STREAM)
@@ -85,19 +89,14 @@ impl Balancer {
     }
 }
 
-/// Plays one of the two cases, in some runs.
+/// Plays one of the two cases.
 pub(super) async fn check(cluster: &Cluster, core: &[usize]) {
-    let mut rng = SimRng::new(cluster.plan().seed, "balancing");
+    let rng = SimRng::new(cluster.plan().seed, "balancing");
     // Without a pre-vote, a member that starts may depose the leader.
     let has_pre_vote = !cluster.plan().options.flags.contains_key("pre-vote");
     // With older members, a write that a leader has lost is not sent again.
     let resends = cluster.event_log().lock().cluster_feature_version >= Some(PROPOSALS_OF_ONE_TERM);
-    if !is_calm(cluster)
-        || !is_whole(cluster, core)
-        || !has_pre_vote
-        || !resends
-        || !rng.chance(200)
-    {
+    if !is_calm(cluster) || !is_whole(cluster, core) || !has_pre_vote || !resends {
         return;
     }
     wait_for_leader(cluster, core).await;

@@ -1,6 +1,7 @@
 //! Heals the cluster as the mode says, and demands that the healed members work. These members are
 //! called the core.
 
+use super::planned::run;
 use super::{
     balancing, leader_exit, leader_isolation, leader_transfer, lease_failover, lease_overload,
     progress, reconfiguration, rolling_stop, write_latency,
@@ -132,26 +133,30 @@ async fn end_api_calls(cluster: &Cluster, core: &[usize]) {
     api_client::open_up(cluster, core).await;
 }
 
-/// The checks that need a cluster at rest. Most of them disturb it again.
+/// The checks that need a cluster at rest. Those that the plan names disturb it again.
 async fn check_more(cluster: &Cluster, core: &[usize], healing: &mut Healing) {
+    use crate::post_heal_check::PostHealCheck::*;
+
     // A member that was removed meanwhile takes no part.
     let voters = cluster.event_log().lock().voters();
     let standing: Vec<usize> = core.iter().copied().filter(|m| voters.contains(m)).collect();
     if healing.core.iter().all(|member| member.read_at.is_some()) {
         progress::check_calm(cluster, &standing).await;
     }
-    healing.timed = write_latency::check(cluster, &standing).await;
-    healing.handover = leader_transfer::check(cluster, &standing).await;
-    reconfiguration::check(cluster, &standing).await;
-    progress::check_catch_up(cluster, &standing).await;
-    super::greedy::check(cluster, &standing).await;
-    balancing::check(cluster, &standing).await;
-    healing.departure = leader_exit::check(cluster, &standing).await;
-    healing.rolling_stop = rolling_stop::check(cluster, &standing).await;
-    healing.silence = leader_isolation::check(cluster, &standing).await;
-    lease_failover::check(cluster, &standing).await;
-    lease_overload::check(cluster, &standing).await;
-    freeze::repeat(cluster, &standing).await;
+
+    let core = &standing[..];
+    healing.timed = run(cluster, WriteLatency, write_latency::check(cluster, core)).await;
+    healing.handover = run(cluster, LeaderTransfer, leader_transfer::check(cluster, core)).await;
+    run(cluster, Reconfiguration, reconfiguration::check(cluster, core)).await;
+    run(cluster, CatchUp, progress::check_catch_up(cluster, core)).await;
+    run(cluster, GreedyClient, super::greedy::check(cluster, core)).await;
+    run(cluster, Balancing, balancing::check(cluster, core)).await;
+    healing.departure = run(cluster, LeaderExit, leader_exit::check(cluster, core)).await;
+    healing.rolling_stop = run(cluster, RollingStop, rolling_stop::check(cluster, core)).await;
+    healing.silence = run(cluster, LeaderIsolation, leader_isolation::check(cluster, core)).await;
+    run(cluster, LeaseFailover, lease_failover::check(cluster, core)).await;
+    run(cluster, LeaseOverload, lease_overload::check(cluster, core)).await;
+    run(cluster, Freeze, freeze::repeat(cluster, core)).await;
 }
 
 /// Frees all members from cuts and pauses, even those that were removed. The simulated transport

@@ -6,8 +6,7 @@
 //! These requests are not in the history of the clients, which is checked without them.
 
 use crate::checker::{Guarantee, Violation};
-use crate::options::Mode;
-use crate::random::SimRng;
+use crate::post_heal_check::PostHealCheck;
 use crate::world::harness::cluster::Cluster;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
@@ -20,12 +19,6 @@ use std::time::Duration;
 /// More than a member may look at without yielding, if the plan's steps are short.
 const KEYS: usize = 20_000;
 const KEYS_A_TRANSACTION: usize = 128;
-const STEP_KEYS_MAX: usize = 500;
-/// With smaller intervals, writing checkpoints would take most of the time.
-const CHECKPOINT_ENTRIES_MIN: u64 = 200;
-const CHECKPOINT_BYTES_MIN: u64 = 1 << 20;
-/// Each record takes time in some runs. This is the longest time with which the work is done soon.
-const RECORD_NS_MAX: u64 = 1_000;
 /// How often the keys are read while others write and compact: by a few long transactions. The time
 /// of each must be enough for a write, its compaction, and the removal of what that write ended.
 const TRANSACTIONS: usize = 3;
@@ -35,16 +28,9 @@ const CAUGHT_UP: Duration = Duration::from_secs(2);
 /// The time for a compaction to remove everything.
 const SWEPT: Duration = Duration::from_secs(10);
 
-/// Loads the leader, in a few of the runs whose steps are short.
+/// Loads the leader, if the steps of the run are short.
 pub(crate) async fn run(cluster: &Cluster) {
-    let plan = cluster.plan();
-    let options = &plan.options;
-    let is_short = options.apply_step_keys <= STEP_KEYS_MAX && options.record_ns <= RECORD_NS_MAX;
-    let is_free = matches!(plan.mode, Mode::Safety | Mode::Lite) && options.quotas.is_empty();
-    let writes_seldom = options.checkpoint_entries >= CHECKPOINT_ENTRIES_MIN
-        && options.checkpoints.log_bytes >= CHECKPOINT_BYTES_MIN;
-    let wanted = SimRng::new(plan.seed, "burden").chance(400) && plan.workload.has_model();
-    if !(is_short && is_free && writes_seldom && wanted) || cluster.event_log().is_broken() {
+    if !cluster.plan().suits(PostHealCheck::LargeKeyspace) || cluster.event_log().is_broken() {
         return;
     }
     let leader = {

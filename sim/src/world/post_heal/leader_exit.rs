@@ -2,7 +2,6 @@
 //! for an election timeout.
 
 use crate::checker::leadership::LeaderExit;
-use crate::fault::Fault;
 use crate::options::Mode;
 use crate::time::Nanos;
 use crate::world::harness::cluster::Cluster;
@@ -13,13 +12,12 @@ use std::time::Duration;
 /// member.
 const SLACK_MS: u64 = 10;
 
-/// Ends the leader's process if the plan has such faults. Returns how the others reacted.
+/// Ends the leader's process. Returns how the others reacted.
 pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Vec<LeaderExit> {
     let plan = cluster.plan();
-    let kills = |fault: &Fault| matches!(fault, Fault::Kill { .. });
     let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
     let whole = core.len() > 2 && core.len() == plan.options.members && !plan.changes_members();
-    if !heals_all || !whole || !plan.actions.iter().any(|action| kills(&action.fault)) {
+    if !heals_all || !whole {
         return Vec::new();
     }
     wait_for_leader(cluster, core).await;

@@ -6,8 +6,7 @@ use crate::checker::leadership::LeaderIsolation;
 use crate::fault::Direction;
 use crate::history::Outcome;
 use crate::model::{Put, Request};
-use crate::options::{Mode, Options};
-use crate::random::SimRng;
+use crate::post_heal_check::{PostHealCheck, takeover_limit_ms};
 use crate::timer;
 use crate::world::actors::client::Caller;
 use crate::world::harness::cluster::Cluster;
@@ -16,28 +15,14 @@ use detcd_server::Handle;
 use detcd_state::apply::operations::PROPOSALS_OF_ONE_TERM;
 use std::time::Duration;
 
-/// The time that is allowed for syncs and for other work of the members.
-const SLACK_MS: u64 = 60;
 /// How much later than a write a keep-alive may end: two pauses, a new connection, a read index.
 const RENEWAL_SLACK: Duration = Duration::from_millis(250);
 
-/// Cuts off the leader in some runs. Returns how long it took until another member led.
+/// Cuts off the leader. Returns how long it took until another member led.
 pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<LeaderIsolation> {
     let plan = cluster.plan();
-    let limit = limit_ms(&plan.options, core.len() as u64);
-    let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
-    let whole = core.len() > 2 && core.len() == plan.options.members && !plan.changes_members();
-    // Election timeouts are drawn between this time and twice as much. So a longer limit would
-    // hardly show that the others waited for one.
-    let shows = limit < plan.options.election_ms * 5 / 4;
-    // Without a pre-vote, the vote may be split.
-    let has_pre_vote = !plan.options.flags.contains_key("pre-vote");
-    if !heals_all
-        || !whole
-        || !shows
-        || !has_pre_vote
-        || !SimRng::new(plan.seed, "silence").chance(500)
-    {
+    let limit = takeover_limit_ms(&plan.options);
+    if !plan.suits(PostHealCheck::LeaderIsolation) || core.len() != plan.options.members {
         return None;
     }
     wait_for_leader(cluster, core).await;
@@ -85,13 +70,4 @@ async fn write(cluster: Cluster, client: u64, member: usize) -> bool {
         (Outcome::Done(_), Some(renewal)) => timer::timeout(RENEWAL_SLACK, renewal).await.is_ok(),
         (outcome, _) => !matches!(outcome, Outcome::Unknown(_)),
     }
-}
-
-/// A follower waits for three fifths of an election timeout. The others wait for their turn, one
-/// and a half heartbeat intervals apart, and one turn may be lost because of a shorter log.
-fn limit_ms(options: &Options, members: u64) -> u64 {
-    let timeout = (options.election_ms * 3 / 5).max(3 * options.heartbeat_ms);
-    // The clocks may be a tenth slow.
-    let waits = (timeout + options.heartbeat_ms * (members - 1) * 3 / 2) * 10 / 9;
-    waits + 5 * options.latency_us.1 / 1000 + SLACK_MS
 }

@@ -1,6 +1,5 @@
 //! After healing, leadership is handed over once more. It must go to the member that is named.
 
-use crate::fault::Fault;
 use crate::options::Mode;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::waiting::wait_for_leader;
@@ -10,16 +9,12 @@ use std::time::Duration;
 /// The number of attempts. The leader may change for other reasons meanwhile.
 const ATTEMPTS: usize = 3;
 
-/// Asks for a leadership transfer if the plan has such faults. Returns why it failed.
+/// Asks for a leadership transfer. Returns why it failed.
 pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<String> {
-    let hands_over = |fault: &Fault| matches!(fault, Fault::TransferLeader { .. });
     let plan = cluster.plan();
     // In slow-disk mode every change of leaders counts. If members change, the cluster may still be
     // waiting for a new one.
-    if plan.mode == Mode::SlowDisk
-        || plan.changes_members()
-        || !plan.actions.iter().any(|action| hands_over(&action.fault))
-    {
+    if plan.mode == Mode::SlowDisk || plan.changes_members() {
         return None;
     }
     let mut failure = None;

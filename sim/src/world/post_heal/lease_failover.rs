@@ -17,7 +17,7 @@ use std::time::Duration;
 const INTERVAL_MS_MAX: u64 = 1_000;
 const MILLISECOND: u64 = 1_000_000;
 
-/// In some of the runs with leases: ends the leader's process while two leases live.
+/// Ends the leader's process while two leases live.
 pub(crate) async fn check(cluster: &Cluster, core: &[usize]) {
     let plan = cluster.plan();
     let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
@@ -25,7 +25,7 @@ pub(crate) async fn check(cluster: &Cluster, core: &[usize]) {
     let has_leases = plan.workload.has_leases() && plan.options.quotas.is_empty();
     let is_persisted = plan.options.lease_checkpoint_ms <= INTERVAL_MS_MAX;
     let mut stream = SimRng::new(plan.seed, "carried lease");
-    if !(heals_all && whole && has_leases && stream.chance(if is_persisted { 250 } else { 100 })) {
+    if !(heals_all && whole && has_leases) {
         return;
     }
     let node = cluster.client_node(FAILOVER_NODE);

@@ -4,7 +4,6 @@
 use crate::checker::lease::LeaseFailover;
 use crate::model::NO_LEASE;
 use crate::options::Mode;
-use crate::random::SimRng;
 use crate::world::actors::lease_client::LeaseCaller;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::nodes::OVERLOAD_NODE;
@@ -15,20 +14,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const SECOND: u64 = 1_000_000_000;
-/// Members that accept more requests at once are left out.
-const PENDING_MAX: usize = 100;
 /// How long before and after the end of the lease there are too many requests.
 const OVERLOADED: Duration = Duration::from_millis(25);
 /// The time until the end is noticed, in the log and applied, once there is space.
 const LATE_MAX: u64 = 3 * SECOND;
 
-/// In some of the runs in which a burst is too much for a member.
+/// Does that if a burst is too much for a member.
 pub(crate) async fn check(cluster: &Cluster, core: &[usize]) {
     let plan = cluster.plan();
-    let is_small = plan.options.pending_max <= PENDING_MAX && plan.options.quotas.is_empty();
+    let is_small = plan.options.takes_few_requests() && plan.options.quotas.is_empty();
     let is_free = matches!(plan.mode, Mode::Safety) && plan.workload.has_leases();
-    let wanted = SimRng::new(plan.seed, "hurried lease").chance(300);
-    if is_small && is_free && wanted && !core.is_empty() {
+    if is_small && is_free && !core.is_empty() {
         let task = run_out(cluster.clone(), core.to_vec());
         let ended = cluster.client_node(OVERLOAD_NODE).spawn(task).await;
         ended.expect("this client does not panic");

@@ -11,6 +11,7 @@ pub(crate) mod leader_transfer;
 pub(crate) mod lease_failover;
 pub(crate) mod lease_overload;
 mod metrics;
+pub(crate) mod planned;
 mod progress;
 mod reconfiguration;
 pub(crate) mod rollback;

@@ -136,13 +136,9 @@ async fn await_deadline(member: usize) -> Result<(), String> {
     }
 }
 
-/// In some runs a follower misses writes, and must come close to the leader while they go on.
+/// A follower misses writes, and must come close to the leader while they go on.
 pub(super) async fn check_catch_up(cluster: &Cluster, core: &[usize]) {
-    let plan = cluster.plan();
-    if !is_calm(cluster)
-        || !is_whole(cluster, core)
-        || !SimRng::new(plan.seed, "catch-up").chance(200)
-    {
+    if !is_calm(cluster) || !is_whole(cluster, core) {
         return;
     }
     wait_for_leader(cluster, core).await;

@@ -18,10 +18,10 @@ use tonic::Status;
 const URLS: [&str; 2] = ["http://10.0.9.1:2380", "http://10.0.9.2:2380"];
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Does that in some runs, through any member.
+/// Does that through any member.
 pub(super) async fn check(cluster: &Cluster, core: &[usize]) {
     let mut rng = SimRng::new(cluster.plan().seed, "reconfiguration");
-    if !is_calm(cluster) || !is_whole(cluster, core) || !rng.chance(250) {
+    if !is_calm(cluster) || !is_whole(cluster, core) {
         return;
     }
     wait_for_leader(cluster, core).await;

@@ -2,7 +2,6 @@
 //! leader. The leader must hand over to a member that is still running.
 
 use crate::checker::leadership::RollingStop;
-use crate::fault::Fault;
 use crate::options::Mode;
 use crate::random::SimRng;
 use crate::world::harness::cluster::Cluster;
@@ -10,14 +9,12 @@ use crate::world::harness::waiting::{agreed_leader, limit, wait_for_leader, wait
 use detcd_server::Caller;
 use std::time::Duration;
 
-/// Lets the leader hand over just after a follower has ended, if the plan has leadership transfers.
-/// Returns how long that took.
+/// Lets the leader hand over just after a follower has ended. Returns how long that took.
 pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<RollingStop> {
     let plan = cluster.plan();
-    let hands_over = |fault: &Fault| matches!(fault, Fault::TransferLeader { .. });
     let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
     let whole = core.len() > 2 && core.len() == plan.options.members && !plan.changes_members();
-    if !heals_all || !whole || !plan.actions.iter().any(|action| hands_over(&action.fault)) {
+    if !heals_all || !whole {
         return None;
     }
     wait_for_leader(cluster, core).await;
@@ -38,6 +35,7 @@ pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<RollingSt
             cluster.hold_down(back, false);
             cluster.release(back);
             wait_for_leader(cluster, core).await;
+            wait_for_a_read(cluster, back).await;
             pause_ms /= 4;
         }
         // The leader has just been elected, and has not heard from everyone.
@@ -64,6 +62,17 @@ pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<RollingSt
     cluster.release(gone);
     wait_for_leader(cluster, core).await;
     taken
+}
+
+/// Waits until a restarted member has served a read, as an operator does in a rolling restart. That
+/// it follows the leader is not enough: it can't respond before it has looked up the leader's name.
+async fn wait_for_a_read(cluster: &Cluster, member: usize) {
+    let read = cluster
+        .within(member, |server| async move { server.consensus.linearizable_barrier().await });
+    if let Some(read) = read {
+        // If it fails, so does the hand-over, and the checker reports that.
+        let _served_or_not = read.await;
+    }
 }
 
 fn leader_of(cluster: &Cluster, core: &[usize]) -> Option<usize> {

@@ -4,7 +4,7 @@
 use crate::checker::liveness::TimedWrite;
 use crate::history::Outcome;
 use crate::model::{Put, Request};
-use crate::options::{Mode, Options};
+use crate::post_heal_check::{PostHealCheck, write_limit};
 use crate::time::Nanos;
 use crate::world::actors::client::Caller;
 use crate::world::harness::cluster::Cluster;
@@ -14,23 +14,13 @@ use std::time::Duration;
 /// The number of writes, one after the other. The first one opens connections and does not count.
 const WRITES: usize = 5;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of messages one after the other: client to follower, follower to leader, leader to a
-/// voter and back, leader to follower, follower to client.
-const WAYS: u64 = 6;
-/// The number of syncs. On the leader and on the follower, a batch may wait for the previous one.
-const SYNCS: u64 = 4;
-const SLACK_US: u64 = 5_000;
 
 /// Writes through a follower, and returns the shortest time. Returns nothing if heartbeats come so
 /// often that they would hide a delay.
 pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<TimedWrite> {
     let plan = cluster.plan();
-    let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
-    let whole = core.len() > 1 && core.len() == plan.options.members && !plan.changes_members();
-    let limit = limit(&plan.options);
-    // The clocks may be a tenth fast.
-    let heartbeat = plan.options.heartbeat_ms * 900_000;
-    if !heals_all || !whole || limit * 4 > heartbeat * 3 {
+    let limit = write_limit(&plan.options);
+    if !plan.suits(PostHealCheck::WriteLatency) || core.len() != plan.options.members {
         return None;
     }
     wait_for_leader(cluster, core).await;
@@ -43,14 +33,6 @@ pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<TimedWrit
     let took = writer.await.expect("a writer does not panic")?;
     cluster.event_log().reach("write at rest timed");
     Some(TimedWrite { member, took, limit })
-}
-
-/// The longest time that a write may take. The simulated timer rounds every wait up to a
-/// millisecond.
-fn limit(options: &Options) -> Nanos {
-    let waits = |most_us: u64, count| most_us.next_multiple_of(1_000) * count;
-    let (ways, syncs) = (waits(options.latency_us.1, WAYS), waits(options.fsync_us.1, SYNCS));
-    (ways + syncs + SLACK_US) * 1_000
 }
 
 /// The shortest time that a write took, of those that worked.

@@ -30,7 +30,6 @@ pub(crate) async fn watch(cluster: Cluster) {
         tokio::time::sleep(POLL_INTERVAL).await;
         for member in 0..cluster.members() {
             let Some(sample) = sample(&cluster, member) else { continue };
-            cluster.event_log().lock().totals.note_tasks(sample.tasks as u64);
             if let Err(violation) = limits.check_busy(&sample) {
                 cluster.event_log().violated(violation);
                 return;

@@ -59,6 +59,7 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let mut totals = event_log.totals.clone();
     (totals.simulated_ms, totals.acknowledged) = (simulated_ms, history.calls.len() as u64);
     totals.operations = totals.acknowledged;
+    totals.switch_runs = 1;
     let lines = event_log.trace.kept().map(str::to_string);
     Outcome {
         violation: event_log.violation.clone().or_else(|| switch::check(&history).err()),
