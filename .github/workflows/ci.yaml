@@ -44,3 +44,24 @@ jobs:
           apt-get update && apt-get install -y
           buildah default-jdk-headless iproute2 maven musl-tools npm python3-venv systemd
       - run: cargo xtask nightly
+  # Each machine begins at a random seed, so they need not agree on anything.
+  search:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        machine: [1, 2, 3, 4]
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo sim search --minutes 300
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: failures-${{ matrix.machine }}
+          path: |
+            target/failures
+            target/timelines

@@ -1,6 +1,8 @@
 //! Tests with real processes of detcd on loopback: killed members, lost quorums, full disks and
 //! invalid input.
 //!
+//! They are slow, so plain `cargo test` leaves them out: run `cargo test --test cluster`.
+//!
 //! `DETCD_KILLS=20` kills 20 leaders instead of four, and `DETCD_PROGRAM` tests another server for
 //! comparison.
 

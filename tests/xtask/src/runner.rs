@@ -99,10 +99,13 @@ fn run_child(
     let path = work.join(format!("{}.log", stage.name));
     let file = File::create(&path)?;
     let mut output = BufReader::new(File::open(&path)?);
+    // The tests of most stages keep a core busy, unlike those of plain `cargo test`.
+    let test_threads = thread::available_parallelism()?;
     let mut child = without_cargo_variables(&mut Command::new(xtask))
         .args([CHILD, stage.name])
         .env(WORK_DIR, work)
-        .envs([("CARGO_INCREMENTAL", "0"), ("CARGO_TERM_COLOR", "never")])
+        .env("RUST_TEST_THREADS", test_threads.to_string())
+        .env("CARGO_TERM_COLOR", "never")
         .stdin(Stdio::null())
         .stdout(file.try_clone()?)
         .stderr(file)

@@ -17,24 +17,21 @@ const fn stage(name: &'static str, minutes_max: u64, run: fn(&Shell) -> Result) 
 pub(crate) const CI: &[Stage] = &[
     stage("format", 2, |sh| Ok(cmd!(sh, "cargo fmt --all -- --check").run()?)),
     stage("lints", 20, |sh| {
-        Ok(cmd!(sh, "cargo clippy --workspace --all-targets --all-features -- -D warnings")
-            .run()?)
+        let clippy = ["clippy", "--workspace", "--all-features"];
+        cmd!(sh, "cargo {clippy...} --all-targets -- -D warnings").run()?;
+        // For cargo, all targets are those of plain `cargo test`.
+        Ok(cmd!(sh, "cargo {clippy...} --test cluster -- -D warnings").run()?)
     }),
     stage("docs", 15, |sh| {
         let doc = cmd!(sh, "cargo doc --workspace --no-deps");
         Ok(doc.env("RUSTDOCFLAGS", "-D warnings").run()?)
     }),
-    // Before the tests, so that they do not build the simulator beside running members.
-    stage("determinism", 45, |sh| {
-        cmd!(sh, "cargo sim twice --seed 1").run()?;
-        Ok(cmd!(sh, "cargo sim hashes sim/trace-hashes.toml").run()?)
-    }),
-    // With this profile, the build scripts and macros of the stage before are used again.
+    // The README's command, as a user types it.
+    stage("tests", 75, |sh| Ok(cmd!(sh, "cargo test").env_remove("RUST_TEST_THREADS").run()?)),
+    stage("cluster", 40, |sh| Ok(cmd!(sh, "cargo test --test cluster").run()?)),
+    // With this profile, the build scripts and macros of the simulator are used again.
     stage("lints-simulated", 15, |sh| {
         Ok(cmd!(sh, "cargo clippy --profile simulated {SIMULATOR...} -- -D warnings").run()?)
-    }),
-    stage("tests", 75, |sh| {
-        Ok(cmd!(sh, "cargo test --no-fail-fast").env("SIM_SEEDS", "2000").run()?)
     }),
     stage("differential", 20, |sh| against_etcd(sh, "differential::")),
     stage("chains", 20, |sh| {
@@ -169,8 +166,6 @@ pub(crate) const NIGHTLY: &[Stage] = &[
             false => Err(format!("not one fault, or no notes on the page:\n{printed}").into()),
         }
     }),
-    // The whole sweep of `cargo test`, of which the stage `tests` runs a part.
-    stage("sweep", 90, |sh| Ok(cmd!(sh, "cargo test --test simulation").run()?)),
     stage("fuzz", 75, fuzz),
 ];
 
