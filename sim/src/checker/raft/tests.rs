@@ -183,7 +183,8 @@ fn a_commit_without_a_quorum_of_durable_images_is_seen() {
     let mut raft = Raft::default();
     let commit = Fact::Committed { index: 5, term: 2, checksum: 0 };
     raft.observe(0, 1, commit).expect("true");
-    let (held, other) = (DurableEntry::Holds { term: 2 }, DurableEntry::Holds { term: 3 });
+    let held = DurableEntry::Holds { term: 2 };
+    let other = DurableEntry::Holds { term: 3 };
     let quorum = [held, DurableEntry::EndsAt(4), held];
     raft.check_durable(0, &quorum).expect("a quorum holds it");
     raft.check_durable(0, &[held, other, DurableEntry::EndsAt(4)]).expect_err("one holds it");
