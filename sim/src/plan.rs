@@ -225,6 +225,7 @@ impl Plan {
                 let copies_a_disk = self.has_fault(|fault| matches!(fault, Fault::Rollback { .. }));
                 spares_one && accepts_all_writes && has_model && copies_a_disk
             }
+            WrongUrls => spares_one && accepts_all_writes && has_model,
             Space => keeps_members && accepts_all_writes && has_model,
             LargeKeyspace => {
                 heals_all && options.quotas.is_empty() && has_model && suits_many_keys(options)

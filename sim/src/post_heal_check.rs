@@ -23,6 +23,7 @@ pub(crate) enum PostHealCheck {
     LeaseOverload,
     Freeze,
     Rollback,
+    WrongUrls,
     Space,
     LargeKeyspace,
 }
@@ -31,7 +32,7 @@ use PostHealCheck::*;
 
 /// Each check, with its weight among those that fit a small plan. A check weighs more if few plans
 /// can run it, or if it has several cases.
-pub(crate) const WEIGHTS: [(PostHealCheck, u64); 15] = [
+pub(crate) const WEIGHTS: [(PostHealCheck, u64); 16] = [
     (WriteLatency, 2),
     (LeaderTransfer, 1),
     (Reconfiguration, 2),
@@ -45,6 +46,7 @@ pub(crate) const WEIGHTS: [(PostHealCheck, u64); 15] = [
     (LeaseOverload, 3),
     (Freeze, 20),
     (Rollback, 40),
+    (WrongUrls, 2),
     (Space, 10),
     (LargeKeyspace, 1),
 ];
@@ -66,6 +68,7 @@ impl PostHealCheck {
             LeaseOverload => "lease-overload",
             Freeze => "freeze",
             Rollback => "rollback",
+            WrongUrls => "wrong-urls",
             Space => "space",
             LargeKeyspace => "large-keyspace",
         }
@@ -87,6 +90,7 @@ impl PostHealCheck {
             LeaseOverload => "a lease ends while the leader is overloaded",
             Freeze => "a follower freezes with a request in its inbox",
             Rollback => "the disk of a follower goes back to an earlier copy",
+            WrongUrls => "members get peer URLs at which nobody listens, and that is undone",
             Space => "disks fill up, and space must come back",
             LargeKeyspace => "20,000 keys are written, read and deleted",
         }

@@ -30,6 +30,7 @@ mod lost_files;
 mod membership;
 mod metric_values;
 mod metrics;
+mod moved_members;
 mod overload;
 mod peers;
 mod quorum;

@@ -163,13 +163,11 @@ async fn a_member_joins_although_the_check_of_its_certificate_takes_long() {
 }
 
 #[test]
-fn both_sides_say_that_a_name_does_not_resolve() {
+fn a_member_that_cannot_resolve_a_name_says_so_and_serves() {
     let mut named = Named::prepare(2, "http", &[]);
     named.resolve(1, 0, "127.0.0.1");
     (0..2).for_each(|index| named.spawn(index, "127.0.0.1", &[]));
     logged(&named.cluster, 0, &["cannot reach another member", "lookup m1.test", "resolv.conf"]);
-    logged(&named.cluster, 1, &["responds, but does not connect to this one"]);
-    named.resolve(0, 0, "127.0.0.1");
     named.ready(0);
     let established = "established TCP streaming connection with remote peer";
     logged(&named.cluster, 0, &[established, "peer became active", "remote-peer-id"]);
@@ -289,7 +287,7 @@ async fn forwarded(addresses: &[&str], dead: &[&str]) -> (Cluster, Vec<Vec<Arc<F
 }
 
 /// Waits until each member takes writes, and gets a response to a call that it forwards.
-async fn all_work(cluster: &Cluster) {
+pub(crate) async fn all_work(cluster: &Cluster) {
     for url in cluster.endpoints() {
         assert!(wait_writable(&url, SOON).await, "{url} takes no writes");
         let (begin, mut client) = (Instant::now(), LeaseClient::new(channel(&url)));

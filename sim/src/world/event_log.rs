@@ -63,6 +63,8 @@ pub(crate) struct MemberView {
     pub(crate) found_gone: Option<Nanos>,
     /// The term and the time of the last message from a leader.
     pub(crate) heard: (u64, Nanos),
+    /// The last entry that was sent to it through a pull.
+    pub(crate) pulled: u64,
     /// When its state was last loaded: at a start, or from another member.
     pub(crate) loaded_at: Nanos,
     /// When its role, its term or its leader last changed.
@@ -118,7 +120,7 @@ pub(crate) struct EventLog {
     leased: BTreeSet<(u64, i64)>,
     /// The clocks of the members.
     clocks: Vec<SimClock>,
-    ids: BTreeMap<u64, usize>,
+    pub(crate) ids: BTreeMap<u64, usize>,
     /// The feature version of the build that each member runs or ran last
     /// (`detcd_state::apply::operations`).
     feature_versions: BTreeMap<usize, u32>,

@@ -39,7 +39,7 @@ use harness::nodes::{
     BACKUP_NODES, LEASE_CLIENT_NODES, LOCK_CLIENT_NODES, RETRYING_NODES, WAITERS_NODE,
 };
 
-use post_heal::{heal, large_keyspace, planned, rollback, space};
+use post_heal::{heal, large_keyspace, planned, rollback, space, wrong_urls};
 use probes::{bounds, durable_images, logs, values};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -124,6 +124,7 @@ async fn check_last(cluster: &Cluster) {
         return;
     }
 
+    planned::run(cluster, PostHealCheck::WrongUrls, wrong_urls::check(cluster)).await;
     planned::run(cluster, PostHealCheck::Space, space::check(cluster)).await;
     planned::run(cluster, PostHealCheck::LargeKeyspace, large_keyspace::run(cluster)).await;
     if cluster.plan().disaster.is_some() {

@@ -5,24 +5,23 @@ use crate::api::audit::{Audit, Origin};
 use crate::checkpoints::snapshots::Outgoing;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::data_files::table::DataFileTable;
-use crate::member::{Event, Lifecycle, RaftStatus, Settings, State};
-use crate::metrics::{Metrics, hex};
+use crate::member::{Lifecycle, RaftStatus, Settings, State};
 use crate::service::automatic_changes::Sender;
 use crate::service::{ClusterService, LeaseDriver, refused};
 use crate::transport::contact::NO_STATE;
-use crate::transport::streams::{PROTOCOL_VERSION, Peers};
-use crate::transport::wire;
+use crate::transport::peer::{PROTOCOL_VERSION, StreamKind};
+use crate::transport::streams::Peers;
 use detcd_env::{Clock, RateLimiter};
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
-use detcd_raft::{Message, NodeId};
+use detcd_raft::NodeId;
 use detcd_state::apply::request::core_change;
 use detcd_state::auth::CertificateName;
 use detcd_state::mvcc::STATE_HASH_VERSION;
+use futures::StreamExt;
 use futures::stream::BoxStream;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Serves the other members.
@@ -30,11 +29,9 @@ use tonic::{Request, Response, Status, Streaming};
 pub struct PeerService {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) files: Arc<DataFileTable>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) lease_driver: Arc<LeaseDriver>,
@@ -97,15 +94,14 @@ impl PeerService {
         Status::failed_precondition(reason)
     }
 
-    fn is_removed(&self, id: NodeId) -> bool {
-        self.state.read().members.is_removed(id)
+    /// The response that ends the stream of a member which is no peer of this one.
+    fn closed(&self, id: NodeId) -> Response<pb::PeerClosed> {
+        if !self.state.read().members.is_removed(id) {
+            return Response::new(pb::PeerClosed::default());
+        }
+        let reason = format!("member {id:x} has been removed from the cluster");
+        Response::new(pb::PeerClosed { reason, removed: true })
     }
-}
-
-/// The response to a member that was removed.
-fn removed(id: NodeId) -> pb::PeerClosed {
-    let reason = format!("member {id:x} has been removed from the cluster");
-    pb::PeerClosed { reason, removed: true }
 }
 
 #[tonic::async_trait]
@@ -119,39 +115,34 @@ impl Peer for PeerService {
             return Ok(Response::new(pb::PeerClosed::default()));
         };
         let header = self.check(first_batch.header)?;
-        let (from, to) = (header.from, header.to);
-        if self.is_removed(from) {
-            return Ok(Response::new(removed(from)));
-        }
-        // The peer may have joined while this member was away, so that its addition is not applied
-        // here yet.
-        self.peers.introduce(from, &header.peer_urls);
-        self.peers.unheard(from, Duration::from_millis(first_batch.unheard_ms));
-        let metrics = &self.metrics;
-        let received = metrics.peer_received_bytes_total.with_label_values(&[&hex(from)]);
-        let broken = |_: &Status| {
-            metrics.peer_received_failures_total.with_label_values(&[&hex(from)]).inc();
+        let Some(sender) = self.peers.introduce(&header) else {
+            return Ok(self.closed(header.from));
         };
-        while let Some(batch) = stream.message().await.inspect_err(broken)? {
-            let awaits = batch.awaits_commit;
-            let count = batch.messages.len();
-            let messages = batch.messages.into_iter().filter_map(|m| wire::decode(from, to, m));
-            let messages: Vec<Message> = messages.collect();
-            if messages.len() < count {
-                metrics.peer_received_failures_total.with_label_values(&[&hex(from)]).inc();
-            }
-            if !self.peers.heard(from, &messages, awaits) && self.is_removed(from) {
-                return Ok(Response::new(removed(from)));
-            }
-            if messages.is_empty() {
-                continue;
-            }
-            received.inc_by(messages.iter().map(|m| wire::size_bytes(m) as u64).sum());
-            if self.inbox.send(Event::Peer(messages)).await.is_err() {
-                return Err(Status::unavailable("this member is stopping"));
-            }
+        sender.record_reported_silence(Duration::from_millis(first_batch.unheard_ms));
+
+        while let Some(batch) =
+            stream.message().await.inspect_err(|_| sender.count_receive_failure())?
+        {
+            // The sender may have been removed meanwhile.
+            let Some(peer) = self.peers.get(header.from) else {
+                return Ok(self.closed(header.from));
+            };
+            peer.receive(batch, StreamKind::Push).await?;
         }
         Ok(Response::new(pb::PeerClosed::default()))
+    }
+
+    type PullMessagesStream = BoxStream<'static, Result<pb::PeerBatch, Status>>;
+
+    async fn pull_messages(
+        &self,
+        request: Request<pb::PullMessagesRequest>,
+    ) -> Result<Response<Self::PullMessagesStream>, Status> {
+        let header = self.check(request.into_inner().header)?;
+        let Some(peer) = self.peers.introduce(&header) else {
+            return Err(Status::failed_precondition("the caller is not a member"));
+        };
+        Ok(Response::new(peer.accept_pull().map(Ok).boxed()))
     }
 
     async fn lease_renew(

@@ -18,7 +18,7 @@
 //! | `node/ticker` | turns the clock into ticks for the core |
 //! | `node/leave` | only in a removed member: stops it when the others no longer need its vote |
 //! | `node/violations` | only in a member whose log can't be trusted: stops it |
-//! | `transport/streams` | one for each other member: keeps a stream to it open |
+//! | `transport/link` | one for each other member: keeps a stream to it open |
 //! | `transport/prober` | measures round trips, and asks the others for their versions |
 //! | `service/lease` | renews leases in batches, on the leader or through it |
 //! | `service/lease_driver` | on the leader: revokes expired leases, replicates remaining TTLs |
@@ -43,8 +43,8 @@
 //! | `migration/` | three tasks, only with `--follow`: see its `mod.rs` |
 //! | `system/directories` | stops the member if its directories are removed or replaced |
 //!
-//! Some short tasks come and go: one writes the key of a Lock or Campaign call, one asks why a
-//! stream to another member broke, one frees the memory of a very large change.
+//! Some short tasks come and go: one writes the key of a Lock or Campaign call, one frees the
+//! memory of a very large change.
 //!
 //! # Threads
 //!

@@ -40,10 +40,11 @@ use crate::service::{
 use crate::startup::first_state::first_state;
 use crate::startup::recovery::Recovery;
 use crate::startup::server_config::ServerConfig;
+use crate::transport::peer::PeerHandles;
 use crate::transport::peer_log;
 use crate::transport::prober::Prober;
 use crate::transport::source::Source;
-use crate::transport::streams::{PeerHandles, Peers};
+use crate::transport::streams::Peers;
 use detcd_config::settings::Automation;
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
@@ -200,16 +201,9 @@ impl Handles {
         let (dir, applied) = (data_dir.checkpoint_dir(), status.view().applied);
         let checkpoints = Arc::new(Checkpointing::new(config.checkpoints, dir, applied));
         let (keep_alives, abandoned) = (Arc::<KeepAlives>::default(), Arc::<Abandoned>::default());
-        let awaits_commit = {
-            let (pending, status, watchers) = (pending.clone(), status.clone(), watchers.clone());
-            Box::new(move || {
-                let has_callers = !pending.lock().is_empty() || status.view().readers > 0;
-                has_callers || watchers.hub().watchers() > 0
-            })
-        };
         let peers = wire!(PeerHandles: clock, recorder, settings, metrics, state, inbox;
-            awaits_commit);
-        let peers = Peers::new(peers, config.dialer.clone());
+            dialer: config.dialer.clone());
+        let peers = Arc::new(Peers::new(peers));
         let quarantine = Arc::new(wire!(Quarantine: clock, recorder, metrics, state, repairs,
             status, lifecycle, watchers));
         let throttler = Arc::new(wire!(Throttler: clock, status, checkpoints));
@@ -254,9 +248,8 @@ impl Handles {
         let snapshots = Arc::new(wire!(Snapshots from self: clock, disk, settings, metrics,
             lifecycle, inbox, space, checkpoints, files, throttler, peers));
         let refusals = Arc::new(RateLimiter::every(peer_log::LOG_INTERVAL));
-        let peer_service = wire!(PeerService from self: clock, settings, metrics, state, status,
-            lifecycle, inbox, files, peers, lease_driver; cluster: cluster.clone(), snapshots,
-            refusals);
+        let peer_service = wire!(PeerService from self: clock, settings, state, status, lifecycle,
+            files, peers, lease_driver; cluster: cluster.clone(), snapshots, refusals);
         let internals = Arc::new(wire!(Internals from self: repairs, status, inbox, pending,
             watchers, removal, checkpoints, files, space, peers, keep_alives, abandoned, backups;
             #[cfg(all(test, feature = "shuttle"))] quarantine: self.quarantine.clone()));

@@ -195,8 +195,8 @@ fn with_node(sh: &Shell, filter: &str) -> Result {
 }
 
 fn upgrade(sh: &Shell) -> Result {
-    /// The last release, 0.2.0.
-    const OLD: &str = "401dcd74dbb221961e1b16a16de469555e14fae6";
+    /// The last release, 0.3.0.
+    const OLD: &str = "ada31a9503e81333bc0b2e793c87b5a0c1b062e1";
     // A shallow clone lacks it.
     require(cmd!(sh, "git cat-file -e {OLD}"));
     let dir = sh.create_dir(work("old"))?;

@@ -116,12 +116,27 @@ impl ResettablePeer {
             event_log.members[self.member].heard = (message.term, now);
             event_log.members[self.member].clone()
         };
-        let held = self.received.load(Ordering::SeqCst).max(view.persisted).max(view.applied);
+        let received = self.received.load(Ordering::SeqCst).max(view.pulled);
+        let held = received.max(view.persisted).max(view.applied);
         if let Err(violation) = stream.check(now, (message.term, checked), held) {
             self.event_log.violated(violation);
         }
         if let LeaderMessage::Append { last, .. } = checked {
             self.received.fetch_max(last, Ordering::SeqCst);
+        }
+    }
+
+    /// Records the entries that go to a member through its pull. The check of its next stream must
+    /// know that it may have them.
+    fn record_pulled(&self, receiver: u64, batch: &pb::PeerBatch) {
+        let mut event_log = self.event_log.lock();
+        let Some(receiver) = event_log.ids.get(&receiver).copied() else { return };
+        for message in &batch.messages {
+            if let Some(Payload::Append(append)) = &message.payload {
+                let last = append.prev_index + append.entries.len() as u64;
+                let view = &mut event_log.members[receiver];
+                view.pulled = view.pulled.max(last);
+            }
         }
     }
 
@@ -161,6 +176,30 @@ impl ResettablePeer {
 impl Peer for ResettablePeer {
     async fn messages(&self, r: Request<Streaming<pb::PeerBatch>>) -> RpcResult<pb::PeerClosed> {
         self.serve(self.service.messages(r.map(|batches| self.listen(batches)))).await
+    }
+
+    type PullMessagesStream = BoxStream<'static, Result<pb::PeerBatch, Status>>;
+
+    async fn pull_messages(
+        &self,
+        r: Request<pb::PullMessagesRequest>,
+    ) -> RpcResult<Self::PullMessagesStream> {
+        let caller = r.get_ref().header.as_ref().map_or(0, |header| header.from);
+        let batches = self.serve(self.service.pull_messages(r)).await?.into_inner();
+
+        // Each batch is served like a call, so resets and a silent port hit it too.
+        let next = move |(port, mut batches): (ResettablePeer, Self::PullMessagesStream)| async move {
+            let served = port.serve(async { Ok(Response::new(batches.next().await)) }).await;
+            let batch = match served {
+                Ok(response) => response.into_inner()?,
+                Err(status) => Err(status),
+            };
+            if let Ok(batch) = &batch {
+                port.record_pulled(caller, batch);
+            }
+            Some((batch, (port, batches)))
+        };
+        Ok(Response::new(futures::stream::unfold((self.clone(), batches), next).boxed()))
     }
 
     async fn lease_renew(

@@ -3,6 +3,8 @@
 use super::cluster::Cluster;
 use crate::options::Options;
 use crate::time::Nanos;
+use detcd_proto::Error;
+use detcd_server::Handle;
 use std::time::Duration;
 
 /// Waits until these members follow one leader. The limit is the longest time of an election.
@@ -49,4 +51,15 @@ pub(crate) async fn wait_until(
         }
         tokio::time::sleep(step).await;
     }
+}
+
+/// Calls the services of a member from within its process, and waits for the result. It is
+/// `Stopped` if the process is down, or ends meanwhile.
+pub(crate) async fn call<F: Future<Output = Result<(), Error>> + Send + 'static>(
+    cluster: &Cluster,
+    member: usize,
+    work: impl FnOnce(Handle) -> F,
+) -> Result<(), Error> {
+    let running = cluster.within(member, work).ok_or(Error::Stopped)?;
+    running.await.unwrap_or(Err(Error::Stopped))
 }

@@ -18,3 +18,4 @@ pub(crate) mod rollback;
 pub(crate) mod rolling_stop;
 pub(crate) mod space;
 pub(crate) mod write_latency;
+pub(crate) mod wrong_urls;

@@ -35,7 +35,6 @@ pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<RollingSt
             cluster.hold_down(back, false);
             cluster.release(back);
             wait_for_leader(cluster, core).await;
-            wait_for_a_read(cluster, back).await;
             pause_ms /= 4;
         }
         // The leader has just been elected, and has not heard from everyone.
@@ -62,17 +61,6 @@ pub(crate) async fn check(cluster: &Cluster, core: &[usize]) -> Option<RollingSt
     cluster.release(gone);
     wait_for_leader(cluster, core).await;
     taken
-}
-
-/// Waits until a restarted member has served a read, as an operator does in a rolling restart. That
-/// it follows the leader is not enough: it can't respond before it has looked up the leader's name.
-async fn wait_for_a_read(cluster: &Cluster, member: usize) {
-    let read = cluster
-        .within(member, |server| async move { server.consensus.linearizable_barrier().await });
-    if let Some(read) = read {
-        // If it fails, so does the hand-over, and the checker reports that.
-        let _served_or_not = read.await;
-    }
 }
 
 fn leader_of(cluster: &Cluster, core: &[usize]) -> Option<usize> {

@@ -12,13 +12,12 @@ use crate::options::Mode;
 use crate::random::SimRng;
 use crate::world::faults::bit_rot::checkpoint_dir;
 use crate::world::harness::cluster::Cluster;
-use crate::world::harness::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
+use crate::world::harness::waiting::{agreed_leader, call, limit, wait_for_leader, wait_until};
 use detcd_env::Disk;
 use detcd_proto::{Error, etcdserverpb as api};
 use detcd_server::{Caller, Handle};
 use detcd_storage::data_file;
 use detcd_storage::manifest::{self, Manifest};
-use futures::future::OptionFuture;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
@@ -284,14 +283,6 @@ async fn fill_and_free(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Re
     await_space(cluster, all).await?;
     cluster.event_log().reach("full disks healed");
     Ok(())
-}
-
-async fn call<F: Future<Output = Result<(), Error>> + Send + 'static>(
-    cluster: &Cluster,
-    member: usize,
-    work: impl FnOnce(Handle) -> F,
-) -> Result<(), Error> {
-    OptionFuture::from(cluster.within(member, work)).await.flatten().unwrap_or(Err(Error::Stopped))
 }
 
 async fn put_all(server: Handle, values: Vec<Vec<u8>>) -> Result<(), Error> {

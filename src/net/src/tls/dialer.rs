@@ -35,6 +35,8 @@ use tonic::transport::{Channel, Endpoint};
 const VERSION_PAGE_BYTES_MAX: usize = 4096;
 /// How long the failure of a route is remembered.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(10);
+/// The longest pause after such a failure. A certificate that is replaced counts within this time.
+const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The first byte of a TLS alert. The first frame of an HTTP/2 server begins with a zero.
 const ALERT: u8 = 21;
 /// What it means if a member ends TLS in order, before its first byte (`server.rs`).
@@ -255,7 +257,8 @@ impl Connector {
     fn note(&self, reason: String) {
         let (now, mut failures) = (self.clock.now(), self.failures());
         failures.retain(|_, failure| now - failure.until < FAILURE_AGE_MAX);
-        failures.insert(self.route.clone(), Failure { reason, until: now + 2 * self.timeout });
+        let until = now + FAILURE_PAUSE_MAX.min(2 * self.timeout);
+        failures.insert(self.route.clone(), Failure { reason, until });
     }
 }
 

@@ -20,15 +20,13 @@ use crate::transport::contact::NO_STATE;
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
 use detcd_env::recorder::Integrity;
-use detcd_proto::Channel;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use detcd_proto::raftpb::StateHashRequest;
-use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_raft::{Index, NodeId};
 use detcd_state::apply::request::Op;
 use detcd_state::mvcc::STATE_HASH_VERSION;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -104,7 +102,6 @@ struct Comparison {
 /// How the comparisons stand.
 #[derive(Default)]
 pub(crate) struct Progress {
-    clients: BTreeMap<NodeId, PeerClient<Channel>>,
     comparison: Option<Comparison>,
     /// The index of the last comparison, finished or not. The next one is chosen from there:
     /// members that have restarted since may never be able to respond to this one.
@@ -224,24 +221,14 @@ impl StateChecker {
     }
 
     /// Asks all voters that have not responded yet, in parallel.
-    async fn ask(&mut self, voters: &[NodeId], comparison: &mut Comparison) {
-        let known: BTreeSet<NodeId> = voters.iter().copied().collect();
-        self.progress.clients.retain(|id, _| known.contains(id));
-        let mut asked = Vec::new();
-        for id in known {
-            if id == self.settings.member_id || comparison.responses.contains_key(&id) {
-                continue;
-            }
-            let client = self.progress.clients.remove(&id).or_else(|| self.peers.client(id));
-            let Some(client) = client else { continue };
-            asked.push((id, client));
-        }
-        let asked =
-            asked.into_iter().map(|(id, client)| self.ask_one(id, client, comparison.index));
-        for (id, responded) in futures::future::join_all(asked).await {
-            // A member that does not respond may have a new address, so its connection is dropped.
-            let Some((client, hash)) = responded else { continue };
-            self.progress.clients.insert(id, client);
+    async fn ask(&self, voters: &[NodeId], comparison: &mut Comparison) {
+        let mut missing = voters.to_vec();
+        missing
+            .retain(|id| *id != self.settings.member_id && !comparison.responses.contains_key(id));
+
+        let requests = missing.iter().map(|id| self.ask_one(*id, comparison.index));
+        let hashes = futures::future::join_all(requests).await;
+        for (id, hash) in missing.into_iter().zip(hashes) {
             if let Some(hash) = hash {
                 comparison.responses.insert(id, hash);
             }
@@ -296,24 +283,16 @@ impl StateChecker {
         let _stopping = self.inbox.send(Event::TransferLeader { target, done }).await;
     }
 
-    /// Asks a member for its state hash at an index. Returns no hash if the member does not know
-    /// it, and no client if the member does not respond.
-    async fn ask_one(
-        &self,
-        id: NodeId,
-        mut client: PeerClient<Channel>,
-        index: Index,
-    ) -> (NodeId, Option<(PeerClient<Channel>, Option<u64>)>) {
-        let request = StateHashRequest { header: Some(self.peers.header(id)), index };
-        let responded = tokio::select! {
-            biased;
-            hash = client.state_hash(request) => hash.ok().map(|hash| hash.into_inner()),
-            () = self.clock.sleep(self.settings.election_timeout) => None,
-        };
-        let Some(response) = responded else { return (id, None) };
+    /// The state hash of a member at an index; `None` if it does not know it, or does not respond.
+    async fn ask_one(&self, id: NodeId, index: Index) -> Option<u64> {
+        let peer = self.peers.get(id)?;
+        let request = StateHashRequest { header: Some(peer.header()), index };
+        let call = peer.call(|mut client| async move { client.state_hash(request).await });
+        let response = call.await?.ok()?;
+
         // Hashes of another version can't be compared.
         let is_comparable = response.index == index && response.version == STATE_HASH_VERSION;
-        (id, Some((client, is_comparable.then_some(response.hash))))
+        is_comparable.then_some(response.hash)
     }
 
     /// Whether this member may raise an alarm because `voters` disagree. They must be the present

@@ -18,6 +18,7 @@ use crate::background::state_check::Rebuild;
 use crate::data_files::restore::Loader;
 use crate::member::{Event, Swap};
 use crate::metrics::hex;
+use crate::transport::peer::Peer;
 use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::recorder;
 use detcd_env::recorder::Transfer as Step;
@@ -194,14 +195,16 @@ impl Source {
         self.is_of_leader && ![0, self.from].contains(&owner.handles.status.view().leader)
     }
 
-    /// Completes when the sender has been silent for `limit`. A replaced leader gets only an
-    /// election timeout.
-    async fn silence(self, owner: &Checkpointer, limit: Duration) {
-        let (clock, step) = (&owner.handles.clock, owner.handles.settings.election_timeout);
-        let until = clock.now() + limit;
-        loop {
-            clock.sleep_until(until.min(clock.now() + step)).await;
-            if clock.now() >= until || self.is_replaced(owner) {
+    /// Completes when the sender has been silent for too long. It may need `work_time` before it
+    /// sends anything. A replaced leader gets only an election timeout.
+    async fn silence(self, owner: &Checkpointer, sender: &Peer, work_time: Duration) {
+        let CheckpointHandles { clock, settings, .. } = &*owner.handles;
+        let mut timed_out = std::pin::pin!(async {
+            clock.sleep(work_time).await;
+            sender.transfer_timed_out().await;
+        });
+        while clock.within(settings.election_timeout, &mut timed_out).await.is_none() {
+            if self.is_replaced(owner) {
                 return;
             }
         }
@@ -366,31 +369,32 @@ async fn fetch(
         tonic::Code::DataLoss => Broken::Sender(status.to_string()),
         _ => Broken::Transfer(status.to_string()),
     };
-    let client = owner.handles.peers.client(source.from);
+    let sender = owner.handles.peers.get(source.from);
+    let sender = sender.ok_or_else(|| Broken::Transfer("it is no member".to_string()))?;
+    let client = sender.transfer_client();
     let mut client = client.ok_or_else(|| Broken::Transfer("no address".to_string()))?;
     let begun = transfer.manifest.as_ref().map(|manifest| manifest.applied_index);
     let broke_at = begun.map_or(0, |_| transfer.received);
     let wanted = source.bytes_max.min(owner.space_for_snapshot().unwrap_or(u64::MAX));
     let request = FetchSnapshotRequest {
-        header: Some(owner.handles.peers.header(source.from)),
+        header: Some(sender.header()),
         index: begun.unwrap_or(source.index),
         index_min: source.index_min,
         offset: broke_at,
         wanted_bytes: if wanted == u64::MAX { 0 } else { wanted },
     };
     // The sender first takes a new checkpoint, if none reaches the required index.
-    let timeout =
-        owner.handles.settings.request_timeout() + owner.handles.settings.election_timeout;
+    let checkpoint_time = owner.handles.settings.request_timeout();
     let opened = tokio::select! {
         biased;
         opened = client.fetch_snapshot(request) => opened.map_err(interrupted)?,
-        () = source.silence(owner, timeout) => {
+        () = source.silence(owner, &sender, checkpoint_time) => {
             return Err(Broken::Transfer("the sender does not respond".to_string()));
         }
     };
     let mut stream = opened.into_inner();
     loop {
-        let timeout = source.silence(owner, 4 * owner.handles.settings.election_timeout);
+        let timeout = source.silence(owner, &sender, 2 * owner.handles.settings.election_timeout);
         let piece = tokio::select! {
             biased;
             piece = stream.message() => piece.map_err(interrupted)?,
@@ -413,6 +417,7 @@ async fn fetch(
             return Err(Broken::Transfer(format!("a chunk at {offset} came behind {have}")));
         }
         if data.is_empty() {
+            sender.transfer_succeeded();
             return match transfer.is_whole() {
                 true => Ok(()),
                 false => Err(Broken::Transfer("the sender ended early".to_string())),

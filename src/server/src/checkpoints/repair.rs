@@ -188,7 +188,8 @@ impl Repairer {
 
     /// Asks a member for values, and accepts those that match their digest. Returns the others.
     async fn fetch(&self, from: NodeId, mut wanted: Vec<Wanted>) -> Vec<Wanted> {
-        let Some(mut client) = self.peers.client(from) else { return wanted };
+        let Some(peer) = self.peers.get(from) else { return wanted };
+        let Some(mut client) = peer.transfer_client() else { return wanted };
         let mut missing = Vec::new();
         while !wanted.is_empty() {
             let asked = &wanted[..wanted.len().min(ASKED_MAX.get())];
@@ -197,11 +198,11 @@ impl Repairer {
                 sub: revision.sub,
             };
             let revisions = asked.iter().map(revision).collect();
-            let request = FetchValuesRequest { header: Some(self.peers.header(from)), revisions };
+            let request = FetchValuesRequest { header: Some(peer.header()), revisions };
             let response = tokio::select! {
                 biased;
                 response = client.fetch_values(request) => response,
-                () = self.clock.sleep(2 * self.settings.election_timeout) => break,
+                () = peer.transfer_timed_out() => break,
             };
             let Ok(response) = response else { break };
             let values = response.into_inner().values;
@@ -216,6 +217,9 @@ impl Repairer {
                     missing.push(Wanted { gone, ..value });
                 }
             }
+        }
+        if wanted.is_empty() {
+            peer.transfer_succeeded();
         }
         missing.append(&mut wanted);
         missing

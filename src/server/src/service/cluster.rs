@@ -188,17 +188,16 @@ impl ClusterService {
         who: &Identity,
         deadline: Mono,
     ) -> Result<Vec<Member>> {
-        let (mut client, header) =
-            self.peers.leader_client(self.status.view().leader).ok_or(Error::NotLeader)?;
-        let hello = raftpb::InfoRequest { header: Some(header.clone()) };
         // If the response to a change is lost, the change may have been made, so it is never sent
         // twice. A harmless request goes first, so that most connection failures happen before the
         // change is sent.
-        tokio::select! {
-            biased;
-            response = client.info(hello) => response.map_err(|_| Error::NotLeader)?,
-            () = self.clock.sleep(self.settings.election_timeout) => return Err(Error::NotLeader),
-        };
+        let leader = self.status.view().leader;
+        let info = self.clock.within(deadline - self.clock.now(), self.peers.info(leader)).await;
+        if !matches!(info.flatten(), Some(Ok(_))) {
+            return Err(Error::NotLeader);
+        }
+
+        let (mut client, header) = self.peers.client(leader).ok_or(Error::NotLeader)?;
         let caller = match who {
             Identity::User(user) => raftpb::Caller {
                 username: user.name.to_string(),

@@ -164,14 +164,14 @@ impl LeaseService {
             return Ok(found.map(|found| (found.remaining.unwrap_or(0), found.granted)));
         }
         let leader = self.status.view().leader;
-        let (mut client, header) = self.peers.leader_client(leader).ok_or(Error::NoLeader)?;
+        let (mut client, header) = self.peers.client(leader).ok_or(Error::NoLeader)?;
         let request = PeerLeaseTimeToLiveRequest { header: Some(header), id };
         let response = tokio::select! {
             biased;
             response = client.lease_time_to_live(request) => response,
-            () = self.give_up_on(leader) => return Err(self.unlink()),
+            () = self.give_up_on(leader) => return Err(Error::LeaderChanged),
         };
-        let found = response.map_err(|_| self.unlink())?.into_inner();
+        let found = response.map_err(|_| Error::LeaderChanged)?.into_inner();
         Ok(found.found.then_some((found.ttl, found.granted_ttl)))
     }
 
@@ -222,18 +222,17 @@ impl LeaseService {
             if view.is_leader {
                 return self.lease_driver.renew_here(ids).await;
             }
-            let (mut client, header) =
-                self.peers.leader_client(view.leader).ok_or(Error::NoLeader)?;
+            let (mut client, header) = self.peers.client(view.leader).ok_or(Error::NoLeader)?;
             let request = LeaseRenewRequest { header: Some(header), ids: ids.to_vec() };
-            let response = client.lease_renew(request).await.map_err(|_| self.unlink())?;
+            let response = client.lease_renew(request).await.map_err(|_| Error::LeaderChanged)?;
             Ok(response.into_inner().ttls)
         };
         let ttls = tokio::select! {
             biased;
             renewed = renewed => renewed?,
-            () = self.give_up_on(view.leader) => return Err(self.unlink()),
+            () = self.give_up_on(view.leader) => return Err(Error::LeaderChanged),
         };
-        if ttls.len() == ids.len() { Ok(ttls) } else { Err(self.unlink()) }
+        if ttls.len() == ids.len() { Ok(ttls) } else { Err(Error::LeaderChanged) }
     }
 
     /// Returns after two election timeouts, or soon after another member than `leader` leads.
@@ -242,12 +241,6 @@ impl LeaseService {
         while self.clock.now() < until && [0, leader].contains(&self.status.view().leader) {
             self.clock.sleep(RETRY_PAUSE).await;
         }
-    }
-
-    /// Drops a failed connection, so that the next attempt chooses an address again.
-    fn unlink(&self) -> Error {
-        self.peers.forget_leader();
-        Error::LeaderChanged
     }
 
     /// Waits before the leader is asked again. Returns an error once the deadline has passed.

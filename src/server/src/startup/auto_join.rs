@@ -16,7 +16,8 @@ use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use crate::service::refused;
 use crate::transport::dialer::{EmptyMember, cause};
-use crate::transport::streams::PROTOCOL_VERSION;
+use crate::transport::peer::PROTOCOL_VERSION;
+use crate::transport::timeout::AdaptiveTimeout;
 use detcd_env::{Env, RateLimiter, Signal};
 use detcd_proto::raftpb::{
     Caller, ChangeMembersRequest, ConfChange, ConfChangeKind, InfoResponse, Joiner, Member,
@@ -66,9 +67,10 @@ pub(crate) async fn find_cluster(
         return Ok(ServerConfig { force_new_cluster, ..config });
     }
     waits.set(Some(NO_DATA.to_string()));
+    let timeout = AdaptiveTimeout::new(Duration::from_millis(config.election_ms));
     let found = tokio::select! {
         biased;
-        found = Search { config: &config, env, added: None }.run(waits) => found,
+        found = Search { config: &config, env, added: None, timeout }.run(waits) => found,
         () = say_empty => unreachable!("it never completes"),
     };
     waits.set(None);
@@ -121,6 +123,8 @@ struct Search<'a> {
     env: &'a Env,
     /// The id that was last asked for. The response may have been lost.
     added: Option<u64>,
+    /// How long a member may take to tell its status.
+    timeout: AdaptiveTimeout,
 }
 
 impl Search<'_> {
@@ -168,8 +172,15 @@ impl Search<'_> {
 
     /// Asks who runs at these peer URLs.
     async fn ask(&self, members: Vec<Vec<String>>) -> Result<Neighbors, String> {
-        let (config, timeout) = (self.config, Duration::from_millis(self.config.election_ms));
+        let config = self.config;
+        let timeout = self.timeout.get();
         let mut neighbors = Neighbors::ask(config, self.env, None, members, timeout).await;
+        if neighbors.members.iter().any(|(_, info)| info.member_id == info.leader) {
+            self.timeout.reset();
+        } else if neighbors.has_timed_out {
+            self.timeout.double();
+        }
+
         neighbors.check_no_etcd().map_err(|error| error.to_string())?;
         let own = &config.advertise_peer_urls;
         // The settings of a running member may have been copied. It must not be replaced.

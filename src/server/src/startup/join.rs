@@ -59,7 +59,7 @@ pub(crate) async fn check_bootstrap(
 /// Finds out the id of this member in the cluster that it joins.
 pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError> {
     own_urls(config)?;
-    let neighbors = Neighbors::of_settings(config, env, None).await;
+    let neighbors = Neighbors::of_settings_with_retries(config, env, None).await;
     neighbors.check_no_etcd()?;
     let responses: Vec<_> = neighbors.members.into_iter().map(|(_, info)| info).collect();
     let clusters: BTreeSet<u64> = responses.iter().map(|info| info.cluster_id).collect();
@@ -114,7 +114,7 @@ pub(crate) async fn ask_about_members(
     env: &Env,
     me: WalMetadata,
 ) -> Result<Option<Members>, StartError> {
-    let neighbors = Neighbors::of_settings(config, env, Some(me)).await;
+    let neighbors = Neighbors::of_settings_with_retries(config, env, Some(me)).await;
     let responses = neighbors.members.into_iter().map(|(_, info)| info);
     let ours =
         responses.filter(|info| info.cluster_id == me.cluster_id && !info.members.is_empty());

@@ -6,7 +6,8 @@
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use crate::transport::dialer::{cause, first_ok};
-use crate::transport::streams::PROTOCOL_VERSION;
+use crate::transport::peer::PROTOCOL_VERSION;
+use crate::transport::timeout::AdaptiveTimeout;
 use detcd_env::Env;
 use detcd_net::advice;
 use detcd_proto::raftpb::{InfoRequest, InfoResponse, Member, PeerHeader};
@@ -32,6 +33,21 @@ pub(crate) struct Neighbors {
     etcds: Vec<(String, String)>,
     /// Why the others have not responded, for the operator.
     pub(crate) failures: Vec<String>,
+    /// One of the others might have responded, if it had been given more time.
+    pub(crate) has_timed_out: bool,
+}
+
+/// Why nobody has responded at one address.
+struct NoResponse {
+    /// The address, the error and some advice, for the operator.
+    text: String,
+    is_timeout: bool,
+}
+
+impl NoResponse {
+    fn new(at: &str, error: &str, is_timeout: bool) -> NoResponse {
+        NoResponse { text: format!("{at}: {error} ({})", advice(error)), is_timeout }
+    }
 }
 
 impl Neighbors {
@@ -43,6 +59,28 @@ impl Neighbors {
     ) -> Self {
         let timeout = Duration::from_millis(config.election_ms);
         Neighbors::ask(config, env, me, configured_urls(config), timeout).await
+    }
+
+    /// Like `of_settings`, for a member that can't start without the list of members. While nobody
+    /// has sent that, slow members are asked again with twice the time.
+    pub(crate) async fn of_settings_with_retries(
+        config: &ServerConfig,
+        env: &Env,
+        me: Option<WalMetadata>,
+    ) -> Self {
+        let timeout = AdaptiveTimeout::new(Duration::from_millis(config.election_ms));
+        loop {
+            let urls = configured_urls(config);
+            let neighbors = Neighbors::ask(config, env, me, urls, timeout.get()).await;
+
+            let has_list = neighbors.members.iter().any(|(_, info)| !info.members.is_empty());
+            let is_decided = has_list || !neighbors.etcds.is_empty();
+            if is_decided || !neighbors.has_timed_out || timeout.is_at_cap() {
+                return neighbors;
+            }
+            timeout.double();
+            tracing::warn!(timeout = ?timeout.get(), "no member has responded in time; trying again");
+        }
     }
 
     /// Asks all members in parallel, each at all its URLs until it responds at one.
@@ -78,7 +116,8 @@ impl Neighbors {
         for outcome in join_all(requests).await {
             let failed = outcome.map(|member| neighbors.members.push(member)).err();
             for (url, errors, version) in failed.unwrap_or_default() {
-                neighbors.failures.extend(errors);
+                neighbors.has_timed_out |= errors.iter().any(|error| error.is_timeout);
+                neighbors.failures.extend(errors.into_iter().map(|error| error.text));
                 neighbors.etcds.extend(version.map(|version| (url, version)));
             }
         }
@@ -238,12 +277,11 @@ async fn ask_url(
     url: &str,
     header: &Option<PeerHeader>,
     timeout: Duration,
-) -> (Result<InfoResponse, Vec<String>>, Option<String>) {
+) -> (Result<InfoResponse, Vec<NoResponse>>, Option<String>) {
     let dialer = &config.dialer;
-    let failed = |at: String, error: String| vec![format!("{at}: {error} ({})", advice(&error))];
     let routes = match dialer.routes(url, LOOKUP_TIMEOUT).await {
         Ok(routes) => routes,
-        Err(error) => return (Err(failed(url.to_string(), error)), None),
+        Err(error) => return (Err(vec![NoResponse::new(url, &error, false)]), None),
     };
     let (mut infos, mut versions) = (Vec::new(), Vec::new());
     for route in &routes {
@@ -251,13 +289,21 @@ async fn ask_url(
             let request = InfoRequest { header: header.clone() };
             let call = async { Some(dialer.dial(route, timeout)?.info(request).await) };
             // The connection and its handshake must succeed within `timeout` in any case.
-            let timeout = if route.url.is_secure() { timeout.max(SECURE_TIMEOUT) } else { timeout };
-            let error = match env.clock.within(timeout, call).await.flatten() {
+            let limit = if route.url.is_secure() { timeout.max(SECURE_TIMEOUT) } else { timeout };
+            let started = env.clock.now();
+            let error = match env.clock.within(limit, call).await.flatten() {
                 Some(Ok(info)) => return Ok(info.into_inner()),
                 Some(Err(status)) => cause(&status),
-                None => format!("no response within {timeout:?}"),
+                None => format!("no response within {limit:?}"),
             };
-            Err(failed(route.to_string(), dialer.failure(route).unwrap_or(error)))
+
+            let known_error = dialer.failure(route);
+            let is_timeout = known_error.is_none() && env.clock.now() - started >= timeout;
+            Err(vec![NoResponse::new(
+                &route.to_string(),
+                &known_error.unwrap_or(error),
+                is_timeout,
+            )])
         };
         infos.push(info.boxed());
         let version = env.clock.within(timeout, dialer.etcd_version(route));

@@ -1,20 +1,24 @@
-//! The route to one other member, and the search for one that works.
+//! The addresses of one other member, and the search for one that works.
 //!
-//! A member may have several peer URLs, and each host several addresses. All streams and calls use
-//! one route. When it fails, the member is asked for its status on all routes at once, and the
-//! first on which it responds takes over.
+//! A member may have several peer URLs, and each host several addresses. Each pair of the two is a
+//! route. To connect, this member asks for the other's status on all routes at once, and keeps the
+//! first connection on which it gets a response.
+//!
+//! `member update` may list a URL on which the member does not listen yet. So the route that worked
+//! last is tried too, until one of the listed URLs has worked.
 
 use super::dialer::{Dialer, cause, first_ok};
+use super::timeout::AdaptiveTimeout;
 use detcd_config::url::Url;
 use detcd_env::{Clock, Signal};
 use detcd_net::Route;
 use detcd_proto::Channel;
 use detcd_proto::raftpb::peer_client::PeerClient;
-use detcd_proto::raftpb::{InfoRequest, PeerHeader};
+use detcd_proto::raftpb::{InfoRequest, InfoResponse, PeerHeader};
 use futures::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::Code;
+use tonic::{Code, Status};
 
 /// The error with which a member that has lost its state responds to the others.
 pub(crate) const NO_STATE: &str = "this member has no state yet";
@@ -23,136 +27,258 @@ pub(crate) const NO_STATE: &str = "this member has no state yet";
 const REQUESTS_MAX: u32 = 5;
 
 /// How to reach one member.
-pub(crate) struct Contact {
+pub(super) struct Contact {
     clock: Arc<dyn Clock>,
     dialer: Dialer,
-    /// The election timeout, which limits each lookup and request.
-    timeout: Duration,
-    pub(crate) urls: Vec<String>,
-    /// `None` until the member has responded at one of its host names.
-    pub(crate) route: Signal<Option<Route>>,
-    /// Whether there may be another route than the present one.
-    pub(crate) has_choice: bool,
+    /// Names this member and the other one.
+    header: PeerHeader,
+    /// Limits each lookup and each request of a search. It begins at the election timeout.
+    timeout: AdaptiveTimeout,
+    /// The peer URLs in the list of members.
+    pub(super) urls: Signal<Vec<String>>,
+    /// The route on which the member has responded last.
+    last_route: Signal<Option<Route>>,
+}
+
+/// The routes that a search tries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Candidates {
+    /// Those of the URLs in the list of members.
+    Listed,
+    /// Also the route that worked last, whatever its URL is.
+    ListedAndLast,
+}
+
+/// A connection on which the member has responded.
+pub(super) struct Connection {
+    pub(super) route: Route,
+    pub(super) client: PeerClient<Channel>,
+    /// The response says that this member was removed.
+    pub(super) tells_of_removal: bool,
 }
 
 /// Why a route or a URL does not work.
-pub(crate) struct Failure {
-    pub(crate) at: String,
-    pub(crate) cause: Cause,
-    pub(crate) error: String,
+pub(super) struct Failure {
+    pub(super) at: String,
+    pub(super) cause: Cause,
+    pub(super) error: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub(super) enum Cause {
     /// Nobody listens there.
     Unavailable,
     /// The server there refuses this member.
     Refusal,
+    /// Nothing is known, except that no response has come in time.
+    Timeout,
     Other,
 }
 
-/// What a member has responded.
-pub(crate) struct Found {
-    pub(crate) route: Route,
-    /// It knows that this member was removed.
-    pub(crate) tells_of_removal: bool,
-}
+/// A connection, or the failure of each route.
+pub(super) type SearchResult = Result<Connection, Vec<Failure>>;
 
 impl Contact {
-    /// `before` is the route that was used with the member's earlier URLs.
-    pub(crate) fn new(
-        (clock, dialer, timeout): (Arc<dyn Clock>, Dialer, Duration),
-        urls: &[String],
-        before: Option<Route>,
+    pub(super) fn new(
+        clock: Arc<dyn Clock>,
+        dialer: Dialer,
+        header: PeerHeader,
+        election_timeout: Duration,
     ) -> Contact {
-        let fixed = urls.iter().find_map(|url| Route::fixed(&Url::parse(url).ok()?));
-        let has_choice = urls.len() > 1 || fixed.is_none();
-        let route = Signal::new(before.filter(|route| urls.contains(&route.url.text)).or(fixed));
-        Contact { clock, dialer, timeout, urls: urls.to_vec(), route, has_choice }
-    }
-
-    /// A new connection on the present route. It is opened with the first call.
-    pub(crate) fn dial(&self) -> Option<(Route, PeerClient<Channel>)> {
-        let route = self.route.get()?;
-        self.dialer.dial(&route, self.timeout).map(|client| (route, client))
-    }
-
-    /// Asks the member on all routes, and changes to the first on which it responds.
-    pub(crate) async fn search(&self, header: &PeerHeader) -> Result<Found, Vec<Failure>> {
-        let has_failed = Signal::new(false);
-        let attempts = self.urls.iter().map(|url| self.try_url(url, header, &has_failed).boxed());
-        let found = first_ok(attempts.collect()).await?;
-        self.route.set(Some(found.route.clone()));
-        Ok(found)
-    }
-
-    async fn try_url(
-        &self,
-        url: &str,
-        header: &PeerHeader,
-        has_failed: &Signal<bool>,
-    ) -> Result<Found, Vec<Failure>> {
-        let routes = self.dialer.routes(url, self.timeout).await;
-        let failed = |error| vec![Failure { at: url.to_string(), cause: Cause::Other, error }];
-        let attempts = routes.map_err(failed)?.into_iter();
-        first_ok(attempts.map(|route| self.try_route(route, header, has_failed).boxed()).collect())
-            .await
-    }
-
-    /// `has_failed` says that of the present route.
-    async fn try_route(
-        &self,
-        route: Route,
-        header: &PeerHeader,
-        has_failed: &Signal<bool>,
-    ) -> Result<Found, Vec<Failure>> {
-        // The present route has a head start, so that it stays as long as it works.
-        let is_other = self.route.get().is_some_and(|present| present != route);
-        if is_other {
-            self.clock.within(self.timeout / 10, has_failed.wait_for(|failed| *failed)).await;
+        Contact {
+            clock,
+            dialer,
+            header,
+            timeout: AdaptiveTimeout::new(election_timeout),
+            urls: Signal::default(),
+            last_route: Signal::default(),
         }
-        match self.ask(&route, header).await {
-            Ok(tells_of_removal) => Ok(Found { route, tells_of_removal }),
-            Err((cause, error)) => {
-                has_failed.update(|failed| *failed |= !is_other);
-                let known = self.dialer.failure(&route).filter(|_| cause == Cause::Other);
-                Err(vec![Failure { at: route.to_string(), cause, error: known.unwrap_or(error) }])
+    }
+
+    /// The route that is most likely to work. `None` if the member has only host names, and has not
+    /// responded at any of them.
+    pub(super) fn route(&self) -> Option<Route> {
+        self.last_route.get().or_else(|| self.urls.get().iter().find_map(|url| fixed_route(url)))
+    }
+
+    pub(super) fn is_listed(&self, route: &Route) -> bool {
+        self.urls.get().contains(&route.url.text)
+    }
+
+    /// Whether a search could find any other route than this one.
+    pub(super) fn may_have_other(&self, route: &Route) -> bool {
+        self.urls.get().iter().any(|url| fixed_route(url).as_ref() != Some(route))
+    }
+
+    /// A client with a connection of its own, which its first call opens within `timeout`.
+    pub(super) fn dial(&self, timeout: Duration) -> Option<PeerClient<Channel>> {
+        self.dialer.dial(&self.route()?, timeout)
+    }
+
+    /// Opens a connection on which the member responds.
+    ///
+    /// A timeout may mean that the member is slow, and then only a longer attempt helps. Or packets
+    /// are dropped, and then a new attempt is the first to notice that the network has healed. So
+    /// the timeout doubles from call to call, and short attempts go on beside the long one.
+    pub(super) async fn connect(&self, candidates: Candidates) -> SearchResult {
+        let result = tokio::select! {
+            biased;
+            result = self.search(candidates, self.timeout.get()) => result,
+            result = self.repeat_short_searches(candidates) => result,
+        };
+
+        if has_timed_out(&result) {
+            self.timeout.double();
+        }
+        if let Ok(connection) = &result {
+            self.timeout.reset();
+            self.last_route.set(Some(connection.route.clone()));
+        }
+        result
+    }
+
+    /// Searches once in each initial timeout, until the result is more than a timeout.
+    async fn repeat_short_searches(&self, candidates: Candidates) -> SearchResult {
+        self.clock.sleep(self.timeout.initial()).await;
+        loop {
+            let result = self.search(candidates, self.timeout.initial()).await;
+            if !has_timed_out(&result) {
+                return result;
             }
         }
     }
 
-    /// Returns whether the response says that this member was removed.
-    async fn ask(&self, route: &Route, header: &PeerHeader) -> Result<bool, (Cause, String)> {
-        let other = |error: String| (Cause::Other, error);
-        let client = self.dialer.dial(route, self.timeout);
-        let mut client = client.ok_or_else(|| other("the URL is not valid".to_string()))?;
-        let mut error = String::new();
-        for _ in 0..REQUESTS_MAX {
-            let request = client.info(InfoRequest { header: Some(header.clone()) });
-            let response = self.clock.within(self.timeout, request).await;
-            let late = || other(format!("no response within {:?}", self.timeout));
-            let status = match response.ok_or_else(late)?.map(|info| info.into_inner()) {
-                Ok(info) => {
-                    let is_ours = info.cluster_id == header.cluster_id;
-                    let is_removed = is_ours && info.removed.contains(&header.from);
-                    // The address may have gone to another member.
-                    if is_removed || (is_ours && info.member_id == header.to) {
-                        return Ok(is_removed);
-                    }
-                    return Err(other(format!("member {:x} responds here", info.member_id)));
+    async fn search(&self, candidates: Candidates, timeout: Duration) -> SearchResult {
+        let search = Search {
+            contact: self,
+            timeout,
+            preferred: self.route(),
+            has_preferred_failed: Signal::new(false),
+        };
+
+        // The route that worked last needs no lookup, which may be slow.
+        let mut attempts = Vec::new();
+        if let Some(route) = &search.preferred
+            && (candidates == Candidates::ListedAndLast || self.is_listed(route))
+        {
+            attempts.push(search.try_preferred(route.clone()).boxed());
+        }
+        for url in self.urls.get() {
+            attempts.push(search.try_url(url).boxed());
+        }
+        first_ok(attempts).await
+    }
+}
+
+/// One attempt on each route, all at the same time.
+struct Search<'a> {
+    contact: &'a Contact,
+    timeout: Duration,
+    /// This route has a head start, so that it stays in use as long as it works.
+    preferred: Option<Route>,
+    has_preferred_failed: Signal<bool>,
+}
+
+impl Search<'_> {
+    async fn try_preferred(&self, route: Route) -> SearchResult {
+        let result = self.try_route(route).await;
+        self.has_preferred_failed.set(result.is_err());
+        result
+    }
+
+    /// Tries the routes of a URL, except the preferred one.
+    async fn try_url(&self, url: String) -> SearchResult {
+        let Contact { clock, dialer, timeout, .. } = self.contact;
+        let mut routes = match dialer.routes(&url, timeout.initial()).await {
+            Ok(routes) => routes,
+            Err(error) => return Err(vec![Failure { at: url, cause: Cause::Other, error }]),
+        };
+
+        if let Some(preferred) = &self.preferred {
+            routes.retain(|route| route != preferred);
+            let failed = self.has_preferred_failed.wait_for(|has_failed| *has_failed);
+            clock.within(timeout.initial() / 10, failed).await;
+        }
+
+        let mut attempts = Vec::new();
+        for route in routes {
+            attempts.push(self.try_route(route).boxed());
+        }
+        first_ok(attempts).await
+    }
+
+    async fn try_route(&self, route: Route) -> SearchResult {
+        let Contact { clock, dialer, header, .. } = self.contact;
+        // The dialer's own timeout would look as if nobody listened, so it must not come first.
+        let Some(mut client) = dialer.dial(&route, 2 * self.timeout) else {
+            return self.fail(&route, Cause::Other, "the URL is not valid".to_string());
+        };
+
+        let Some(response) = clock.within(self.timeout, self.ask(&mut client)).await else {
+            let error = format!("no response within {:?}", self.timeout);
+            return self.fail(&route, Cause::Timeout, error);
+        };
+        let info = match response {
+            Ok(info) => info,
+            // It runs, although it has nothing to tell.
+            Err(status) if status.message() == NO_STATE => {
+                return Ok(Connection { route, client, tells_of_removal: false });
+            }
+            Err(status) => return self.fail(&route, cause_of(&status), cause(&status)),
+        };
+
+        // The address may have gone to another member.
+        let is_same_cluster = info.cluster_id == header.cluster_id;
+        let tells_of_removal = is_same_cluster && info.removed.contains(&header.from);
+        if tells_of_removal || (is_same_cluster && info.member_id == header.to) {
+            return Ok(Connection { route, client, tells_of_removal });
+        }
+        self.fail(&route, Cause::Other, format!("member {:x} responds here", info.member_id))
+    }
+
+    /// Asks the member for its status. A process that is stopping may accept a connection and then
+    /// reset it. The request is repeated then, to find out that nobody listens any more.
+    async fn ask(&self, client: &mut PeerClient<Channel>) -> Result<InfoResponse, Status> {
+        let Contact { clock, header, timeout, .. } = self.contact;
+        let mut requests = 0;
+        loop {
+            requests += 1;
+            match client.info(InfoRequest { header: Some(header.clone()) }).await {
+                Err(status) if cause_of(&status) == Cause::Other && requests < REQUESTS_MAX => {
+                    clock.sleep(timeout.initial() / 40).await;
                 }
-                Err(status) => status,
-            };
-            error = cause(&status);
-            match status.code() {
-                // It runs, although it has nothing to tell.
-                _ if status.message() == NO_STATE => return Ok(false),
-                Code::Unavailable => return Err((Cause::Unavailable, error)),
-                Code::FailedPrecondition => return Err((Cause::Refusal, error)),
-                // A process that is stopping may accept a connection and then reset it.
-                _ => self.clock.sleep(self.timeout / 40).await,
+                response => return Ok(response?.into_inner()),
             }
         }
-        Err(other(error))
     }
+
+    fn fail(&self, route: &Route, cause: Cause, error: String) -> SearchResult {
+        let at = route.to_string();
+        // The dialer may know more than the call shows, such as a wrong certificate.
+        if matches!(cause, Cause::Timeout | Cause::Other)
+            && let Some(error) = self.contact.dialer.failure(route)
+        {
+            return Err(vec![Failure { at, cause: Cause::Other, error }]);
+        }
+        Err(vec![Failure { at, cause, error }])
+    }
+}
+
+/// The only route of a URL; `None` if it has a host name.
+fn fixed_route(url: &str) -> Option<Route> {
+    Route::fixed(&Url::parse(url).ok()?)
+}
+
+fn cause_of(status: &Status) -> Cause {
+    match status.code() {
+        Code::Unavailable => Cause::Unavailable,
+        Code::FailedPrecondition => Cause::Refusal,
+        _ => Cause::Other,
+    }
+}
+
+/// Whether a search might have succeeded with more time.
+fn has_timed_out(result: &SearchResult) -> bool {
+    let Err(failures) = result else { return false };
+    failures.iter().any(|failure| failure.cause == Cause::Timeout)
 }

@@ -59,6 +59,7 @@ impl Dialer {
     /// opened with the first call.
     pub(crate) fn dial(&self, route: &Route, timeout: Duration) -> Option<PeerClient<Channel>> {
         let client = PeerClient::new(self.connect.channel(route, timeout)?);
+        let client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
         Some(client.max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 

@@ -1,12 +1,17 @@
-//! The connections to the other members: one stream to each, its queue, and the encoding of
-//! messages.
+//! The connections to the other members.
+//!
+//! `streams` has a `peer` for each of them. Messages wait in the peer's `outbox`, and its `link`
+//! task keeps a stream open for them, on a connection that `contact` has found.
 
 pub(crate) mod contact;
 pub(crate) mod dialer;
-pub(crate) mod outbox;
+mod link;
+mod outbox;
+pub(crate) mod peer;
 pub(crate) mod peer_log;
 pub(crate) mod prober;
 pub(crate) mod source;
 pub(crate) mod streams;
+pub(crate) mod timeout;
 pub(crate) mod transfers;
 pub(crate) mod wire;

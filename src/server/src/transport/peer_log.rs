@@ -112,7 +112,7 @@ impl PeerLog {
     }
 
     /// A search has failed on all routes.
-    pub(crate) fn not_found(&self, failures: &[Failure]) {
+    pub(super) fn not_found(&self, failures: &[Failure]) {
         let since = self.since(false);
         let (refusals, others): (Vec<&Failure>, _) =
             failures.iter().partition(|failure| failure.cause == Cause::Refusal);

@@ -1,0 +1,99 @@
+//! An operator gives members peer URLs at which nobody listens. The cluster must keep serving, and
+//! the operator must be able to undo the change.
+//!
+//! These requests are not in the history of the clients, which is checked without them.
+
+use super::progress::is_whole;
+use crate::checker::{Guarantee, Violation};
+use crate::world::harness::cluster::Cluster;
+use crate::world::harness::host_names::peer_urls;
+use crate::world::harness::waiting::{call, limit, wait_for_leader};
+use detcd_proto::Error;
+use detcd_server::{Caller, Handle};
+use std::time::Duration;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) async fn check(cluster: &Cluster) {
+    let event_log = cluster.event_log();
+    let all = event_log.lock().voters();
+    if event_log.is_broken() || !is_whole(cluster, &all) {
+        return;
+    }
+
+    wait_for_leader(cluster, &all).await;
+    match update_and_undo(cluster, &all).await {
+        Ok(()) => event_log.reach("served through a pull"),
+        Err(violation) if !event_log.is_broken() => event_log.violated(violation),
+        Err(_) => {}
+    }
+}
+
+async fn update_and_undo(cluster: &Cluster, all: &[usize]) -> Result<(), Violation> {
+    let options = &cluster.plan().options;
+    let moved = all[0];
+    let restarted = all[1];
+
+    // Each member must have had the time to dial each other one.
+    tokio::time::sleep(Duration::from_nanos(limit(options))).await;
+
+    // With all URLs wrong, only the connections that exist keep the cluster together.
+    for member in all {
+        set_urls(cluster, *member, vec![format!("http://10.0.9.{}:2380", member + 1)]).await?;
+    }
+    for member in &all[1..] {
+        set_urls(cluster, *member, peer_urls(options, *member)).await?;
+    }
+
+    // A new process knows only the wrong URL of `moved`. As the leader, it must use its pull.
+    make_leader(cluster, all[2]).await?;
+    cluster.hold_down(restarted, false);
+    cluster.release(restarted);
+    make_leader(cluster, restarted).await?;
+    set_urls(cluster, moved, peer_urls(options, moved)).await
+}
+
+/// Changes the peer URLs of a member through that member itself.
+async fn set_urls(cluster: &Cluster, member: usize, urls: Vec<String>) -> Result<(), Violation> {
+    let update = |server: Handle| {
+        let urls = urls.clone();
+        let id = server.settings.member_id;
+        async move { server.cluster.update(&Caller::server(), id, urls).await.map(drop) }
+    };
+    retry(cluster, "a change of peer URLs", || call(cluster, member, update)).await
+}
+
+async fn make_leader(cluster: &Cluster, member: usize) -> Result<(), Violation> {
+    retry(cluster, "a transfer of leadership", || async {
+        let leader = cluster.event_log().lock().members[member].leader.ok_or(Error::NoLeader)?;
+        if leader == member {
+            return Ok(());
+        }
+
+        let id = cluster.server(member).ok_or(Error::Stopped)?.settings.member_id;
+        call(cluster, leader, |server| async move {
+            server.maintenance.transfer_leadership(&Caller::server(), id).await.map(drop)
+        })
+        .await
+    })
+    .await
+}
+
+/// Repeats an operation until it succeeds, for as long as three elections may take.
+async fn retry<F: Future<Output = Result<(), Error>>>(
+    cluster: &Cluster,
+    what: &str,
+    operation: impl Fn() -> F,
+) -> Result<(), Violation> {
+    let event_log = cluster.event_log();
+    let until = event_log.now() + 3 * limit(&cluster.plan().options);
+    loop {
+        let is_last_attempt = event_log.now() > until;
+        let Err(error) = operation().await else { return Ok(()) };
+        if is_last_attempt {
+            let text = format!("while a peer URL is wrong, {what} keeps failing: {error}");
+            return Err(Violation::new(Guarantee::CalmSucceeds, Some(event_log.now()), text));
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}

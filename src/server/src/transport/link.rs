@@ -1,0 +1,302 @@
+//! The task that keeps messages flowing between this member and one peer.
+//!
+//! Each member dials each other one, and makes two long calls on that connection:
+//!
+//! - The **push** (`Messages`) carries its own messages to the peer.
+//! - The **pull** (`PullMessages`) offers to carry the peer's messages back. It stays idle while
+//!   the peer has a connection of its own.
+//!
+//! So two members talk as long as one of them can dial the other. For example, B restarts at a new
+//! address. A dials the old one in vain, and meanwhile sends its messages through B's pull.
+//!
+//! Messages arrive in order within one stream, and may be lost when it breaks; Raft needs no more.
+
+use super::contact::{Candidates, Cause, Connection, SearchResult};
+use super::outbox::OpenStream;
+use super::peer::{Peer, Pull, StreamKind};
+use super::timeout::AdaptiveTimeout;
+use detcd_env::{Clock, Mono, Signal};
+use detcd_net::Route;
+use detcd_proto::Channel;
+use detcd_proto::raftpb::peer_client::PeerClient;
+use detcd_proto::raftpb::{PeerBatch, PeerClosed, PullMessagesRequest};
+use futures::{StreamExt, stream};
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Code, Response, Status};
+
+/// The task of one peer.
+pub(super) struct Link {
+    peer: Arc<Peer>,
+    clock: Arc<dyn Clock>,
+    election_timeout: Duration,
+    /// The least time between two attempts to connect, or to pull.
+    retry_pause: Duration,
+    /// How long a message may take to arrive (`--raft-read-timeout`). On a slow network, a long
+    /// message looks like silence to its receiver.
+    read_timeout: AdaptiveTimeout,
+    /// Whether the messages for the peer leave through its pull at present.
+    is_serving_pull: Signal<bool>,
+}
+
+impl Link {
+    pub(super) fn new(peer: Arc<Peer>) -> Link {
+        let settings = &peer.handles.settings;
+        Link {
+            clock: peer.handles.clock.clone(),
+            election_timeout: settings.election_timeout,
+            retry_pause: settings.election_timeout / 10,
+            read_timeout: AdaptiveTimeout::new(settings.limits.peer_read_timeout),
+            is_serving_pull: Signal::new(false),
+            peer,
+        }
+    }
+
+    /// Runs until it is aborted.
+    pub(super) async fn run(self) {
+        let mut dial_at = self.clock.now();
+        loop {
+            let mut connection = tokio::select! {
+                biased;
+                connection = self.dial_until_connected(dial_at) => connection,
+                never = self.serve_pulls() => match never {},
+            };
+            self.is_serving_pull.set(false);
+            dial_at = self.clock.now() + self.retry_pause;
+
+            while let Some(better) = self.use_connection(connection).await {
+                connection = better;
+            }
+            self.peer.connection.set(None);
+            self.peer.drop_messages();
+        }
+    }
+
+    async fn dial_until_connected(&self, dial_at: Mono) -> Connection {
+        if self.clock.now() < dial_at {
+            self.clock.sleep_until(dial_at).await;
+        }
+
+        let mut is_first_attempt = true;
+        loop {
+            let failures = match self.connect(Candidates::ListedAndLast).await {
+                Ok(connection) => return connection,
+                Err(failures) => failures,
+            };
+
+            // A peer that pulls is running, although nobody listens at its address. But when a
+            // process has just ended, the end of its pull may not have been noticed yet.
+            let is_refused = failures.iter().all(|failure| failure.cause == Cause::Unavailable);
+            if is_refused && (is_first_attempt || !self.is_serving_pull.get()) {
+                self.peer.report_gone();
+            }
+            is_first_attempt = false;
+
+            if self.is_serving_pull.get() {
+                let pull_ended = self.is_serving_pull.wait_for(|is_serving| !is_serving);
+                self.clock.within(self.election_timeout, pull_ended).await;
+            } else {
+                self.peer.drop_messages();
+            }
+            self.clock.sleep(self.retry_pause).await;
+        }
+    }
+
+    /// Makes one attempt to connect, and logs its result.
+    async fn connect(&self, candidates: Candidates) -> SearchResult {
+        let peer = &self.peer;
+        let route_before = peer.contact.route();
+        let result = peer.contact.connect(candidates).await;
+
+        match &result {
+            Ok(connection) if connection.tells_of_removal => peer.report_own_removal(),
+            Ok(connection) => {
+                peer.log.found(route_before.as_ref(), &connection.route, peer.activity().heard_at);
+            }
+            Err(failures) => peer.log.not_found(failures),
+        }
+        result
+    }
+
+    /// Sends the messages through one pull of the peer after the other.
+    async fn serve_pulls(&self) -> Infallible {
+        loop {
+            self.clock.within(self.election_timeout, self.peer.pull_waiting()).await;
+            if let Some(pull) = self.peer.take_pull() {
+                self.serve_pull(pull).await;
+            }
+            self.peer.drop_messages();
+        }
+    }
+
+    /// Completes when the pull has ended, the peer has gone silent, or it has opened a newer pull.
+    async fn serve_pull(&self, pull: Pull) {
+        let (stream, batches) = self.peer.outbox.open();
+        if pull.response.send(batches).is_err() {
+            return;
+        }
+
+        self.is_serving_pull.set(true);
+        tokio::select! {
+            biased;
+            () = stream.closed() => {}
+            () = self.peer_silence(pull.arrived) => {}
+            () = self.peer.pull_waiting() => {}
+            never = self.ping(&stream) => match never {},
+        }
+        self.is_serving_pull.set(false);
+    }
+
+    /// Pushes and pulls on a connection. Returns a better one, or `None` if this one has failed.
+    async fn use_connection(&self, connection: Connection) -> Option<Connection> {
+        let Connection { route, client, .. } = connection;
+        let opened = self.clock.now();
+        self.peer.connection.set(Some(client.clone()));
+
+        let first_batch = PeerBatch {
+            header: Some(self.peer.header()),
+            unheard_ms: (opened - self.peer.activity().heard_at).as_millis() as u64,
+            ..PeerBatch::default()
+        };
+        let (stream, batches) = self.peer.outbox.open();
+        let mut push_client = client.clone();
+        let mut push = pin!(push_client.messages(stream::iter([first_batch]).chain(batches)));
+
+        let better = tokio::select! {
+            biased;
+            response = &mut push => {
+                self.push_ended(response.map(Response::into_inner));
+                return None;
+            }
+            never = self.keep_pulling(client) => match never {},
+            () = self.peer_silence(opened) => return None,
+            () = self.push_unheard(opened) => return None,
+            never = self.ping(&stream) => match never {},
+            better = self.find_better(&route) => better,
+        };
+
+        // The peer responds once it has read the whole stream, so the change loses no message.
+        drop(stream);
+        if !matches!(self.clock.within(self.retry_pause, push).await, Some(Ok(_))) {
+            self.peer.drop_messages();
+        }
+        Some(better)
+    }
+
+    /// Keeps a pull open, and receives what comes through it.
+    async fn keep_pulling(&self, mut client: PeerClient<Channel>) -> Infallible {
+        loop {
+            let next_at = self.clock.now() + self.retry_pause;
+            if let Err(status) = self.pull(&mut client).await
+                && status.code() == Code::Unimplemented
+            {
+                // Version 0.3 only pushes.
+                return std::future::pending().await;
+            }
+            self.clock.sleep_until(next_at).await;
+        }
+    }
+
+    async fn pull(&self, client: &mut PeerClient<Channel>) -> Result<(), Status> {
+        let request = PullMessagesRequest { header: Some(self.peer.header()) };
+        let mut batches = client.pull_messages(request).await?.into_inner();
+        while let Some(batch) = batches.message().await? {
+            self.peer.receive(batch, StreamKind::Pull).await?;
+        }
+        Ok(())
+    }
+
+    /// Completes with a connection on another route, if `route` is in doubt or no longer listed.
+    async fn find_better(&self, route: &Route) -> Connection {
+        let contact = &self.peer.contact;
+        loop {
+            if contact.is_listed(route) {
+                self.peer.route_in_doubt.notified().await;
+            }
+            if !contact.may_have_other(route) {
+                continue;
+            }
+
+            if let Ok(connection) = self.connect(Candidates::Listed).await
+                && connection.route != *route
+            {
+                return connection;
+            }
+            self.clock.sleep(self.election_timeout / 2).await;
+        }
+    }
+
+    /// Sends signs of life while there are no messages. Members learn from them who is connected.
+    async fn ping(&self, stream: &OpenStream) -> Infallible {
+        loop {
+            self.clock.sleep(self.election_timeout / 3).await;
+            stream.ping_if_idle();
+        }
+    }
+
+    /// Completes when the peer has been silent for too long since `opened`. A broken connection can
+    /// look alive for as long as TCP retries, so a new one is worth trying.
+    async fn peer_silence(&self, opened: Mono) {
+        loop {
+            let activity = self.peer.activity();
+            let silence = self.clock.now() - activity.heard_at.max(opened);
+            if silence < self.election_timeout {
+                self.clock.sleep(self.election_timeout - silence).await;
+                continue;
+            }
+
+            // Closing this connection would also cut off a long message that arrives on it.
+            let is_pulling = self.peer.connection.get().is_some()
+                && activity.heard_on == StreamKind::Pull
+                && activity.heard_at >= opened;
+            if !is_pulling || self.exceeds_read_timeout(silence, opened) {
+                return;
+            }
+            self.clock.sleep(self.retry_pause).await;
+        }
+    }
+
+    /// Completes when the peer has said that the push which began at `opened` does not reach it.
+    async fn push_unheard(&self, opened: Mono) {
+        loop {
+            self.peer.silence_reported.notified().await;
+            let activity = self.peer.activity();
+            let silence = activity.reported_silence.min(activity.reported_at - opened);
+            if self.exceeds_read_timeout(silence, opened) {
+                return;
+            }
+        }
+    }
+
+    /// Whether a silence ends the connection that was opened at `opened`. If connections end that
+    /// way one soon after the other, a long message may need more time, so the timeout doubles.
+    fn exceeds_read_timeout(&self, silence: Duration, opened: Mono) -> bool {
+        let timeout = self.read_timeout.get();
+        if silence < timeout {
+            return false;
+        }
+
+        if self.clock.now() - opened < timeout.saturating_mul(10) {
+            self.read_timeout.double();
+        } else {
+            self.read_timeout.reset();
+        }
+        true
+    }
+
+    fn push_ended(&self, response: Result<PeerClosed, Status>) {
+        match response {
+            Ok(closed) if closed.removed => self.peer.report_own_removal(),
+            Ok(_) => {}
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                self.peer.log.refuses(status.message());
+            }
+            Err(status) => {
+                let member = self.peer.handles.state.named(self.peer.id);
+                tracing::debug!(member, %status, "the connection to a member broke");
+            }
+        }
+    }
+}

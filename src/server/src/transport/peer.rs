@@ -1,0 +1,393 @@
+//! One other member: the messages to it and from it, calls to it, and when it was last heard.
+
+use super::contact::Contact;
+use super::dialer::Dialer;
+use super::outbox::{Batches, Outbox};
+use super::peer_log::PeerLog;
+use super::timeout::AdaptiveTimeout;
+use super::wire;
+use crate::member::{Event, Settings, State};
+use crate::metrics::{Metrics, hex};
+use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_env::recorder::Recorder;
+use detcd_env::{Clock, Mono, Signal, recorder};
+use detcd_proto::Channel;
+use detcd_proto::raftpb::peer_client::PeerClient;
+use detcd_proto::raftpb::{PeerBatch, PeerHeader};
+use detcd_raft::{Message, NodeId, Payload};
+use futures::stream::BoxStream;
+use futures::{StreamExt, stream};
+use prometheus::{Histogram, IntCounter};
+use std::mem::{replace, take};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tonic::{Response, Status};
+
+/// The version of the peer protocol. A member refuses peers with a newer version.
+pub(crate) const PROTOCOL_VERSION: u32 = 1;
+
+/// What the connections read and report to.
+pub(crate) struct PeerHandles {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) inbox: mpsc::Sender<Event>,
+    pub(crate) dialer: Dialer,
+}
+
+/// The two kinds of streams that carry messages (see `link`).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StreamKind {
+    /// The sender of the messages has dialed.
+    Push,
+    /// Their receiver has dialed.
+    Pull,
+}
+
+/// A call with which the peer offers to take its messages over a connection that it has opened.
+pub(super) struct Pull {
+    pub(super) arrived: Mono,
+    /// Takes the stream with which the call responds.
+    pub(super) response: oneshot::Sender<Batches>,
+}
+
+/// Another member.
+pub(crate) struct Peer {
+    pub(super) id: NodeId,
+    pub(super) handles: Arc<PeerHandles>,
+    pub(super) contact: Contact,
+    pub(super) log: PeerLog,
+    pub(super) outbox: Outbox,
+    /// The connection that this member has opened, while it works.
+    pub(super) connection: Signal<Option<PeerClient<Channel>>>,
+    /// Notified when another route may be better than the one of that connection.
+    pub(super) route_in_doubt: Notify,
+    /// Notified when the peer has said for how long it has not heard from this member.
+    pub(super) silence_reported: Notify,
+    /// The newest pull that is not in use. An older one may belong to a dead connection.
+    pull: Mutex<Option<Pull>>,
+    pull_arrived: Notify,
+    activity: Mutex<Activity>,
+    call_timeout: AdaptiveTimeout,
+    transfer_timeout: AdaptiveTimeout,
+    received_bytes: IntCounter,
+    round_trip: Histogram,
+}
+
+/// What this member has heard from the peer.
+#[derive(Clone, Copy)]
+pub(super) struct Activity {
+    /// When the last batch arrived, and on which kind of stream.
+    pub(super) heard_at: Mono,
+    pub(super) heard_on: StreamKind,
+    /// For how long the peer had not heard from this member, and when it said so.
+    pub(super) reported_silence: Duration,
+    pub(super) reported_at: Mono,
+    /// Since when the peer has been heard without a longer silence; `None` if never.
+    connected_since: Option<Mono>,
+    /// When the oldest unacknowledged heartbeat was sent.
+    heartbeat_sent: Option<Mono>,
+    /// The log says that the peer is active.
+    is_active: bool,
+    /// Messages to the peer were lost, and it has not been heard from since.
+    has_lost_messages: bool,
+    /// The peer's address refused the connection, and the peer has not been heard from since.
+    is_gone: bool,
+}
+
+impl PeerHandles {
+    /// The header with which this member identifies itself to another.
+    fn header(&self, to: NodeId) -> PeerHeader {
+        PeerHeader {
+            protocol_version: PROTOCOL_VERSION,
+            cluster_id: self.settings.cluster_id,
+            from: self.settings.member_id,
+            to,
+            peer_urls: self.settings.peer_urls.clone(),
+        }
+    }
+}
+
+impl Peer {
+    pub(super) fn new(id: NodeId, handles: Arc<PeerHandles>) -> Peer {
+        let PeerHandles { clock, settings, metrics, state, dialer, .. } = &*handles;
+        let election_timeout = settings.election_timeout;
+        let label = hex(id);
+        let activity = Activity {
+            heard_at: clock.now(),
+            heard_on: StreamKind::Push,
+            reported_silence: Duration::ZERO,
+            reported_at: clock.now(),
+            connected_since: None,
+            heartbeat_sent: None,
+            is_active: false,
+            has_lost_messages: false,
+            is_gone: false,
+        };
+
+        Peer {
+            id,
+            contact: Contact::new(
+                clock.clone(),
+                dialer.clone(),
+                handles.header(id),
+                election_timeout,
+            ),
+            log: PeerLog::new(clock.clone(), settings.clone(), state.clone(), id),
+            outbox: Outbox::new(metrics.peer_sent_bytes_total.with_label_values(&[&label])),
+            connection: Signal::new(None),
+            route_in_doubt: Notify::new(),
+            silence_reported: Notify::new(),
+            pull: Mutex::new(None),
+            pull_arrived: Notify::new(),
+            activity: Mutex::new(activity),
+            call_timeout: AdaptiveTimeout::new(election_timeout),
+            transfer_timeout: AdaptiveTimeout::new(2 * election_timeout),
+            received_bytes: metrics.peer_received_bytes_total.with_label_values(&[&label]),
+            round_trip: metrics.peer_round_trip_time_seconds.with_label_values(&[&label]),
+            handles,
+        }
+    }
+
+    /// The header of each request to this peer.
+    pub(crate) fn header(&self) -> PeerHeader {
+        self.handles.header(self.id)
+    }
+
+    /// A client for short calls. They share the connection of the messages, so they need no
+    /// handshake. `None` if no address is known.
+    pub(crate) fn client(&self) -> Option<PeerClient<Channel>> {
+        self.connection.get().or_else(|| self.contact.dial(self.call_timeout.initial()))
+    }
+
+    /// Makes a short call. Returns `None` if no address is known, or no response comes in time.
+    pub(crate) async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        send: impl FnOnce(PeerClient<Channel>) -> F,
+    ) -> Option<Result<T, Status>> {
+        let call = send(self.client()?);
+        tokio::select! {
+            biased;
+            response = call => {
+                self.call_timeout.reset();
+                Some(response.map(Response::into_inner))
+            }
+            () = self.timed_out(&self.call_timeout) => {
+                self.route_in_doubt.notify_one();
+                None
+            }
+        }
+    }
+
+    /// A client for snapshots and values. It has a connection of its own, so that heartbeats do
+    /// not wait behind them. The caller waits for each response until `transfer_timed_out`.
+    pub(crate) fn transfer_client(&self) -> Option<PeerClient<Channel>> {
+        if self.connection.get().is_some() {
+            // The route works, however long a handshake takes.
+            self.contact.dial(self.transfer_timeout.cap())
+        } else {
+            self.contact.dial(self.call_timeout.initial())
+        }
+    }
+
+    /// Completes when the next response of a transfer is overdue.
+    pub(crate) async fn transfer_timed_out(&self) {
+        self.timed_out(&self.transfer_timeout).await;
+    }
+
+    pub(crate) fn transfer_succeeded(&self) {
+        self.transfer_timeout.reset();
+    }
+
+    /// Completes when an attempt has had its time. A peer that is connected is only slow, so it
+    /// gets more time for the next one. An absent peer never delays callers beyond the initial
+    /// timeout.
+    async fn timed_out(&self, timeout: &AdaptiveTimeout) {
+        let clock = &self.handles.clock;
+        let extension = timeout.get() - timeout.initial();
+        clock.sleep(timeout.initial()).await;
+
+        let disconnected = self.connection.wait_for(Option::is_none);
+        if clock.within(extension, disconnected).await.is_none() {
+            timeout.double();
+        }
+    }
+
+    /// Queues a message, and never waits.
+    pub(super) fn send(&self, message: Message) {
+        if matches!(message.payload, Payload::Heartbeat { .. }) {
+            self.lock_activity().heartbeat_sent.get_or_insert(self.handles.clock.now());
+        }
+        if !self.outbox.push(message) {
+            self.report_unreachable();
+        }
+    }
+
+    /// Passes a batch from the peer on to the consensus task, and waits while its inbox is full.
+    ///
+    /// # Errors
+    /// `Unavailable` if this member is stopping.
+    pub(crate) async fn receive(&self, batch: PeerBatch, stream: StreamKind) -> Result<(), Status> {
+        let mut messages = Vec::with_capacity(batch.messages.len());
+        for message in batch.messages {
+            match wire::decode(self.id, self.handles.settings.member_id, message) {
+                Some(message) => messages.push(message),
+                None => self.count_receive_failure(),
+            }
+        }
+
+        self.record_heard(stream);
+        if messages.is_empty() {
+            return Ok(());
+        }
+        if messages.iter().any(|it| matches!(it.payload, Payload::HeartbeatResponse { .. })) {
+            self.record_round_trip();
+        }
+        self.received_bytes.inc_by(messages.iter().map(|it| wire::size_bytes(it) as u64).sum());
+
+        let delivered = self.handles.inbox.send(Event::Peer(messages)).await;
+        delivered.map_err(|_| Status::unavailable("this member is stopping"))
+    }
+
+    pub(crate) fn count_receive_failure(&self) {
+        self.handles.metrics.peer_received_failures_total.with_label_values(&[&hex(self.id)]).inc();
+    }
+
+    /// Accepts a pull, and returns its response. That stays empty until the link needs it.
+    pub(crate) fn accept_pull(&self) -> BoxStream<'static, PeerBatch> {
+        let (response, batches) = oneshot::channel();
+        *self.lock_pull() = Some(Pull { arrived: self.handles.clock.now(), response });
+        self.pull_arrived.notify_one();
+
+        // If a newer pull replaces this one, no batches come, and the response ends.
+        stream::once(batches).flat_map(stream::iter).flatten().boxed()
+    }
+
+    /// Completes when there is a pull that is not in use.
+    pub(super) async fn pull_waiting(&self) {
+        while self.lock_pull().is_none() {
+            self.pull_arrived.notified().await;
+        }
+    }
+
+    pub(super) fn take_pull(&self) -> Option<Pull> {
+        self.lock_pull().take()
+    }
+
+    /// Records for how long the peer has not heard from this member, as it says itself. A stream
+    /// whose packets are dropped looks alive to its sender.
+    pub(crate) fn record_reported_silence(&self, silence: Duration) {
+        let mut activity = self.lock_activity();
+        activity.reported_silence = silence;
+        activity.reported_at = self.handles.clock.now();
+        drop(activity);
+
+        self.silence_reported.notify_one();
+        if silence >= self.handles.settings.election_timeout {
+            self.route_in_doubt.notify_one();
+        }
+    }
+
+    pub(super) fn activity(&self) -> Activity {
+        *self.lock_activity()
+    }
+
+    /// How long the peer has been heard without a pause; `None` if it is silent.
+    pub(super) fn connected_for(&self) -> Option<Duration> {
+        let now = self.handles.clock.now();
+        let activity = self.activity();
+        if now - activity.heard_at > self.handles.settings.election_timeout {
+            return None;
+        }
+        Some(now - activity.connected_since?)
+    }
+
+    /// Whether the peer was heard from lately, and has not refused a connection since.
+    pub(super) fn is_in_contact(&self) -> bool {
+        self.connected_for().is_some() && !self.activity().is_gone
+    }
+
+    /// Drops the queued messages because no stream takes them, and reports the loss. They would be
+    /// stale on the next stream, and Raft repeats those that matter.
+    pub(super) fn drop_messages(&self) {
+        self.outbox.clear();
+
+        let mut activity = self.lock_activity();
+        let silence = self.handles.clock.now() - activity.heard_at;
+        let is_silent = silence >= 2 * self.handles.settings.election_timeout;
+        let became_inactive = is_silent && take(&mut activity.is_active);
+        let is_first_loss = !replace(&mut activity.has_lost_messages, true);
+        activity.heartbeat_sent = None;
+        drop(activity);
+
+        if became_inactive {
+            self.log.inactive(silence);
+        }
+        if is_first_loss {
+            self.handles.recorder.record(&recorder::Event::PeerLost { peer: self.id });
+        }
+        self.report_unreachable();
+    }
+
+    /// Reports that nobody listens at the peer's addresses. If the inbox is full, the election
+    /// timeout detects the failure instead.
+    pub(super) fn report_gone(&self) {
+        let was_gone = replace(&mut self.lock_activity().is_gone, true);
+        if !was_gone {
+            self.log.gone(self.activity().connected_since.is_some());
+            self.handles.recorder.record(&recorder::Event::PeerGone { peer: self.id });
+        }
+        let _full = self.handles.inbox.try_send(Event::Gone(self.id));
+    }
+
+    /// The peer says that this member was removed. It repeats this if the inbox is full now.
+    pub(super) fn report_own_removal(&self) {
+        let _full = self.handles.inbox.try_send(Event::Removed);
+    }
+
+    /// Reports a lost message to the core. If the inbox is full, only the next failure is reported.
+    fn report_unreachable(&self) {
+        self.handles.metrics.peer_sent_failures_total.with_label_values(&[&hex(self.id)]).inc();
+        let _full = self.handles.inbox.try_send(Event::Unreachable(self.id));
+    }
+
+    fn record_heard(&self, stream: StreamKind) {
+        let now = self.handles.clock.now();
+        let mut activity = self.lock_activity();
+        let was_silent = now - activity.heard_at > self.handles.settings.election_timeout;
+        if was_silent || activity.connected_since.is_none() {
+            activity.connected_since = Some(now);
+        }
+        activity.heard_at = now;
+        activity.heard_on = stream;
+        activity.is_gone = false;
+        let was_active = replace(&mut activity.is_active, true);
+        let had_lost_messages = take(&mut activity.has_lost_messages);
+        drop(activity);
+
+        if !was_active {
+            self.log.active();
+        }
+        if had_lost_messages {
+            self.handles.recorder.record(&recorder::Event::PeerBack { peer: self.id });
+        }
+    }
+
+    fn record_round_trip(&self) {
+        let Some(sent) = self.lock_activity().heartbeat_sent.take() else { return };
+        let took = self.handles.clock.now() - sent;
+        self.round_trip.observe(took.as_secs_f64());
+        self.handles.recorder.record(&recorder::Event::RoundTrip { peer: self.id, took });
+    }
+
+    fn lock_activity(&self) -> MutexGuard<'_, Activity> {
+        self.activity.lock().expect("no holder of the activity panics and goes on")
+    }
+
+    fn lock_pull(&self) -> MutexGuard<'_, Option<Pull>> {
+        self.pull.lock().expect("no holder of the pull panics and goes on")
+    }
+}

@@ -1,0 +1,140 @@
+//! Members whose peer URLs are wrong for a while, and members whose connections are slow to open.
+
+use crate::binary;
+use crate::client::{bounded, channel, put, status};
+use crate::peers::all_work;
+use crate::restore::logged;
+use crate::space::{LIMIT, move_leader, until};
+use detcd_proto::etcdserverpb as pb;
+use pb::cluster_client::ClusterClient;
+use process::certificates::Certificates;
+use process::{Cluster, free_ports};
+use std::time::Duration;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+
+/// Longer than the election timeout, with which all timeouts between members begin.
+const STALL: Duration = Duration::from_millis(1500);
+
+/// Changes the peer URL of a member through that member itself.
+async fn update(cluster: &Cluster, index: usize, peer_url: &str) {
+    let url = &cluster.members[index].client_url;
+    let id = status(url).await.expect("it serves").header.expect("a header").member_id;
+    let request = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_string()] };
+    bounded(ClusterClient::new(channel(url)).member_update(request)).await.expect("it is updated");
+}
+
+fn unused_url() -> String {
+    format!("http://127.0.0.1:{}", free_ports(1).expect("a port")[0])
+}
+
+fn restart(cluster: &mut Cluster, index: usize, flags: &[&str]) {
+    cluster.kill(index).expect("it dies");
+    cluster.spawn_with(index, flags).expect("it starts");
+    cluster.wait_ready(index, LIMIT).expect("it serves");
+}
+
+#[tokio::test]
+async fn urls_at_which_nobody_listens_stop_nothing_and_can_be_undone() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    for index in 0..2 {
+        update(&cluster, index, &unused_url()).await;
+    }
+    logged(&cluster, 2, &["cannot reach another member"]);
+    all_work(&cluster).await;
+
+    // This process can dial nobody, and is only dialed.
+    restart(&mut cluster, 2, &[]);
+    for index in 0..2 {
+        update(&cluster, index, &cluster.members[index].peer_url).await;
+    }
+    all_work(&cluster).await;
+}
+
+#[tokio::test]
+async fn peer_tls_is_turned_on_by_updating_all_urls_before_the_restarts() {
+    let certificates = Certificates::new().expect("files");
+    let flags = certificates.peer_flags();
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    for index in 0..3 {
+        cluster.members[index].peer_url = cluster.members[index].peer_url.replace("http", "https");
+        update(&cluster, index, &cluster.members[index].peer_url).await;
+    }
+    all_work(&cluster).await;
+
+    for index in 0..3 {
+        cluster.kill(index).expect("it dies");
+        cluster.spawn_with(index, &flags.each_ref().map(String::as_str)).expect("it starts");
+    }
+    all_work(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_member_at_a_new_address_serves_and_leads_before_its_url_is_updated() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let urls = cluster.endpoints();
+    for index in 0..3 {
+        cluster.members[index].peer_url = unused_url();
+        restart(&mut cluster, index, &["--feature-gates=InitialCorruptCheck=true"]);
+        move_leader(&urls, index).await;
+        put(&urls[index], "long", &"v".repeat(1 << 20)).await.expect("a follower pulls it");
+
+        update(&cluster, index, &cluster.members[index].peer_url).await;
+        all_work(&cluster).await;
+    }
+}
+
+/// Puts a proxy in front of a member's peer port that stalls each new connection. Returns the flag
+/// with which the member listens behind it.
+async fn stall_handshakes(cluster: &mut Cluster, index: usize) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let member = &mut cluster.members[index];
+    let target = member.peer_url.replace("http://", "");
+    let flag = format!("--listen-peer-urls=https://{target}");
+    member.peer_url = format!("https://{}", listener.local_addr().expect("it is bound"));
+
+    tokio::spawn(async move {
+        while let Ok((mut caller, _)) = listener.accept().await {
+            let target = target.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(STALL).await;
+                copy_bidirectional(&mut caller, &mut TcpStream::connect(target).await?).await
+            });
+        }
+    });
+    flag
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_elect_compare_join_and_fetch_snapshots_although_each_handshake_stalls() {
+    let certificates = Certificates::new().expect("files");
+    let peer_flags = certificates.peer_flags();
+    let mut flags: Vec<&str> = peer_flags.iter().map(String::as_str).collect();
+    flags.push("--feature-gates=InitialCorruptCheck=true");
+    flags.extend(["--snapshot-count=10", "--snapshot-catchup-entries=1"]);
+
+    let mut cluster = Cluster::prepare(&binary(), 2, &flags).expect("ports");
+    let listens =
+        [stall_handshakes(&mut cluster, 0).await, stall_handshakes(&mut cluster, 1).await];
+    for (index, listen) in listens.iter().enumerate() {
+        cluster.spawn_with(index, &[listen]).expect("it starts");
+    }
+    all_work(&cluster).await;
+
+    let url = cluster.members[0].client_url.clone();
+    for number in 0..50 {
+        put(&url, "key", &number.to_string()).await.expect("there is a leader");
+    }
+
+    let joiner = cluster.add().expect("ports");
+    let listen = stall_handshakes(&mut cluster, joiner).await;
+    let peer_ur_ls = vec![cluster.members[joiner].peer_url.clone()];
+    let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
+    until("the learner is added", || async {
+        bounded(ClusterClient::new(channel(&url)).member_add(add.clone())).await.is_ok()
+    })
+    .await;
+    cluster.spawn_with(joiner, &[&listen, "--initial-cluster-state=existing"]).expect("it starts");
+    cluster.wait_ready(joiner, LIMIT).expect("it joins");
+    logged(&cluster, joiner, &["snapshot installed"]);
+}
