@@ -5,7 +5,10 @@ use crate::binary;
 use crate::client::{bounded, channel, kv, leader, page, put, status, wait_writable};
 use crate::garbage::{VALUE_BYTES, bytes_in, check_values, compact, defragment, put_values};
 use crate::lost_files::{VALUES, files, fill, is_intact};
-use crate::space::{LIMIT, alarms, assert_refused, delete_all, free, move_leader, until};
+use crate::restore::logged;
+use crate::space::{
+    LIMIT, alarms, assert_refused, await_state, delete_all, free, move_leader, until,
+};
 use detcd_env::RealDisk;
 use detcd_proto::etcdserverpb as pb;
 use detcd_storage::manifest::{self, Manifest};
@@ -138,21 +141,6 @@ async fn delete_one_in(step: usize, url: &str) -> i64 {
     status(url).await.expect("it runs").header.expect("one").revision
 }
 
-/// Starts a cluster whose first member follows, and is too full to rewrite its data files. A third
-/// of them is garbage, which the leader would keep, because it has space.
-async fn full_follower_with_garbage(volume: &Volume, members: usize) -> (Cluster, String) {
-    let (cluster, url) = volume.start(members, &["--disk-reserve-bytes=0"]).await;
-    let (urls, count) = (cluster.endpoints(), 120 * MIB / VALUE_BYTES);
-    move_leader(&urls, 1).await;
-    put_values(&urls[1], 0..count).await.expect("there is space");
-    check_values(&url, [count - 1].into_iter()).await;
-    defragment(&url).await;
-    volume.fill(2 * MIB);
-    await_refusal(&url).await;
-    compact(&urls[1], delete_one_in(3, &urls[1]).await).await;
-    (cluster, url)
-}
-
 async fn await_refusal(url: &str) {
     until("puts are refused", || async { put(url, "a", "b").await.is_err() }).await;
     assert_refused("a put on a full disk", put(url, "a", "b").await);
@@ -180,97 +168,21 @@ async fn the_runbook_frees_space_on_a_disk_that_stays_full() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn the_runbook_heals_a_follower_whose_log_has_used_up_the_reserve() {
-    for volume in Volume::each() {
-        let (cluster, url) = volume.start(3, &[]).await;
-        let (urls, count) = (cluster.endpoints(), 60 * MIB / VALUE_BYTES);
-        move_leader(&urls, 1).await;
-        put_values(&urls[1], 0..count).await.expect("there is space");
-        defragment(&url).await;
-        volume.fill(20 * MIB);
-        put_values(&urls[1], count..4 * count).await.expect("two members are a quorum");
-        let log = || cluster.log(0).expect("it has a log");
-        until("the log is stuck", || async { log().contains("the log has no space left") }).await;
-        // That does not fit beside the follower's files, but instead of them and with the reserve.
-        let kept = 25 * MIB / VALUE_BYTES;
-
-        cluster.freeze(0).expect("it runs");
-        compact(&urls[1], delete_all(&urls[1]).await).await;
-        put_values(&urls[1], 0..kept).await.expect("two members are a quorum");
-        defragment(&urls[1]).await;
-        cluster.signal(0, "-CONT").expect("it runs");
-        assert!(wait_writable(&url, LIMIT).await, "{}", log());
-        check_values(&url, 0..kept).await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "it needs root"]
-async fn the_log_of_a_member_without_a_state_leaves_the_space_to_the_snapshot() {
-    for volume in Volume::each() {
-        let (mut cluster, url) = volume.start(3, &["--disk-reserve-bytes=0"]).await;
-        let (urls, count) = (cluster.endpoints(), 60 * MIB / VALUE_BYTES);
-        move_leader(&urls, 1).await;
-        put_values(&urls[1], 0..count).await.expect("there is space");
-        check_values(&url, [count - 1].into_iter()).await;
-        defragment(&url).await;
-        cluster.kill(0).expect("it ends");
-        volume.fill(16 * MIB);
-        // As after a crash of a member that has given up its state.
-        for file in fs::read_dir(volume.dir().join("m0/member/runs")).expect("it is there") {
-            let path = file.expect("it is listed").path();
-            if path.extension().is_some_and(|extension| extension == "run") {
-                fs::remove_file(path).expect("nobody has it open");
-            }
-        }
-        // These entries and the snapshot do not fit together.
-        put_values(&urls[1], 0..count / 2).await.expect("two members are a quorum");
-        let revision = status(&urls[1]).await.expect("it runs").header.expect("one").revision;
-        compact(&urls[1], revision).await;
-        cluster.spawn(0).expect("it starts");
-        let log = || cluster.log(0).expect("it has a log");
-        until("it has a state", || async { log().contains("snapshot installed") }).await;
-        check_values(&url, 0..count).await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "it needs root"]
 async fn a_full_member_does_not_stay_leader() {
     for volume in Volume::each() {
         let (cluster, url) = volume.start(3, &[]).await;
         let urls = cluster.endpoints();
         move_leader(&urls, 1).await;
-        volume.fill(MIB);
-        await_refusal(&url).await;
         let target_id = status(&url).await.expect("it runs").header.expect("one").member_id;
+        volume.fill(MIB);
+        await_state(&url, "disk-full").await;
         let mut client = MaintenanceClient::new(channel(&urls[1]));
         let moved = bounded(client.move_leader(pb::MoveLeaderRequest { target_id })).await;
         moved.expect("the leader hands over");
         until("another member leads", || async {
-            status(&url).await.is_ok_and(|it| ![0, target_id].contains(&it.leader))
+            status(&urls[1]).await.is_ok_and(|it| ![0, target_id].contains(&it.leader))
         })
         .await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "it needs root"]
-async fn the_runbook_heals_a_follower_whose_rewrite_does_not_fit() {
-    for volume in Volume::each() {
-        let (cluster, url) = full_follower_with_garbage(&volume, 3).await;
-        assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
-    }
-}
-
-#[tokio::test]
-#[ignore = "it needs root"]
-async fn one_of_two_voters_keeps_its_state() {
-    for volume in Volume::each().take(1) {
-        let (cluster, _) = full_follower_with_garbage(&volume, 2).await;
-        let log = || cluster.log(0).expect("it has a log");
-        until("it has decided", || async { log().contains("keeps its state in the way") }).await;
-        assert!(!log().contains("fits only in the place"), "{}", log());
     }
 }
 
@@ -293,25 +205,6 @@ async fn defragment_fails_if_the_disk_stays_full_with_garbage() {
         if bytes_in(&volume.dir().join("m0/member/runs")) > 20 * MIB {
             assert_refused("a defragment that leaves the garbage", done);
         }
-    }
-}
-
-#[tokio::test]
-#[ignore = "it needs root"]
-async fn the_runbook_heals_a_follower_whose_checkpoint_does_not_fit() {
-    for volume in Volume::each() {
-        let (cluster, url) = volume.start(3, &[]).await;
-        let (urls, count) = (cluster.endpoints(), 120 * MIB / VALUE_BYTES);
-        move_leader(&urls, 1).await;
-        put_values(&urls[1], 0..count).await.expect("there is space");
-        defragment(&url).await;
-        volume.fill(18 * MIB);
-        delete_all(&urls[1]).await;
-        put_values(&urls[1], 0..count * 3 / 8).await.expect("two members are a quorum");
-        let revision = status(&urls[1]).await.expect("it runs").header.expect("one").revision;
-        compact(&urls[1], revision).await;
-        assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
-        check_values(&url, 0..count * 3 / 8).await;
     }
 }
 
@@ -357,27 +250,6 @@ async fn a_restart_on_a_full_disk_keeps_the_space_of_the_log() {
         let before = last();
         restart(&mut cluster);
         assert_eq!(last(), before);
-    }
-}
-
-#[tokio::test]
-#[ignore = "it needs root"]
-async fn a_follower_without_space_for_a_segment_goes_on_after_a_snapshot() {
-    for volume in Volume::each() {
-        let (cluster, url) = volume.start(3, &["--disk-reserve-bytes=0"]).await;
-        let (urls, count) = (cluster.endpoints(), 10 * MIB / VALUE_BYTES);
-        move_leader(&urls, 1).await;
-        put_values(&urls[1], 0..count).await.expect("there is space");
-        check_values(&url, [count - 1].into_iter()).await;
-        volume.fill(2 * MIB);
-        put_values(&urls[1], count..2 * count).await.expect("two members are a quorum");
-        let log = || cluster.log(0).expect("it has a log");
-        until("the log is stuck", || async { log().contains("the log has no space left") }).await;
-        compact(&urls[1], delete_all(&urls[1]).await).await;
-        defragment(&urls[1]).await;
-        until("it installs a snapshot", || async { log().contains("snapshot installed") }).await;
-        put_values(&urls[1], 0..1).await.expect("two members are a quorum");
-        check_values(&url, 0..1).await;
     }
 }
 
@@ -465,34 +337,33 @@ async fn a_transfer_that_broke_off_leaves_no_files_in_the_way() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn a_snapshot_that_does_not_fit_beside_the_old_state_takes_its_place() {
+async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(3, &["--snapshot-catchup-entries=1"]).await;
-        let (urls, count) = (cluster.endpoints(), 120 * MIB / VALUE_BYTES);
+        let (urls, count) = (cluster.endpoints(), 60 * MIB / VALUE_BYTES);
         move_leader(&urls, 1).await;
         put_values(&urls[1], 0..count).await.expect("there is space");
         defragment(&url).await;
         cluster.kill(0).expect("it ends");
-        volume.fill(40 * MIB);
+        volume.fill(2 * MIB);
         put_values(&urls[1], count..count + 10).await.expect("two members are a quorum");
         defragment(&urls[1]).await;
-        // The leader has the only other copy that is known to exist.
-        cluster.kill(2).expect("it ends");
+
         cluster.spawn(0).expect("it starts");
-        let log = |cluster: &Cluster| cluster.log(0).expect("it has a log");
-        until("it waits", || async { log(&cluster).contains("no majority has it") }).await;
-        assert!(bytes_in(&cluster.members[0].dir.join("member/runs")) > 120 * MIB);
-        cluster.spawn(2).expect("it starts");
+        await_state(&url, "disk-full").await;
+        logged(&cluster, 0, &["does not fit beside the old one", "needed_bytes"]);
+        assert!(bytes_in(&cluster.members[0].dir.join("member/runs")) > 60 * MIB);
+
+        fs::remove_file(volume.dir().join("filler")).expect("it is there");
+        await_state(&url, "serving").await;
         check_values(&url, [0, count + 9].into_iter()).await;
-        let log = log(&cluster);
-        assert!(log.contains("fits only in the place") && !log.contains("corrupt"), "{log}");
     }
 }
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn a_full_data_disk_stops_writes_though_the_log_has_space() {
-    for (volume, members) in Volume::each().zip([3, 1, 3]) {
+async fn a_full_data_disk_of_a_needed_member_stops_writes_though_the_log_has_space() {
+    for (volume, members) in Volume::each().zip([2, 1, 2]) {
         let mut cluster = Cluster::prepare(&binary(), members, &[]).expect("ports are free");
         let wal_dir = format!("--wal-dir={}", volume.scratch.join("wal").display());
         cluster.members[0].dir = volume.dir().join("m0");

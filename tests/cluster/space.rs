@@ -3,8 +3,9 @@
 
 use crate::binary;
 use crate::client::{
-    bounded, channel, get_request, kv, leader, put, put_request, status, wait_writable,
+    bounded, channel, get_request, kv, leader, page, put, put_request, status, wait_writable,
 };
+use crate::garbage::{VALUE_BYTES, check_values, put_values};
 use detcd_proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use pb::lease_client::LeaseClient;
@@ -193,44 +194,91 @@ async fn grow_log(url: &str, mebibytes: usize) {
     }
 }
 
+/// The page `/status` of a member, which it serves in every state.
+async fn status_page(url: &str) -> serde_json::Value {
+    let body = page(url, "GET", "/status").await.map(|page| page.1).unwrap_or_default();
+    serde_json::from_str(&body).unwrap_or_default()
+}
+
+pub(crate) async fn await_state(url: &str, state: &str) {
+    until(state, || async { status_page(url).await["state"] == state }).await;
+}
+
+/// Starts three members. The first has its data directory on `disk`, and these flags.
+fn start_on(disk: &SmallDisk, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
+    cluster.members[0].dir = disk.0.join("m0");
+    cluster.spawn_with(0, flags).expect("it starts");
+    (1..3).for_each(|index| cluster.spawn(index).expect("it starts"));
+    (0..3).for_each(|index| cluster.wait_ready(index, LIMIT).expect("it is ready"));
+    cluster
+}
+
 #[tokio::test]
-async fn a_full_disk_stops_one_member_from_writing_and_nobody_else() {
+async fn a_full_member_steps_aside_unless_the_cluster_needs_it() {
     let Some(disk) = SmallDisk::mount("full", 400) else {
         println!("skipped: this process may not mount a file system");
         return;
     };
-    let reserve = ["--disk-reserve-bytes=134217728"];
-    let mut cluster = Cluster::prepare(&binary(), 3, &reserve).expect("ports are free");
-    cluster.members[0].dir = disk.0.join("m0");
-    (0..3).for_each(|index| cluster.spawn(index).expect("it starts"));
-    (0..3).for_each(|index| cluster.wait_ready(index, LIMIT).expect("it is ready"));
+    let mut cluster = start_on(&disk, &["--disk-reserve-bytes=134217728"]);
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], LIMIT).await, "a fresh cluster takes writes");
     put(&urls[0], "kept", "value").await.expect("there is space");
     move_leader(&urls, 0).await;
 
+    // The first put that fails is turned away with its connection, and none is refused for space.
     let filler = disk.fill(1 << 20);
-    until("the member refuses", || async { put(&urls[0], "a", "b").await.is_err() }).await;
-    assert_refused("a put on a full disk", put(&urls[0], "a", "b").await);
-    let others = urls[1..].to_vec();
-    until("another one leads", || async { leader(&others, LIMIT).await.is_some() }).await;
-    for url in &others {
+    until("it turns clients away", || async {
+        let Err(status) = put(&urls[0], "a", "b").await else { return false };
+        assert_ne!(status.message(), EXCEEDED);
+        true
+    })
+    .await;
+    await_state(&urls[0], "disk-full").await;
+    assert_eq!(page(&urls[0], "GET", "/readyz").await.expect("a page").0, 503);
+    leader(&urls[1..], LIMIT).await.expect("another member leads");
+    for url in &urls[1..] {
         put(url, "meanwhile", "yes").await.expect("the others have space");
     }
+
+    cluster.kill(2).expect("it ends");
+    await_state(&urls[0], "serving").await;
+    assert_refused("a put on a full disk", put(&urls[0], "a", "b").await);
     assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty(), "that is no alarm");
     let read = bounded(kv(&urls[0]).range(get_request("kept", false))).await;
     assert_eq!(read.expect("reads go on").kvs.len(), 1);
     // More than the free part of a segment, so that the log needs the reserve.
     grow_log(&urls[0], 80).await;
-    assert!(cluster.is_running(0));
-    let output = status(&urls[0]).await.expect("the status goes on").errors;
-    assert!(output.iter().any(|text| text.contains("disk of this member is full")), "{output:?}");
+    let errors = status(&urls[0]).await.expect("the status goes on").errors;
+    assert!(errors.iter().any(|text| text.contains("disk of this member is full")), "{errors:?}");
 
     std::fs::remove_file(filler).expect("it is there");
     assert!(wait_writable(&urls[0], LIMIT).await, "the member takes writes again");
     assert!(disk.0.join("m0/member/reserve").exists(), "the reserve stands again");
-    for url in &urls {
-        let read = bounded(kv(url).range(get_request("meanwhile", false))).await;
-        assert_eq!(read.expect("reads go on").kvs.len(), 1);
-    }
+}
+
+#[tokio::test]
+async fn a_follower_without_checkpoints_raises_no_alarm_and_bounds_its_entries() {
+    let Some(disk) = SmallDisk::mount("no-checkpoints", 100) else {
+        println!("skipped: this process may not mount a file system");
+        return;
+    };
+    let wal_dir = scratch_dir("wal").expect("a scratch directory");
+    let cluster = start_on(&disk, &[&format!("--wal-dir={}", wal_dir.display())]);
+    let urls = cluster.endpoints();
+    move_leader(&urls, 1).await;
+
+    let filler = disk.fill(0);
+    await_state(&urls[0], "disk-full").await;
+    // On this volume, the bound is 32 MiB.
+    let count = (48 << 20) / VALUE_BYTES;
+    put_values(&urls[1], 0..count).await.expect("the others have space");
+    assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty());
+    let applied = status_page(&urls[0]).await["applied"].as_u64().expect("a number");
+    assert!(applied < count * 9 / 10, "it has taken {applied} of {count} entries");
+
+    std::fs::remove_file(filler).expect("it is there");
+    await_state(&urls[0], "serving").await;
+    check_values(&urls[0], [0, count - 1].into_iter()).await;
+    drop(cluster);
+    std::fs::remove_dir_all(wal_dir).expect("it was made here");
 }

@@ -362,6 +362,11 @@ impl RaftCore {
         self.state.log.term(index)
     }
 
+    /// The sum of [`Entry::size_bytes`] over all entries in memory.
+    pub fn log_size_bytes(&self) -> usize {
+        self.state.log.size_bytes()
+    }
+
     /// The entries in memory from `low` to `high`, both included.
     pub fn entries(&self, low: Index, high: Index) -> Vec<Entry> {
         self.state.log.slice(low, high, usize::MAX)

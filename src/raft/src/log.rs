@@ -1,6 +1,7 @@
 //! The log in memory, and how far it is written, persisted, committed, handed out and applied.
 
 use std::collections::VecDeque;
+use std::ops::RangeBounds;
 
 use crate::message::{Entry, EntryKind, Index, Term};
 
@@ -34,6 +35,8 @@ pub(crate) struct Log {
     snapshot_index: Index,
     snapshot_term: Term,
     entries: VecDeque<Entry>,
+    /// The sum of their sizes.
+    size_bytes: usize,
     commit: Index,
     handed_out: Index,
     applied: Index,
@@ -76,6 +79,7 @@ impl Log {
         let mut log = Log {
             snapshot_index,
             snapshot_term,
+            size_bytes: kept.iter().map(Entry::size_bytes).sum(),
             entries: kept,
             commit: 0,
             handed_out: applied,
@@ -219,6 +223,7 @@ impl Log {
         assert!(entry.index == last + 1, "push {} after {last}", entry.index);
         assert!(entry.term >= last_term, "push term {} after {last_term}", entry.term);
         let (index, kind) = (entry.index, entry.kind);
+        self.size_bytes += entry.size_bytes();
         self.entries.push_back(entry);
         self.note_conf_change(index, kind);
     }
@@ -264,12 +269,24 @@ impl Log {
     fn truncate_from(&mut self, index: Index) {
         assert!(index > self.commit, "truncate {index} at or below commit {}", self.commit);
         assert!(index <= self.last_index(), "truncate {index} after {}", self.last_index());
-        self.entries.truncate((index - self.first_index()) as usize);
+        self.remove((index - self.first_index()) as usize..);
         self.unwritten = self.unwritten.min(index);
         self.void_writes_after(index - 1);
         while self.conf_changes.back().is_some_and(|change| *change >= index) {
             self.conf_changes.pop_back();
         }
+    }
+
+    /// Removes the entries at these positions from memory.
+    fn remove(&mut self, positions: impl RangeBounds<usize>) {
+        for entry in self.entries.drain(positions) {
+            self.size_bytes -= entry.size_bytes();
+        }
+        assert_eq!(self.entries.is_empty(), self.size_bytes == 0, "the size of the log is wrong");
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.size_bytes
     }
 
     fn void_writes_after(&mut self, index: Index) {
@@ -399,7 +416,7 @@ impl Log {
         }
         assert!(index <= self.applied, "compact {index} beyond applied {}", self.applied);
         let term = self.term(index).expect("an applied entry after the compaction point");
-        self.entries.drain(..(index - self.snapshot_index) as usize);
+        self.remove(..(index - self.snapshot_index) as usize);
         self.snapshot_index = index;
         self.snapshot_term = term;
     }
@@ -418,9 +435,9 @@ impl Log {
         // snapshot were written, the durable log starts over and gets the rest again.
         let written = matches && self.unwritten > index;
         if matches {
-            self.entries.drain(..(index - self.snapshot_index) as usize);
+            self.remove(..(index - self.snapshot_index) as usize);
         } else {
-            self.entries.clear();
+            self.remove(..);
         }
         self.snapshot_index = index;
         self.snapshot_term = term;

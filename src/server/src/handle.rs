@@ -3,8 +3,8 @@
 use crate::admission::Admission;
 use crate::data_files::table::DataFileTable;
 use crate::member::{
-    Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Removal, Repairs, Settings, Space,
-    State, Watchers, Writer,
+    Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Removal, Repairs, Settings, State,
+    Watchers, Writer,
 };
 use crate::metrics::Metrics;
 use crate::migration::migrator::Migrator;
@@ -12,6 +12,7 @@ use crate::service::{
     Abandoned, AuthService, Backups, ClusterService, Consensus, ElectionService, KeepAlives,
     KvService, LeaseService, LockService, MaintenanceService, WatchService,
 };
+use crate::space::Space;
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
 use std::sync::Arc;

@@ -11,6 +11,7 @@
 //! | `member` | the handles that tasks share: settings, the state, the Raft status |
 //! | `admission` | shares memory and work among the clients |
 //! | `transport`, `peer_service` | the connections to the other members, and from them |
+//! | `space` | the quota, and what a member does while its disk is full |
 //! | `node` | the tasks that propose, write and apply entries |
 //! | `service`, `api` | the services that clients call, and their gRPC adapters |
 //! | `background` | what a member does by itself: alarms, versions, compactions, comparisons |
@@ -33,6 +34,7 @@ mod node;
 mod peer_service;
 mod server;
 mod service;
+mod space;
 mod startup;
 #[cfg(not(madsim))]
 pub mod system;

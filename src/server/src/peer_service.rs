@@ -5,7 +5,7 @@ use crate::api::audit::{Audit, Origin};
 use crate::checkpoints::snapshots::Outgoing;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::data_files::table::DataFileTable;
-use crate::member::{Lifecycle, RaftStatus, Settings, State};
+use crate::member::{Lifecycle, MemberState, RaftStatus, Settings, State};
 use crate::service::automatic_changes::Sender;
 use crate::service::{ClusterService, LeaseDriver, refused};
 use crate::transport::contact::NO_STATE;
@@ -187,9 +187,8 @@ impl Peer for PeerService {
             return Err(refusal);
         }
         let leader = self.status.view().leader;
-        let is_disk_full = self.snapshots.space.is_disk_full();
-        // In this order, a state that is being given up is seen at one of its steps.
-        let is_state_in_doubt = self.snapshots.checkpoints.may_give_up.get()
+        let is_disk_full = self.snapshots.space.lacks_space();
+        let is_state_in_doubt = self.lifecycle.member_state() == MemberState::Recovering
             || self.lifecycle.is_quarantined()
             || self.files.corruption.files() > 0;
         let state = self.state.read();
@@ -242,7 +241,6 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let request = request.into_inner();
         let to = self.check(request.header.clone())?.from;
-        self.snapshots.checkpoints.want_bytes(request.wanted_bytes);
         self.snapshots.await_checkpoint(request.index_min).await?;
         let outgoing = Outgoing::open(&self.snapshots, to, &request).await?;
         let pieces = futures::stream::unfold(outgoing, |mut outgoing| async {

@@ -34,7 +34,8 @@
 //! | `background/auto_promote` | with `--auto-promote`: makes this learner a voter, and then ends |
 //! | `background/versions` | on the leader: raises the cluster version |
 //! | `background/auto_compactor` | on the leader: requests compactions |
-//! | `background/space_driver` | checks the quota and the disk, and raises the alarm NOSPACE |
+//! | `background/space_alarm` | raises and disarms the alarm NOSPACE |
+//! | `space/driver` | checks the disk, and steps aside while it is full |
 //! | `background/state_check` | compares this member's state with those of the others |
 //! | `member/quarantine` | checks the values in memory (`--corrupt-check-time`) |
 //! | `admission` | ends calls that have had their time, and logs who is limited |

@@ -8,7 +8,7 @@ use crate::background::auto_compactor::AutoCompactor;
 use crate::background::auto_promote::AutoPromoter;
 use crate::background::publish::Publisher;
 use crate::background::quorum::QuorumLog;
-use crate::background::space_driver::SpaceDriver;
+use crate::background::space_alarm::SpaceAlarm;
 use crate::background::state_check::{Rebuild, StateChecker};
 use crate::background::versions::VersionMonitor;
 use crate::checkpoints::checkpointer::{CheckpointHandles, Checkpointer};
@@ -19,8 +19,8 @@ use crate::checkpoints::snapshots::Snapshots;
 use crate::data_files::table::DataFileTable;
 use crate::member::{
     Authenticator, Checkpointing, Event, Everything, Findings, HaltFile, LeaseDeadlines, Lifecycle,
-    PendingTable, Quarantine, RaftStatus, Records, Removal, Repairs, Settings, SharedRng, Space,
-    SpaceParts, State, Throttler, Tokens, Volume, Watchers, Writer,
+    PendingTable, Quarantine, RaftStatus, Records, Removal, Repairs, Settings, SharedRng, State,
+    Throttler, Tokens, Watchers, Writer,
 };
 use crate::metrics::Metrics;
 use crate::migration::{self, migrator::Migrator};
@@ -37,6 +37,9 @@ use crate::service::{
     KeepAlives, KeyQueues, KvService, LeaseDriver, LeaseService, LockService, MaintenanceService,
     Permissions, Proposer, WatchService,
 };
+use crate::space::driver::SpaceDriver;
+use crate::space::volume::Volume;
+use crate::space::{Space, SpaceOptions};
 use crate::startup::first_state::first_state;
 use crate::startup::recovery::Recovery;
 use crate::startup::server_config::ServerConfig;
@@ -52,7 +55,7 @@ use detcd_env::{Clock, Disk, Env, Passwords, RateLimiter, Secrets, Signal, wakes
 use detcd_raft::{Config, RaftCore};
 use detcd_state::membership::Members;
 use detcd_state::watch::{Hub, HubOptions};
-use detcd_storage::{DataDir, Reserve, Wal};
+use detcd_storage::{DataDir, Wal};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -142,7 +145,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         checkpoints, inbox; log: log.downgrade());
     let outputs = Outputs { peers: peers.clone(), log, apply, offers, violations, leave };
     let node = wire!(NodeHandles from handles: clock, recorder, settings, metrics, rng, state,
-        deadlines, status, lifecycle, pending, checkpoints);
+        deadlines, status, lifecycle, pending, space, checkpoints);
     let node = Node::new(core, node, outputs, config.membership);
     let log_writer = wire!(LogWriter from handles: clock, disk, recorder, settings, metrics,
         lifecycle, inbox, space, peers; wal, votes, vote, jobs,
@@ -283,7 +286,9 @@ impl Handles {
         let checker = wire!(StateChecker from self: clock, settings, state, status, lifecycle,
             quarantine, inbox, peers, consensus, proposer; rebuilds, progress: Default::default());
         let space_driver = wire!(SpaceDriver from self: clock, recorder, settings, metrics, state,
-            status, lifecycle, inbox, space, checkpoints, peers, proposer);
+            status, lifecycle, inbox, space, peers);
+        let space_alarm = wire!(SpaceAlarm from self: clock, recorder, settings, state, status,
+            lifecycle, space, consensus, proposer);
         let publisher = wire!(Publisher from self: clock, settings, state, status, lifecycle,
             consensus, proposer; client_urls: config.advertise_client_urls);
         let versions = wire!(VersionMonitor from self: clock, settings, state, status, lifecycle,
@@ -302,6 +307,7 @@ impl Handles {
             tokio::spawn(services.watch.clone().catch_up()),
             tokio::spawn(self.lease_driver.clone().run()),
             tokio::spawn(space_driver.run()),
+            tokio::spawn(space_alarm.run()),
             tokio::spawn(services.lease.clone().run()),
             tokio::spawn(services.lock.queues.clone().run()),
             tokio::spawn(publisher.clone().run()),
@@ -327,17 +333,17 @@ impl ServerConfig {
     }
 
     fn space(&self, env: &Env, data_dir: &DataDir, wal: &Wal) -> Space {
-        let volume = |dir, path| Volume { dir, reserve: Reserve::new(env.disk.clone(), path) };
-        Space::new(SpaceParts {
-            disk: env.disk.clone(),
-            log: volume(data_dir.wal_dir(), data_dir.reserve_path()),
-            data: data_dir.data_reserve_path().map(|path| volume(data_dir.checkpoint_dir(), path)),
+        let options = SpaceOptions {
             quota_bytes: self.quota_bytes,
             segment_bytes: self.segment_bytes,
-            next_segment_bytes: wal.next_segment_bytes(),
             reserve_bytes: self.reserve_bytes,
             reserve_bytes_min: self.reserve_bytes_min,
-        })
+            checkpoints: self.checkpoints,
+        };
+        let log = Volume::new(&env.disk, data_dir.wal_dir(), data_dir.reserve_path());
+        let data_reserve = data_dir.data_reserve_path();
+        let data = data_reserve.map(|path| Volume::new(&env.disk, data_dir.checkpoint_dir(), path));
+        Space::new(options, log, data, wal.next_segment_bytes())
     }
 
     fn settings(&self, recovery: &Recovery) -> Settings {

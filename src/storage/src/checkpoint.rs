@@ -304,7 +304,7 @@ pub async fn remove_leftovers(
 
 /// Removes the data files that are neither `in_use` nor named by one of `manifests`. Returns how
 /// many there were.
-pub async fn remove_data_files(
+async fn remove_data_files(
     disk: &dyn Disk,
     dir: &Path,
     manifests: &[Manifest],

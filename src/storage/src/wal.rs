@@ -472,11 +472,6 @@ impl Wal {
         self.segments.iter().map(|(_, length)| length).sum()
     }
 
-    /// The part of it that a release can free: all but the segment in use.
-    pub fn releasable_bytes(&self) -> u64 {
-        self.size_bytes() - self.segments.back().map_or(0, |(_, length)| *length)
-    }
-
     /// The size of all batches written since the log was opened.
     pub fn written_bytes(&self) -> u64 {
         self.written

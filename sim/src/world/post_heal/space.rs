@@ -1,13 +1,12 @@
 //! Space comes back without writes. At the end of some runs, no member may keep a data file that no
 //! manifest names. Then all disks become full and stay as small, and the runbook must help: delete
-//! all, compact, and perhaps defragment. Or the disk of one follower is so full that it can't even
-//! log the deletes, or has lost its state and has too little space for another.
+//! all, compact, and perhaps defragment. Or the disk of one follower is full, and it must step aside
+//! for as long as the others can do without it.
 //!
 //! These requests are not in the history of the clients, which is checked without them.
 
 use crate::checker::{Guarantee, Violation};
 use crate::directories::{DATA_DIR, wal_dir};
-use crate::fault::Direction;
 use crate::options::Mode;
 use crate::random::SimRng;
 use crate::world::faults::bit_rot::checkpoint_dir;
@@ -49,8 +48,7 @@ pub(crate) async fn check(cluster: &Cluster) {
     if done.is_ok() && SEGMENT_BYTES.contains(&plan.options.wal_segment_bytes) {
         done = match rng.below(10) {
             0..4 => fill_and_free(cluster, &all, &mut rng).await,
-            4..7 if all.len() >= 3 => fill_follower(cluster, &all, &mut rng).await,
-            7..10 if all.len() >= 3 => lose_state(cluster, &all, &mut rng).await,
+            4..10 if all.len() >= 3 => fill_follower(cluster, &all, &mut rng).await,
             _ => Ok(()),
         };
         all.iter().for_each(|member| cluster.heal_disk(*member));
@@ -123,14 +121,6 @@ async fn defragment(cluster: &Cluster, member: usize) -> bool {
     done.is_ok()
 }
 
-/// Defragments a follower once it has the leader's data, so that its files show their size.
-async fn settle(cluster: &Cluster, follower: usize, leader: usize) -> Result<bool, String> {
-    let applied = |member| cluster.server(member).map(|it| it.state.read().applied().index);
-    let index = applied(leader);
-    await_all(cluster, &[follower], "does not catch up", |it| applied(it) >= index).await?;
-    Ok(defragment(cluster, follower).await)
-}
-
 async fn await_space(cluster: &Cluster, members: &[usize]) -> Result<(), String> {
     let has_space = |member| {
         let status = cluster.server(member).map(|it| it.maintenance.status(&Caller::anonymous()));
@@ -163,87 +153,42 @@ fn roles(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Option<(usize, V
     Some((leader, followers))
 }
 
-/// A follower loses its data files, and its disk shrinks. No snapshot fits, while its log goes on.
-/// Then so much is deleted that one fits without that log, and without the sender's garbage.
-async fn lose_state(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
+/// Another program fills the disk of a follower, and takes all space that becomes free.
+async fn fill_follower(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
     let Some((leader, followers)) = roles(cluster, all, rng) else { return Ok(()) };
-    let (lost, disk, dir) = (followers[0], cluster.disk(followers[0]), checkpoint_dir());
-    if !fill(cluster, leader, 4 * SEGMENTS, rng).await || !settle(cluster, lost, leader).await? {
-        return Ok(());
+    let full = followers[0];
+    await_all(cluster, all, "does not serve", |it| is_in_state(cluster, it, "serving")).await?;
+
+    cluster.disk(full).set_faults(|faults| faults.capacity_bytes = 1);
+    await_all(cluster, &[full], "does not step aside", |it| is_in_state(cluster, it, "disk-full"))
+        .await?;
+    // Its log gets stuck, and it may come to need a snapshot.
+    fill(cluster, leader, 2 * SEGMENTS, rng).await;
+    tokio::time::sleep(Duration::from_millis(rng.below(10_000))).await;
+    if !is_in_state(cluster, full, "disk-full") {
+        return Err(format!("m{full} has not stayed aside with its state"));
     }
-    cluster.hold_down(lost, false);
-    let segment_bytes = cluster.plan().options.wal_segment_bytes;
-    let capacity = disk.used_bytes().saturating_sub(5 * segment_bytes);
-    for name in disk.list(&dir).unwrap_or_default().iter().filter(|name| name.contains(".run")) {
-        disk.vanish(&dir.join(name));
-    }
-    disk.set_faults(|faults| faults.capacity_bytes = capacity);
-    cluster.release(lost);
-    await_all(cluster, &[lost], "does not start", |lost| cluster.server(lost).is_some()).await?;
-    let is_filled = fill(cluster, leader, 4 * SEGMENTS, rng).await;
+
     if rng.chance(500) {
-        tokio::time::sleep(Duration::from_millis(rng.below(20_000))).await;
-        cluster.hold_down(lost, rng.chance(500));
-        cluster.release(lost);
+        // Without these, the others are a majority only together with the full member.
+        let down = &followers[1..=(all.len() - 1) / 2];
+        down.iter().for_each(|member| cluster.hold_down(*member, false));
+        let otherwise = "stays aside, though it is needed";
+        let returned =
+            await_all(cluster, &[full], otherwise, |it| is_in_state(cluster, it, "serving")).await;
+        down.iter().for_each(|member| cluster.release(*member));
+        returned?;
     }
-    if !is_filled || call(cluster, leader, delete_some).await.is_err() {
-        return Ok(());
-    }
-    let has_state = |lost| cluster.server(lost).is_some_and(|it| !it.state.read().is_lost());
-    await_all(cluster, &[lost], "gets no state, though the live data fits", has_state).await?;
-    cluster.event_log().reach("state fetched on a small disk");
-    match call(cluster, leader, delete_all).await {
-        Ok(()) => await_space(cluster, &[lost]).await,
-        Err(_) => Ok(()),
-    }
+
+    cluster.heal_disk(full);
+    await_space(cluster, &[full]).await?;
+    await_all(cluster, all, "does not come back", |it| is_in_state(cluster, it, "serving")).await?;
+    cluster.event_log().reach("stepped aside");
+    Ok(())
 }
 
-/// A follower's log uses up its reserve, and the others then delete most data. It must take their
-/// state in the place of its own, but not while that would leave the data on a minority.
-async fn fill_follower(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
-    let event_log = cluster.event_log();
-    let Some((leader, followers)) = roles(cluster, all, rng) else { return Ok(()) };
-    let (full, disk) = (followers[0], cluster.disk(followers[0]));
-    if !fill(cluster, leader, 2 * SEGMENTS, rng).await || !settle(cluster, full, leader).await? {
-        return Ok(());
-    }
-    let capacity = disk.used_bytes();
-    disk.set_faults(|faults| faults.capacity_bytes = capacity);
-    let mut is_ready = fill(cluster, leader, SEGMENTS, rng).await;
-    cluster.cut(&cluster.links_around(full, Direction::Both));
-    is_ready &= call(cluster, leader, delete_all).await.is_ok();
-    is_ready &= fill(cluster, leader, SEGMENTS / 2, rng).await && defragment(cluster, leader).await;
-    // Without these, the others are a majority only together with the full member.
-    let down = if rng.chance(500) { &followers[1..=(all.len() - 1) / 2] } else { &[] };
-    down.iter().for_each(|member| cluster.hold_down(*member, false));
-    cluster.heal_links(all);
-    let elections = |count| Duration::from_millis(count * cluster.plan().options.election_ms);
-    let has_lost = || cluster.server(full).is_some_and(|server| server.state.read().is_lost());
-    let until = || event_log.now() + elections(20).as_nanos() as u64;
-    let gives_up = || wait_until(cluster, until(), Duration::from_millis(5), has_lost);
-    let is_early = !down.is_empty() && gives_up().await.is_some();
-    down.iter().for_each(|member| cluster.release(*member));
-    if is_early {
-        return Err(format!("m{full} has deleted its state, and no majority had one"));
-    }
-    if !is_ready {
-        return Ok(());
-    }
-    if gives_up().await.is_some() {
-        event_log.reach("state given up for space");
-        if rng.chance(300) {
-            tokio::time::sleep(Duration::from_millis(rng.below(200))).await;
-            cluster.hold_down(full, rng.chance(500));
-            cluster.release(full);
-        } else if rng.chance(400) {
-            cluster.hold_down(leader, false);
-            let is_led = |_| agreed_leader(cluster, &followers);
-            let led = await_all(cluster, &[full], "and the rest elect no leader", is_led).await;
-            cluster.release(leader);
-            led?;
-        }
-    }
-    await_space(cluster, &[full]).await
+fn is_in_state(cluster: &Cluster, member: usize, name: &str) -> bool {
+    cluster.server(member).is_some_and(|server| server.lifecycle.member_state().name() == name)
 }
 
 async fn fill_and_free(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
@@ -292,16 +237,6 @@ async fn put_all(server: Handle, values: Vec<Vec<u8>>) -> Result<(), Error> {
         server.kv.put(&Caller::anonymous(), put).await?;
     }
     Ok(())
-}
-
-/// Deletes two in five of the values of `lose_state`. A member with space keeps that much garbage.
-async fn delete_some(server: Handle) -> Result<(), Error> {
-    for number in (0..4 * SEGMENTS * VALUES_A_SEGMENT).filter(|number| number % 5 % 2 == 1) {
-        let key = format!("filler/{number}").into();
-        let delete = api::DeleteRangeRequest { key, ..Default::default() };
-        server.kv.delete_range(&Caller::anonymous(), delete).await?;
-    }
-    compact(server).await
 }
 
 async fn delete_all(server: Handle) -> Result<(), Error> {

@@ -5,6 +5,6 @@ pub(crate) mod auto_compactor;
 pub(crate) mod auto_promote;
 pub(crate) mod publish;
 pub(crate) mod quorum;
-pub(crate) mod space_driver;
+pub(crate) mod space_alarm;
 pub(crate) mod state_check;
 pub(crate) mod versions;

@@ -7,20 +7,16 @@ use super::checkpointer::Checkpointer;
 use super::{installer, reclaim};
 use crate::background::state_check::Rebuild;
 use crate::member::{Lifecycle, StopReason};
-use detcd_env::Mono;
+use crate::space::Shortage;
 use detcd_raft::SnapshotOffer;
 use detcd_storage::StorageError;
-use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// A snapshot or a repair that does not fit is tried again sooner than this, if it is still needed.
-const AWAITED: Duration = Duration::from_secs(15);
-
-/// So many refusals may be needed to give up the state, release the log and borrow the reserve.
-const PROMPT_REFUSALS: u32 = 5;
-
-/// A member that has lacked space for so many election timeouts asks for a smaller state.
-const FULL_ELECTIONS: u32 = 3;
+/// After a snapshot has found no space, the next waits for so many election timeouts. Each attempt
+/// is work for its sender.
+const RETRY_ELECTIONS: u32 = 3;
+/// If no attempt has failed for so many election timeouts, no second copy is needed any more.
+const SHORTAGE_ELECTIONS: u32 = 15;
 
 /// Runs until the server stops or the disk fails.
 pub(crate) async fn run(
@@ -29,42 +25,36 @@ pub(crate) async fn run(
     mut rebuilds: mpsc::Receiver<Rebuild>,
 ) {
     let handles = owner.handles.clone();
-    let (mut next_look, mut shortage) =
-        (handles.clock.now() + reclaim::INTERVAL, Shortage::default());
-    let full_timeout = FULL_ELECTIONS * handles.settings.election_timeout;
-    let mut fetch_at = handles.clock.now() + full_timeout;
+    let mut next_look = handles.clock.now() + reclaim::INTERVAL;
+    let mut next_transfer = handles.clock.now();
     loop {
-        let begun = handles.clock.now();
-        let mut transferred = tokio::select! {
+        let may_transfer = handles.clock.now() >= next_transfer;
+        let transferred = tokio::select! {
             biased;
-            offer = offers.recv() => {
+            offer = offers.recv(), if may_transfer => {
                 let Some(offer) = offer else { return };
                 Some(installer::install(&mut owner, offer).await)
             }
-            rebuild = rebuilds.recv() => {
+            rebuild = rebuilds.recv(), if may_transfer => {
                 let Some(rebuild) = rebuild else { return };
                 Some(installer::rebuild(&mut owner, rebuild).await)
             }
             () = handles.checkpoints.woken() => None,
             () = handles.clock.sleep_until(next_look) => None,
         };
-        if !owner.needs_smaller_state() || transferred.is_some() {
-            fetch_at = handles.clock.now() + full_timeout;
-        } else if handles.clock.now() >= fetch_at && is_intact(&owner) {
-            transferred = Some(installer::fetch_smaller(&mut owner).await);
-            fetch_at = handles.clock.now() + full_timeout;
-        }
+
         let is_transfer = transferred.is_some();
         let looks = is_transfer || handles.clock.now() >= next_look;
         let mut done = transferred.unwrap_or(Ok(()));
         if is_transfer {
             forget(&mut offers);
-            owner.reclaiming.lacks_space = is_no_space(&done);
         }
-        if let Err(error @ StorageError::NoSpace { .. }) = &done {
-            tracing::warn!(%error, "a snapshot does not fit");
-            owner.reclaiming.refusals += 1;
+        if is_no_space(&done) {
+            owner.copy_refused_at = Some(handles.clock.now());
+            next_transfer =
+                handles.clock.now() + RETRY_ELECTIONS * handles.settings.election_timeout;
         }
+
         // The directory may not be this member's any more.
         if handles.lifecycle.stop_reason().is_some_and(|why| matches!(why, StopReason::Disk(_))) {
             return;
@@ -75,7 +65,9 @@ pub(crate) async fn run(
         if looks {
             next_look = handles.clock.now() + reclaim::INTERVAL;
         }
-        shortage.update(&mut owner, &done);
+        handles.space.end_loan();
+        handles.space.set(Shortage::SecondCopy, awaits_space_for_copy(&owner));
+
         let failed = done.is_err();
         if !survives(&handles.lifecycle, done) {
             return;
@@ -83,7 +75,7 @@ pub(crate) async fn run(
         if failed {
             // No checkpoint has changed. Later there may be space, or fewer open files.
             owner.reclaiming.expect_leftovers();
-            handles.clock.sleep(pause_after(&owner, handles.clock.now() - begun)).await;
+            handles.clock.sleep(handles.settings.election_timeout).await;
         }
         if owner.is_due() || (is_intact(&owner) && handles.files.corruption.wants_checkpoint()) {
             handles.checkpoints.wake();
@@ -91,39 +83,11 @@ pub(crate) async fn run(
     }
 }
 
-/// The pause after a round that took so long and failed. A snapshot that fails near its end again
-/// and again must not keep its senders busy, and a member without a state has no other job.
-fn pause_after(owner: &Checkpointer, took: Duration) -> Duration {
-    let is_repeated = owner.reclaiming.refusals > PROMPT_REFUSALS;
-    let is_lost = owner.handles.state.read().is_lost();
-    let pause = if is_lost && is_repeated { (4 * took).min(AWAITED) } else { Duration::ZERO };
-    pause.max(owner.handles.settings.election_timeout)
-}
-
-/// Decides for how long a snapshot or a repair counts as waiting for space.
-#[derive(Default)]
-struct Shortage {
-    /// When one of them last failed for lack of space.
-    lacked_space: Option<Mono>,
-}
-
-impl Shortage {
-    /// Takes note of the result of a round of jobs.
-    fn update(&mut self, owner: &mut Checkpointer, done: &Result<(), StorageError>) {
-        let handles = &owner.handles;
-        let now = handles.clock.now();
-        handles.space.end_loan();
-        if is_no_space(done) && owner.reclaiming.lacks_space {
-            self.lacked_space = Some(now);
-        } else if std::mem::take(&mut owner.reclaiming.has_installed) {
-            self.lacked_space = None;
-        }
-        let is_awaited = self.lacked_space.is_some_and(|at| now - at < AWAITED);
-        handles.space.set_awaited(is_awaited);
-        if !is_awaited && !owner.needs_smaller_state() {
-            owner.reclaiming.refusals = 0;
-        }
-    }
+/// Whether a snapshot or a repair has lately found no space.
+fn awaits_space_for_copy(owner: &Checkpointer) -> bool {
+    let Some(refused_at) = owner.copy_refused_at else { return false };
+    owner.handles.clock.now() - refused_at
+        < SHORTAGE_ELECTIONS * owner.handles.settings.election_timeout
 }
 
 /// A state that is known to be corrupt gets no checkpoint, whatever the reason. Neither does an
@@ -138,7 +102,7 @@ async fn maintain(owner: &mut Checkpointer, looks: bool) -> Result<(), StorageEr
     let mut done = if looks { owner.remove_leftovers().await } else { Ok(()) };
     if may_go_on(&done) && is_intact(owner) && handles.files.corruption.wants_checkpoint() {
         done = owner.repair().await;
-        owner.reclaiming.lacks_space = is_no_space(&done);
+        owner.copy_refused_at = is_no_space(&done).then(|| handles.clock.now());
     }
     if !may_go_on(&done) {
         return done;
@@ -152,12 +116,12 @@ async fn maintain(owner: &mut Checkpointer, looks: bool) -> Result<(), StorageEr
     };
     let had_space = !is_no_space(&taken);
     if !had_space || matches!(taken, Ok(true)) {
-        handles.space.set_checkpoint_failed(!had_space);
+        handles.space.set(Shortage::Checkpoint, !had_space);
     }
     // After another obstacle, the next round tries again.
     if let Some(number) = asked.filter(|_| taken.is_ok() || !had_space) {
         handles.space.end_loan();
-        handles.space.look_at_disk();
+        handles.space.measure();
         handles.checkpoints.reclaimed(number, had_space && !owner.is_stuck());
     }
     taken.and(done)
@@ -168,10 +132,9 @@ async fn take_if_due(owner: &mut Checkpointer, looks: bool) -> Result<bool, Stor
     if looks && owner.reclaim_if_due().await? {
         return Ok(true);
     }
-    let is_due = owner.is_due() || (looks && owner.handles.space.has_checkpoint_failed());
+    let is_due = owner.is_due() || (looks && owner.handles.space.has(Shortage::Checkpoint));
     if is_due {
         owner.checkpoint().await?;
-        owner.reclaiming.lacks_space = false;
     }
     Ok(is_due)
 }

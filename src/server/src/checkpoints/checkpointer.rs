@@ -14,10 +14,11 @@ use crate::data_files::hint_file;
 use crate::data_files::load::positions;
 use crate::data_files::table::{DataFileTable, to_revision};
 use crate::member::{
-    Checkpointing, Event, Lifecycle, Quarantine, RaftStatus, Records, Removal, Settings, Space,
-    State, WriteGuard, Writer,
+    Checkpointing, Event, Lifecycle, Quarantine, RaftStatus, Records, Removal, Settings, State,
+    WriteGuard, Writer,
 };
 use crate::metrics::Metrics;
+use crate::space::Space;
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
@@ -109,6 +110,8 @@ pub(crate) struct Checkpointer {
     awaited: Option<i64>,
     /// The last entry of the snapshot that was installed last. The log may not be reset to it yet.
     pub(super) installed: Option<Index>,
+    /// When a snapshot or a repaired file last found no space, unless one has fitted since.
+    pub(super) copy_refused_at: Option<Mono>,
     pub(super) reclaiming: Reclaiming,
 }
 
@@ -134,6 +137,7 @@ impl Checkpointer {
             burst,
             awaited: None,
             installed: None,
+            copy_refused_at: None,
             reclaiming,
         }
     }

@@ -3,7 +3,8 @@
 
 use crate::data_files::hint_file;
 use crate::data_files::table::DataFileTable;
-use crate::member::{Checkpointing, Space, State};
+use crate::member::{Checkpointing, State};
+use crate::space::Space;
 use detcd_env::{Clock, Disk, Pace};
 use detcd_storage::StorageError;
 use detcd_storage::data_file::{self, DataFileMeta};

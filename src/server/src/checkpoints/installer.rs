@@ -46,8 +46,6 @@ enum Broken {
     Transfer(String),
     /// The sender's copy is corrupt. It will offer another one.
     Sender(String),
-    /// The checkpoint is longer than `Source::bytes_max`.
-    TooLong,
     /// This member's own disk failed.
     Storage(StorageError),
 }
@@ -75,12 +73,11 @@ pub(crate) async fn install(
     if offer.index <= applied {
         return Ok(());
     }
-    owner.release_log_for_snapshot().await?;
     let handles = owner.handles.clone();
     handles.recorder.record(&recorder::Event::Transfer(Step::Accepted));
     handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let SnapshotOffer { from, index, .. } = offer;
-    let source = Source { from, index, index_min: 0, bytes_max: u64::MAX, is_of_leader: true };
+    let source = Source { from, index, index_min: 0, is_of_leader: true };
     let done = install_from(owner, source).await;
     handles.recorder.record(&recorder::Event::Transfer(Step::Ended));
     done
@@ -119,39 +116,14 @@ pub(crate) async fn rebuild(
         from = owner.handles.state.named(request.from),
         "rebuilding the state from another member"
     );
-    owner.release_log_for_snapshot().await?;
-    replace_state(owner, request.from, u64::MAX).await
-}
 
-/// Installs the leader's newest checkpoint, if it is smaller than this member's state. That is for
-/// a full disk. The log may have no space for the deletes that would make some, and only durable
-/// entries are applied. Or the checkpoint that would free the dead data files does not fit.
-///
-/// # Errors
-/// When this member's disk fails.
-pub(crate) async fn fetch_smaller(owner: &mut Checkpointer) -> Result<(), StorageError> {
-    let view = owner.handles.status.view();
-    if view.is_leader || view.leader == 0 {
-        return Ok(());
-    }
-    let own_bytes = owner.file_bytes() + owner.handles.checkpoints.unwritten_bytes();
-    replace_state(owner, view.leader, own_bytes / 8 * 7).await
-}
-
-/// Holds apply, and installs a checkpoint of `from` unless its data files exceed `bytes_max`.
-async fn replace_state(
-    owner: &mut Checkpointer,
-    from: NodeId,
-    bytes_max: u64,
-) -> Result<(), StorageError> {
     let handles = owner.handles.clone();
     let (reply, held) = oneshot::channel();
     // If the consensus task has ended, the server is stopping.
     let _stopping = handles.inbox.send(Event::HoldApply { reply }).await;
     let Ok(Some(index_min)) = held.await else { return Ok(()) };
-    let index_min = index_min.max(owner.reclaiming.index_min);
-    let is_of_leader = bytes_max < u64::MAX;
-    let source = Source { from, index: index_min, index_min, bytes_max, is_of_leader };
+
+    let source = Source { from: request.from, index: index_min, index_min, is_of_leader: false };
     handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = rebuild_from(owner, source).await;
     handles.recorder.record(&recorder::Event::Transfer(Step::Ended));
@@ -163,9 +135,7 @@ async fn replace_state(
 
 /// Rebuilds the state. Returns whether a state was installed.
 async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, StorageError> {
-    // An intact state can go on meanwhile.
-    let attempts = if source.is_of_leader { 1 } else { REBUILD_ATTEMPTS_MAX };
-    let Some((received, metas)) = receive(owner, source, attempts).await? else {
+    let Some((received, metas)) = receive(owner, source, REBUILD_ATTEMPTS_MAX).await? else {
         return Ok(false);
     };
     let index = received.applied().index;
@@ -182,8 +152,6 @@ struct Source {
     from: NodeId,
     index: Index,
     index_min: Index,
-    /// A checkpoint with longer data files is of no use.
-    bytes_max: u64,
     /// The member is asked because it leads.
     is_of_leader: bool,
 }
@@ -241,7 +209,6 @@ async fn receive(
                 return Ok(into_state(transfer, &handles).map(|state| (state, metas)));
             }
             Err(Broken::Storage(error)) => return Err(error),
-            Err(Broken::TooLong) => return Ok(None),
             Err(broken @ (Broken::Transfer(_) | Broken::Sender(_))) => {
                 let reason = match broken {
                     Broken::Sender(reason) => {
@@ -249,11 +216,9 @@ async fn receive(
                         reason
                     }
                     Broken::Transfer(reason) => reason,
-                    Broken::Storage(_) | Broken::TooLong => unreachable!("matched above"),
+                    Broken::Storage(_) => unreachable!("matched above"),
                 };
                 metrics.snapshot_receive_failures.with_label_values(&from).inc();
-                // The sender may be gone, and an election may need this member's vote.
-                handles.space.resume_log();
                 if source.is_replaced(owner) {
                     return Ok(None);
                 }
@@ -283,20 +248,12 @@ struct Transfer {
 
 impl Transfer {
     /// Processes the next chunk.
-    async fn take(
-        &mut self,
-        owner: &Checkpointer,
-        source: Source,
-        mut data: Bytes,
-    ) -> Result<(), Broken> {
+    async fn take(&mut self, owner: &Checkpointer, mut data: Bytes) -> Result<(), Broken> {
         self.received += data.len() as u64;
         while !data.is_empty() {
             if self.manifest.is_none() {
                 if let Some(bytes) = self.take_head(&mut data, owner)? {
-                    if bytes > source.bytes_max {
-                        return Err(Broken::TooLong);
-                    }
-                    owner.make_space_for(bytes, source.index_min).await?;
+                    owner.make_space_for(bytes).await?;
                 }
                 continue;
             }
@@ -375,13 +332,11 @@ async fn fetch(
     let mut client = client.ok_or_else(|| Broken::Transfer("no address".to_string()))?;
     let begun = transfer.manifest.as_ref().map(|manifest| manifest.applied_index);
     let broke_at = begun.map_or(0, |_| transfer.received);
-    let wanted = source.bytes_max.min(owner.space_for_snapshot().unwrap_or(u64::MAX));
     let request = FetchSnapshotRequest {
         header: Some(sender.header()),
         index: begun.unwrap_or(source.index),
         index_min: source.index_min,
         offset: broke_at,
-        wanted_bytes: if wanted == u64::MAX { 0 } else { wanted },
     };
     // The sender first takes a new checkpoint, if none reaches the required index.
     let checkpoint_time = owner.handles.settings.request_timeout();
@@ -423,7 +378,7 @@ async fn fetch(
                 false => Err(Broken::Transfer("the sender ended early".to_string())),
             };
         }
-        if let Err(broken) = transfer.take(owner, source, data).await {
+        if let Err(broken) = transfer.take(owner, data).await {
             // Data that failed verification must be sent again.
             *transfer = Transfer::default();
             return Err(broken);
@@ -481,7 +436,6 @@ async fn put_in_place(
         let _stopping = handles.inbox.send(Event::AbortInstall).await;
         return Err(error);
     }
-    handles.space.resume_log();
     let (done, swapped) = oneshot::channel();
     let swap = Swap { state, files: metas, done };
     let sent = handles.inbox.send(Event::Install(Box::new(swap))).await.is_ok();
@@ -493,7 +447,7 @@ async fn put_in_place(
     tracing::info!(index, revision = image.revision, "snapshot installed");
     let bytes = handles.checkpoints.applied_bytes();
     (owner.evicted, owner.installed) = (Revision::default(), Some(index));
-    (owner.reclaiming.refusals, owner.reclaiming.has_installed) = (0, true);
+    owner.copy_refused_at = None;
     owner.stored(&manifest, bytes).await?;
     if handles.space.is_disk_full() {
         // The second manifest, which would release the log, may not fit before that.

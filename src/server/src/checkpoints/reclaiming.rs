@@ -1,50 +1,104 @@
-//! What `reclaim` remembers between two looks at the disk.
+//! What is known of the garbage on the disk, and when it is worth reclaiming. This does no I/O.
 
+use detcd_env::Threshold;
 use detcd_raft::Index;
 use detcd_storage::checkpoint::CleanedUp;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Less garbage waits for the next checkpoint that is due. Until then the log can still replace a
+/// corrupt newest data file.
+const GARBAGE_BYTES_MIN: Threshold = Threshold::new("reclaim/garbage-bytes-min", 4 << 20, 256);
+
+/// The circumstances of one check for garbage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pressure {
+    /// Checkpoints are frequent, and free the garbage anyway.
+    Busy,
+    /// There is space, and no checkpoint was due for a while.
+    Quiet,
+    /// Space is short.
+    Short,
+}
 
 /// What is known of the garbage on the disk.
-#[derive(Default)]
 pub(super) struct Reclaiming {
     /// The length of the data files that only the older checkpoint names.
     pub(super) superseded_bytes: u64,
     /// The log may be released up to this index.
     pub(super) releasable: Index,
-    /// The log was released up to this index without a checkpoint, so a snapshot must reach it.
-    pub(super) index_min: Index,
     /// The garbage that the last attempt could not free.
     pub(super) left_bytes: u64,
-    /// A snapshot or a repair did not fit.
-    pub(super) lacks_space: bool,
-    /// The snapshots that did not fit, since space became short.
-    pub(super) refusals: u32,
-    /// A snapshot was just installed, so none waits for space.
-    pub(super) has_installed: bool,
-    /// The free space when the last transfer began, and the length of its data files.
-    pub(super) free_bytes: AtomicU64,
-    pub(super) snapshot_bytes: AtomicU64,
-    /// Space was short at the last look.
-    pub(super) was_short: bool,
+    last_pressure: Pressure,
     /// There may be data files that no manifest names.
     pub(super) has_leftovers: AtomicBool,
 }
 
 impl Reclaiming {
     pub(super) fn new(is_damaged: bool) -> Reclaiming {
-        // Without a state, the files stay for an operator until another member sends one.
-        let has_leftovers = AtomicBool::new(!is_damaged);
-        Reclaiming { has_leftovers, ..Reclaiming::default() }
+        Reclaiming {
+            superseded_bytes: 0,
+            releasable: 0,
+            left_bytes: 0,
+            last_pressure: Pressure::Quiet,
+            // Without a state, the files stay for an operator until another member sends one.
+            has_leftovers: AtomicBool::new(!is_damaged),
+        }
     }
 
-    /// Notes a cleanup. It has spared the files of transfers to other members, if there are any.
+    /// Whether to reclaim so much garbage now.
+    pub(super) fn is_due(&mut self, pressure: Pressure, garbage_bytes: u64) -> bool {
+        let was_short = std::mem::replace(&mut self.last_pressure, pressure) == Pressure::Short;
+        let untried_bytes = garbage_bytes.saturating_sub(self.left_bytes);
+        let worthwhile_bytes = GARBAGE_BYTES_MIN.get() as u64;
+
+        match pressure {
+            Pressure::Busy => false,
+            // With the new space, a rewrite may fit that did not before.
+            Pressure::Quiet if was_short => garbage_bytes >= worthwhile_bytes,
+            Pressure::Quiet => untried_bytes >= worthwhile_bytes,
+            Pressure::Short if was_short => untried_bytes > 0,
+            // Even without garbage, a checkpoint releases the log.
+            Pressure::Short => true,
+        }
+    }
+
+    /// Records a cleanup. It has spared the files of transfers to other members, if there are any.
     pub(super) fn cleaned(&mut self, cleaned: &CleanedUp, is_sending: bool) {
-        (self.superseded_bytes, self.releasable) = (cleaned.superseded_bytes, cleaned.releasable);
-        (self.left_bytes, self.has_leftovers) = (0, AtomicBool::new(is_sending));
+        self.superseded_bytes = cleaned.superseded_bytes;
+        self.releasable = cleaned.releasable;
+        self.left_bytes = 0;
+        self.has_leftovers = AtomicBool::new(is_sending);
     }
 
-    /// Notes that a job may leave a data file that no manifest names.
+    /// Records that a job may leave a data file that no manifest names.
     pub(super) fn expect_leftovers(&self) {
         self.has_leftovers.store(true, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MUCH: u64 = 8 << 20;
+
+    #[test]
+    fn with_space_only_much_garbage_in_a_quiet_store_is_reclaimed() {
+        let mut reclaiming = Reclaiming::new(false);
+        assert!(!reclaiming.is_due(Pressure::Busy, MUCH));
+        assert!(!reclaiming.is_due(Pressure::Quiet, 1000));
+        assert!(reclaiming.is_due(Pressure::Quiet, MUCH));
+    }
+
+    #[test]
+    fn garbage_that_could_not_be_freed_is_tried_again_only_after_a_change() {
+        let mut reclaiming = Reclaiming::new(false);
+        assert!(reclaiming.is_due(Pressure::Short, 0), "the disk has just become full");
+
+        reclaiming.left_bytes = MUCH;
+        assert!(!reclaiming.is_due(Pressure::Short, MUCH));
+        assert!(reclaiming.is_due(Pressure::Short, MUCH + 1), "there is new garbage");
+        assert!(reclaiming.is_due(Pressure::Quiet, MUCH), "there is space again");
+        assert!(!reclaiming.is_due(Pressure::Quiet, MUCH));
     }
 }

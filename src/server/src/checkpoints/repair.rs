@@ -324,7 +324,7 @@ impl Checkpointer {
     async fn rebuild(&mut self, position: usize) -> Result<(), StorageError> {
         let up_to = self.handles.files.metas()[position].last.main;
         let replaced = &self.handles.files.metas()[..=position];
-        self.check_space(replaced.iter().map(|meta| meta.live_bytes).sum())?;
+        self.check_second_copy(replaced.iter().map(|meta| meta.live_bytes).sum())?;
         let id = self.next_file();
         let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format())?;
         let mut next = Some(Revision::default());

@@ -6,8 +6,9 @@
 //! checkpoint is being sent, its files and the log after it are kept (`transport/transfers.rs`).
 
 use crate::data_files::table::DataFileTable;
-use crate::member::{Checkpointing, Event, Lifecycle, Pause, Settings, Space, Throttle, Throttler};
+use crate::member::{Checkpointing, Event, Lifecycle, Pause, Settings, Throttle, Throttler};
 use crate::metrics::{Metrics, hex};
+use crate::space::Space;
 use crate::transport::streams::Peers;
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::{Clock, Disk, Mono};

@@ -48,7 +48,6 @@ struct Inner {
     dead_in_older_log: u64,
     /// The last compaction whose sweep is complete.
     swept: i64,
-    is_given_up: bool,
 }
 
 /// Bytes of records that the sweep has removed from memory, as if nothing was compressed.
@@ -226,7 +225,6 @@ impl DataFileTable {
         inner.current = files.iter().map(|file| Counted::new(open(file))).collect();
         inner.dropped_tombstones.clear();
         inner.held.clear();
-        inner.is_given_up = false;
     }
 
     /// Replaces some data files by an open data file or by nothing. They stay readable until
@@ -239,12 +237,6 @@ impl DataFileTable {
         dead.tombstones -= dropped.tombstones;
         let new = id.map(|id| Counted { dead, ..Counted::new(&inner.open[&id]) });
         inner.current.splice(range, new);
-    }
-
-    /// Closes all data files, because the state is lost. Its values can't be read any more.
-    pub(crate) fn give_up(&self) {
-        *self.lock() = Inner { is_given_up: true, ..Inner::default() };
-        self.corruption.retain(|_| false);
     }
 
     /// Closes all data files that the state does not need.
@@ -327,8 +319,7 @@ impl ColdValues for DataFileTable {
     fn read(&self, location: Location) -> Result<Bytes> {
         let (id, position) = (location.file, to_position(location));
         let Some(file) = self.get(id) else {
-            assert!(self.lock().is_given_up, "a value is in the closed file {id}");
-            return Err(Error::Unreadable);
+            panic!("a value is in the closed file {id}");
         };
         self.reads.fetch_add(1, Ordering::Relaxed);
         let Some(number) = file.block_of(position) else { return Ok(Bytes::new()) };

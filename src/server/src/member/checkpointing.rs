@@ -62,8 +62,6 @@ pub struct Checkpointing {
     newest: Signal<Index>,
     /// The sequence numbers of the manifests that should be on the disk, newest first.
     pub(crate) manifests: Signal<Vec<u64>>,
-    /// This member asks the others whether it may delete its data files.
-    pub(crate) may_give_up: Signal<bool>,
     /// The number of the last call of `reclaim` that is done, and whether it had the space.
     reclaimed: Signal<(u64, bool)>,
     progress: Mutex<Progress>,
@@ -79,8 +77,6 @@ struct Progress {
     wanted: BTreeSet<Index>,
     /// Checkpoints are due this many entries after each multiple of `CheckpointOptions::entries`.
     offset: u64,
-    /// The most bytes that a member which is short of space has asked for, or 0.
-    wanted_bytes: u64,
     /// How often `reclaim` was called.
     reclaims: u64,
 }
@@ -99,7 +95,6 @@ impl Checkpointing {
             due: Notify::new(),
             newest: Signal::new(applied),
             manifests: Signal::default(),
-            may_give_up: Signal::default(),
             reclaimed: Signal::default(),
             progress,
         }
@@ -186,17 +181,6 @@ impl Checkpointing {
     /// Completes the calls of `reclaim` up to this one.
     pub(crate) fn reclaimed(&self, number: u64, had_space: bool) {
         self.reclaimed.set((number, had_space));
-    }
-
-    /// Notes that another member has space only for a checkpoint of so many bytes.
-    pub(crate) fn want_bytes(&self, bytes: u64) {
-        let mut progress = self.progress();
-        progress.wanted_bytes = progress.wanted_bytes.max(bytes);
-    }
-
-    /// The most bytes that were wanted since the last call, or 0.
-    pub(crate) fn take_wanted_bytes(&self) -> u64 {
-        std::mem::take(&mut self.progress().wanted_bytes)
     }
 
     /// Completes once a checkpoint includes the entry `index`.

@@ -34,7 +34,7 @@ impl Lifecycle {
         Lifecycle { findings: Signal::new(first), stopped: Signal::new(None), metrics, recorder }
     }
 
-    pub(crate) fn member_state(&self) -> MemberState {
+    pub fn member_state(&self) -> MemberState {
         self.findings.get().state()
     }
 
@@ -50,10 +50,11 @@ impl Lifecycle {
 
     /// Refuses a new call of a client, unless the state of this member permits it.
     pub fn check_serving(&self) -> Result<()> {
-        match self.member_state().rules().calls {
-            Calls::Served | Calls::Drained => Ok(()),
-            Calls::Delayed | Calls::Refused => self.check_running().and(Err(Error::NotServing)),
+        if self.findings.get().takes_calls() {
+            return Ok(());
         }
+        self.check_running()?;
+        Err(Error::NotServing)
     }
 
     /// Completes when calls without an end of their own must end, with the error for them. Its code
@@ -67,6 +68,7 @@ impl Lifecycle {
             | MemberState::Verifying
             | MemberState::CatchingUp
             | MemberState::Serving
+            | MemberState::DiskFull
             | MemberState::Quarantined => Error::NotServing,
         }
     }

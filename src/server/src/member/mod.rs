@@ -15,7 +15,6 @@ mod removal;
 mod replicated;
 mod rng;
 mod settings;
-mod space;
 mod state;
 mod status;
 mod throttle;
@@ -40,7 +39,6 @@ pub(crate) use replicated::{
 pub(crate) use rng::SharedRng;
 pub use settings::Limits;
 pub(crate) use settings::Settings;
-pub(crate) use space::{Space, SpaceParts, Volume};
 pub(crate) use state::{Calls, Change, Findings, MemberState};
 pub(crate) use status::RaftStatus;
 pub(crate) use throttle::{Pause, Throttle, Throttler};

@@ -65,14 +65,6 @@ impl Quarantine {
         self.set_integrity(Integrity::Quarantined);
     }
 
-    /// The same for a state that only has to make space. No corruption is reported.
-    pub(crate) fn give_up_for_space(&self) {
-        self.repairs.write().lose();
-        if !self.lifecycle.is_quarantined() {
-            self.change(Integrity::Quarantined);
-        }
-    }
-
     /// Checks every value in memory against its digest, once per interval; runs until the server
     /// stops. Values on disk are checked whenever they are read.
     pub(crate) async fn recheck(self: Arc<Self>, interval: Duration) {

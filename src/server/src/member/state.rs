@@ -15,6 +15,7 @@ pub enum MemberState {
     Verifying,
     CatchingUp,
     Serving,
+    DiskFull,
     Quarantined,
     Removed,
     Stopping,
@@ -49,13 +50,14 @@ pub(crate) struct Rules {
 }
 
 impl MemberState {
-    pub const ALL: [MemberState; 10] = [
+    pub const ALL: [MemberState; 11] = [
         MemberState::Starting,
         MemberState::Joining,
         MemberState::Recovering,
         MemberState::Verifying,
         MemberState::CatchingUp,
         MemberState::Serving,
+        MemberState::DiskFull,
         MemberState::Quarantined,
         MemberState::Removed,
         MemberState::Stopping,
@@ -72,6 +74,7 @@ impl MemberState {
             MemberState::Verifying => ("verifying", Delayed, true, true),
             MemberState::CatchingUp => ("catching-up", Delayed, false, true),
             MemberState::Serving => ("serving", Served, true, true),
+            MemberState::DiskFull => ("disk-full", Drained, false, true),
             MemberState::Quarantined => ("quarantined", Refused, true, true),
             MemberState::Removed => ("removed", Refused, false, true),
             MemberState::Stopping => ("stopping", Drained, false, true),
@@ -84,6 +87,7 @@ impl MemberState {
             MemberState::Verifying => "waits for the others to compare its data",
             MemberState::CatchingUp => "waits to catch up with a leader",
             MemberState::Serving => "serves clients",
+            MemberState::DiskFull => "has a full disk, and leaves its clients to the others",
             MemberState::Quarantined => "has no usable data, and waits for a copy of another's",
             MemberState::Removed => "was removed from the cluster",
             MemberState::Stopping => "finishes its open calls, and then stops",
@@ -117,6 +121,10 @@ pub enum Change {
     Joined,
     /// It has applied everything that a leader had committed a moment ago.
     CaughtUp,
+    /// It may have missed entries, and must catch up again.
+    FellBehind,
+    /// It has begun or ceased to leave its clients to the others, because its disk is full.
+    SteppedAside(bool),
     /// It has begun or ceased to recover from a loss on its disk.
     Recovering(bool),
     /// Its data was compared with that of the others, replaced, or found corrupt.
@@ -134,6 +142,7 @@ pub struct Findings {
     has_joined: bool,
     is_caught_up: bool,
     is_recovering: bool,
+    has_stepped_aside: bool,
     data: Integrity,
     /// `Removed`, `Stopping` or `Stopped`. A member never serves again after these.
     end: Option<MemberState>,
@@ -142,7 +151,14 @@ pub struct Findings {
 impl Findings {
     /// A member that has just loaded its data.
     pub fn new(has_joined: bool, data: Integrity) -> Findings {
-        Findings { has_joined, is_caught_up: false, is_recovering: false, data, end: None }
+        Findings {
+            has_joined,
+            is_caught_up: false,
+            is_recovering: false,
+            has_stepped_aside: false,
+            data,
+            end: None,
+        }
     }
 
     pub fn state(&self) -> MemberState {
@@ -151,6 +167,7 @@ impl Findings {
             _ if self.is_recovering => MemberState::Recovering,
             _ if !self.has_joined => MemberState::Joining,
             Integrity::Unverified => MemberState::Verifying,
+            Integrity::Trusted if self.has_stepped_aside => MemberState::DiskFull,
             Integrity::Trusted if self.is_caught_up => MemberState::Serving,
             Integrity::Trusted => MemberState::CatchingUp,
         })
@@ -159,6 +176,16 @@ impl Findings {
     /// Whether the data is trusted. This matters to checkpoints in every state.
     pub fn data(&self) -> Integrity {
         self.data
+    }
+
+    /// Whether calls on open connections are served. A member may find its disk full before it has
+    /// caught up, and then it has no clients to drain.
+    pub(crate) fn takes_calls(&self) -> bool {
+        match self.state().rules().calls {
+            Calls::Served => true,
+            Calls::Drained => self.is_caught_up,
+            Calls::Delayed | Calls::Refused => false,
+        }
     }
 
     /// Whether the member still has to catch up with a leader before it can serve.
@@ -170,15 +197,14 @@ impl Findings {
         match change {
             Change::Joined => self.has_joined = true,
             Change::CaughtUp => self.is_caught_up = true,
+            Change::FellBehind => self.is_caught_up = false,
+            Change::SteppedAside(has) => self.has_stepped_aside = has,
             Change::Recovering(is) => self.is_recovering = is,
             Change::Data(data) => self.data = data,
             Change::Removed => self.end = self.end.or(Some(MemberState::Removed)),
             // A member that does not serve has no calls to finish, and must not begin any.
-            Change::Stopping => match self.state().rules().calls {
-                Calls::Served | Calls::Drained => self.end = Some(MemberState::Stopping),
-                Calls::Delayed | Calls::Refused => self.end = Some(MemberState::Stopped),
-            },
-            Change::Stopped => self.end = Some(MemberState::Stopped),
+            Change::Stopping if self.takes_calls() => self.end = Some(MemberState::Stopping),
+            Change::Stopping | Change::Stopped => self.end = Some(MemberState::Stopped),
         }
         // No entries are applied during a rebuild.
         self.is_caught_up &= self.data != Integrity::Quarantined;

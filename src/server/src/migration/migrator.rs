@@ -2,9 +2,10 @@
 
 use super::front::Front;
 use crate::data_files::table::DataFileTable;
-use crate::member::{Event, Lifecycle, RaftStatus, Settings, SharedRng, Space, State, StopReason};
+use crate::member::{Event, Lifecycle, RaftStatus, Settings, SharedRng, State, StopReason};
 use crate::metrics::Metrics;
 use crate::service::{Caller, Consensus, KvService, Permissions, Proposer};
+use crate::space::Space;
 use crate::transport::source::Source;
 use detcd_env::{Clock, Disk, Signal};
 use detcd_proto::raftpb::migration_step::Step;

@@ -5,9 +5,10 @@ use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
 use crate::member::{
     Authenticator, Checkpointing, Event, Everything, Installed, Lifecycle, PendingTable,
-    Quarantine, RaftStatus, Removal, Settings, Space, State, StopReason, Swap, Watchers, Writer,
+    Quarantine, RaftStatus, Removal, Settings, State, StopReason, Swap, Watchers, Writer,
 };
 use crate::metrics::Metrics;
+use crate::space::Space;
 use detcd_env::Threshold;
 use detcd_env::recorder::{Integrity, Recorder};
 use detcd_env::{Clock, recorder, yield_now};

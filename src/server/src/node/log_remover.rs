@@ -1,7 +1,8 @@
 //! Deletes released log segments in a separate task. Deleting a segment takes some ten
 //! milliseconds, and no write should wait for that.
 
-use crate::member::{Lifecycle, Space, StopReason};
+use crate::member::{Lifecycle, StopReason};
+use crate::space::Space;
 use detcd_env::Disk;
 use detcd_raft::Index;
 use detcd_storage::{Detached, Salvage, StorageError};

@@ -5,8 +5,9 @@
 //! task.
 
 use super::log_remover::LogRemover;
-use crate::member::{Event, Lifecycle, Settings, Space, StopReason};
+use crate::member::{Event, Lifecycle, Settings, StopReason};
 use crate::metrics::Metrics;
+use crate::space::Space;
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
@@ -134,7 +135,6 @@ impl LogWriter {
     }
 
     async fn next(&mut self) -> Option<LogJob> {
-        self.space.set_releasable_bytes(self.wal.releasable_bytes());
         match self.put_off.pop_front() {
             Some(job) => Some(job),
             None => self.jobs.recv().await,
@@ -178,9 +178,8 @@ impl LogWriter {
                 entries: take(&mut write.entries),
             });
         }
-        // All at once may never fit, and only whole segments can be released in between. A member
-        // without a state may have given it up for space.
-        if self.has_backlog || self.space.is_disk_full() || self.lifecycle.is_quarantined() {
+        // All at once may never fit, and only whole segments can be released in between.
+        if self.has_backlog || self.space.is_disk_full() {
             let most = BACKLOG_BYTES.get().min(self.wal.next_segment_bytes() as usize / 4);
             for part in split(&records, most) {
                 self.append(&part).await?;
@@ -207,11 +206,6 @@ impl LogWriter {
 
     /// Makes the records durable. While the disk is full or too many files are open, it waits.
     async fn append(&mut self, records: &[WalBatch]) -> Result<(), StorageError> {
-        let has_entries = records.iter().any(|record| !record.entries.is_empty());
-        while has_entries && self.space.is_log_paused() && !self.jobs.is_closed() {
-            self.has_backlog = true;
-            self.clock.sleep(self.settings.election_timeout / 4).await;
-        }
         let mut records = records;
         loop {
             // At the same time, so that a vote takes no longer than one sync.
@@ -247,13 +241,7 @@ impl LogWriter {
         } else if self.full_warnings.allows(self.clock.now()).is_some() {
             tracing::error!("the log has no space left. Free some, or delete keys and compact");
         }
-        self.space.set_releasable_bytes(self.wal.releasable_bytes());
-        let mut pause = std::pin::pin!(async {
-            self.clock.sleep(self.settings.election_timeout / 4).await;
-            while self.space.is_log_held() {
-                self.clock.sleep(self.settings.election_timeout / 4).await;
-            }
-        });
+        let mut pause = self.clock.sleep(self.settings.election_timeout / 4);
         loop {
             let job = tokio::select! {
                 biased;

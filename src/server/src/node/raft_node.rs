@@ -16,6 +16,7 @@ use crate::member::{
     RaftStatus, Settings, SharedRng, State, Writer,
 };
 use crate::metrics::Metrics;
+use crate::space::Space;
 use crate::transport::streams::Peers;
 use crate::transport::transfers::{ReviewInput, TIMEOUT_ELECTIONS};
 use bytes::Bytes;
@@ -37,6 +38,8 @@ use tokio::sync::{mpsc, oneshot};
 const DRAIN_EVENTS: Threshold = Threshold::new("raft-node/drain-events", 1024, 1);
 /// The most bytes of proposals in one batch for the core, or for the leader.
 const BATCH_BYTES: Threshold = Threshold::new("raft-node/batch-bytes", 1 << 20, 1024);
+/// The memory that an applied entry takes beside its data, in the log and in the store.
+const ENTRY_MEMORY_BYTES: u64 = 256;
 
 /// The queues that receive the core's decisions. They have no bound of their own, but the core's
 /// limit on uncommitted data and the table of pending requests limit what they can hold.
@@ -62,6 +65,7 @@ pub(crate) struct NodeHandles {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) pending: Arc<PendingTable>,
+    pub(crate) space: Arc<Space>,
     pub(crate) checkpoints: Arc<Checkpointing>,
 }
 
@@ -241,11 +245,19 @@ impl Node {
                  voters and a leader are there (docs/runbooks/corruption.md)"
             );
         }
-        if matches!(message.payload, Payload::Propose { .. }) {
-            self.forwarded.push(message);
-        } else {
-            self.core.step(message);
+        match message.payload {
+            Payload::Propose { .. } => self.forwarded.push(message),
+            // To Raft this is a lost message. The member still follows heartbeats, and votes.
+            Payload::Append { .. }
+                if !self.handles.space.admits_entries(self.log_memory_bytes()) => {}
+            _ => self.core.step(message),
         }
+    }
+
+    /// An estimate of the memory that only a checkpoint can free.
+    fn log_memory_bytes(&self) -> u64 {
+        let entries = self.core.last_index() + 1 - self.core.first_index();
+        self.core.log_size_bytes() as u64 + entries * ENTRY_MEMORY_BYTES
     }
 
     /// A lost state can't apply entries. Apply stays on hold until a snapshot is installed.

@@ -5,8 +5,9 @@ use super::consensus::Consensus;
 use super::defragment::Defragmenter;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
-use crate::member::{RaftStatus, Space, State};
+use crate::member::{RaftStatus, State};
 use crate::metrics::{CLUSTER_VERSION, Metrics};
+use crate::space::Space;
 use detcd_env::Clock;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -71,7 +72,7 @@ impl MaintenanceService {
         }
         if self.space.is_disk_full() {
             errors.push("the disk of this member is full".to_string());
-        } else if self.space.is_awaited() {
+        } else if self.space.lacks_space() {
             errors.push(
                 "the disk of this member has no space for a snapshot or a repair".to_string(),
             );

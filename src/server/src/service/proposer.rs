@@ -6,10 +6,9 @@
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions, next_step};
 use crate::admission::{Turn, WRITE_COST_MIN, Work};
-use crate::member::{
-    Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Settings, Space, State,
-};
+use crate::member::{Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Settings, State};
 use crate::metrics::Metrics;
+use crate::space::Space;
 use crate::transport::source::Source;
 use crate::transport::streams::Peers;
 use detcd_env::{Clock, Mono};

@@ -1,0 +1,135 @@
+//! The task that checks the disk, asks the other voters if it is full, and carries out what
+//! `policy` decides.
+
+use super::Space;
+use super::policy::{Action, DiskState, Event, Policy, Survey, Voter};
+use crate::member::{self, Change, Lifecycle, RaftStatus, Settings, State};
+use crate::metrics::Metrics;
+use crate::transport::streams::Peers;
+use detcd_env::recorder::Recorder;
+use detcd_env::{Clock, recorder};
+use detcd_raft::{Index, NodeId};
+use futures::future::join_all;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+/// The longest time between two checks. They are four times as frequent while the disk is full.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The task that acts on a full disk.
+pub(crate) struct SpaceDriver {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) inbox: mpsc::Sender<member::Event>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) peers: Arc<Peers>,
+}
+
+impl SpaceDriver {
+    /// Runs until the server stops.
+    pub(crate) async fn run(self) {
+        let mut policy = Policy::new(self.settings.election_timeout);
+        let interval = CHECK_INTERVAL.min(self.settings.election_timeout);
+        let mut applied_at_last_check = 0;
+
+        while self.lifecycle.stop_reason().is_none() {
+            self.space.measure();
+            let lacks_space = self.space.lacks_space();
+            let event = if lacks_space {
+                Event::Full(self.survey(applied_at_last_check).await)
+            } else {
+                Event::HasSpace
+            };
+            applied_at_last_check = self.status.view().applied;
+
+            let state_before = policy.state();
+            let actions = policy.step(self.clock.now(), event);
+            if policy.state() != state_before {
+                self.report(state_before, policy.state());
+            }
+            for action in actions {
+                self.carry_out(action).await;
+            }
+
+            let pause = if lacks_space { interval / 4 } else { interval };
+            self.clock.within(pause, self.space.shortages_changed.notified()).await;
+        }
+    }
+
+    /// Asks the other voters. Followers learn of a commit after their leader, so one counts as
+    /// current if it has applied the entry `index`, which this member had a moment ago.
+    async fn survey(&self, index: Index) -> Survey {
+        let voters = self.state.read().members.voters();
+        let mut requests = Vec::new();
+        for &id in voters.iter().filter(|id| **id != self.settings.member_id) {
+            requests.push(async move { (id, self.ask(id, index).await) });
+        }
+
+        let others = join_all(requests).await;
+        Survey { voter_count: voters.len(), others, is_leader: self.status.view().is_leader }
+    }
+
+    async fn ask(&self, id: NodeId, index: Index) -> Voter {
+        let Some(Ok(info)) = self.peers.info(id).await else { return Voter::Unknown };
+        if info.member_id != id {
+            Voter::Unknown
+        } else if info.is_disk_full || info.is_state_in_doubt {
+            Voter::Unable
+        } else if info.leader == 0 {
+            Voter::Unknown
+        } else if info.applied < index {
+            Voter::Lagging
+        } else {
+            Voter::Current
+        }
+    }
+
+    async fn carry_out(&self, action: Action) {
+        match action {
+            Action::StepAside => self.lifecycle.change_state(Change::SteppedAside(true)),
+            Action::ServeNow => self.lifecycle.change_state(Change::SteppedAside(false)),
+            Action::ServeWhenCaughtUp => {
+                self.lifecycle.change_state(Change::FellBehind);
+                self.lifecycle.change_state(Change::SteppedAside(false));
+            }
+            Action::TransferLeadership(target) => {
+                let (done, _unheard) = oneshot::channel();
+                // Without the consensus task the server is stopping.
+                let _stopping =
+                    self.inbox.send(member::Event::TransferLeader { target, done }).await;
+            }
+        }
+    }
+
+    /// Tells the other tasks and the operator of a new state.
+    fn report(&self, before: DiskState, state: DiskState) {
+        self.space.lock().disk_state = state;
+
+        let full = state != DiskState::HasSpace;
+        self.metrics.disk_full.set(i64::from(full));
+        if !full || before == DiskState::HasSpace {
+            self.recorder.record(&recorder::Event::DiskFull { full });
+        }
+
+        let text = match state {
+            DiskState::HasSpace => "the disk has space again: writes are accepted",
+            DiskState::Deciding => {
+                "the disk is full: asking whether the others can do without this member"
+            }
+            DiskState::SteppedAside => {
+                "the disk is full: the other members serve the clients until there is space again"
+            }
+            DiskState::Needed => {
+                "the disk is full, and the cluster needs this member: it serves what takes no space"
+            }
+        };
+        let volume = self.space.full_volume();
+        tracing::warn!(free_bytes = volume.free_bytes(), dir = %volume.dir.display(), "{text}");
+    }
+}

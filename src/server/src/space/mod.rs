@@ -1,0 +1,427 @@
+//! Storage limits: the quota of this member, and the free space on its disk.
+//!
+//! An exceeded quota raises the alarm NOSPACE (`background/space_alarm`). The alarm is replicated,
+//! so all members refuse writes from the same entry on.
+//!
+//! A full disk concerns only its own member. The tasks that write report each `Shortage` to
+//! `Space`, and `policy` decides what the member does about its clients. Nothing that it does
+//! deletes data: a disk that is too small needs an operator.
+
+pub(crate) mod driver;
+mod policy;
+pub(crate) mod volume;
+
+use crate::member::CheckpointOptions;
+use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_env::{Signal, Threshold};
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::{Error, Result};
+use detcd_raft::Index;
+use detcd_state::alarm::Quota;
+use policy::DiskState;
+use std::collections::BTreeSet;
+use tokio::sync::Notify;
+use volume::Volume;
+
+/// The memory for entries that a member without checkpoints may use beyond twice the usual amount.
+/// It is for the deletes that make space.
+const BACKLOG_MARGIN_BYTES: Threshold =
+    Threshold::new("space/backlog-margin-bytes", 16 << 20, 1 << 20);
+
+/// One way in which space can be short.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Shortage {
+    /// The file system of the log can't hold its reserve and the next segment.
+    LogVolume,
+    /// The same for that of the checkpoints, if `--wal-dir` is on another.
+    DataVolume,
+    /// The last write of the log did not fit. The free space may not show that, for example with a
+    /// quota of the file system.
+    LogWrite,
+    /// The last checkpoint did not fit.
+    Checkpoint,
+    /// A checkpoint is using the space of the reserve.
+    ReserveLent,
+    /// A snapshot or a repaired file does not fit beside the old data. Writes may still fit.
+    SecondCopy,
+}
+
+/// The sizes by which a member manages its space, in bytes.
+pub(crate) struct SpaceOptions {
+    pub(crate) quota_bytes: i64,
+    /// The size of a segment once the log has grown.
+    pub(crate) segment_bytes: u64,
+    /// The size of the reserve once the data has grown, and its least size.
+    pub(crate) reserve_bytes: u64,
+    pub(crate) reserve_bytes_min: u64,
+    pub(crate) checkpoints: CheckpointOptions,
+}
+
+/// What is known of the quota and the disk of one member.
+pub(crate) struct Space {
+    options: SpaceOptions,
+    log: Volume,
+    /// Where the checkpoints are, if the log is on another file system.
+    data: Option<Volume>,
+    usage: Mutex<Usage>,
+    shortages_changed: Notify,
+    /// Notified when this member's alarm may have to be raised or disarmed.
+    pub(crate) alarm_outdated: Notify,
+    /// The segments that a release of the log up to this index frees are removed.
+    pub(crate) log_released: Signal<Index>,
+}
+
+struct Usage {
+    shortages: BTreeSet<Shortage>,
+    /// What `policy` has last decided.
+    disk_state: DiskState,
+    /// The quota was hit, and this member still has to raise its alarm.
+    is_alarm_due: bool,
+    /// The size of the live data after the last applied entry.
+    live_bytes: u64,
+    /// The size of the next segment of the log.
+    next_segment_bytes: u64,
+    /// The memory that the log took when a leader last sent entries.
+    log_memory_bytes: u64,
+}
+
+impl Usage {
+    fn is_disk_full(&self) -> bool {
+        self.shortages.iter().any(|shortage| *shortage != Shortage::SecondCopy)
+    }
+}
+
+impl Space {
+    pub(crate) fn new(
+        options: SpaceOptions,
+        log: Volume,
+        data: Option<Volume>,
+        next_segment_bytes: u64,
+    ) -> Space {
+        let usage = Usage {
+            shortages: BTreeSet::new(),
+            disk_state: DiskState::HasSpace,
+            is_alarm_due: false,
+            live_bytes: 0,
+            next_segment_bytes,
+            log_memory_bytes: 0,
+        };
+        Space {
+            options,
+            log,
+            data,
+            usage: Mutex::new(usage),
+            shortages_changed: Notify::new(),
+            alarm_outdated: Notify::new(),
+            log_released: Signal::new(0),
+        }
+    }
+
+    pub(crate) fn quota(&self) -> Quota {
+        Quota::new(self.options.quota_bytes)
+    }
+
+    /// Records whether a shortage exists.
+    pub(crate) fn set(&self, shortage: Shortage, exists: bool) {
+        let shortages = &mut self.lock().shortages;
+        let has_changed =
+            if exists { shortages.insert(shortage) } else { shortages.remove(&shortage) };
+        if has_changed {
+            self.shortages_changed.notify_one();
+        }
+    }
+
+    pub(crate) fn has(&self, shortage: Shortage) -> bool {
+        self.lock().shortages.contains(&shortage)
+    }
+
+    /// Whether there is any shortage.
+    pub(crate) fn lacks_space(&self) -> bool {
+        !self.lock().shortages.is_empty()
+    }
+
+    /// Whether space is short even for ordinary writes.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.lock().is_disk_full()
+    }
+
+    /// Refuses a request from a caller of this member if there is no space for it. A member that
+    /// steps aside still takes the last requests of its clients, because the others can store them.
+    pub(crate) fn admit(&self, live_bytes: u64, cost_bytes: u64) -> Result<()> {
+        if cost_bytes == 0 {
+            return Ok(());
+        }
+
+        let mut usage = self.lock();
+        if usage.is_disk_full() && usage.disk_state == DiskState::Needed {
+            return Err(Error::NoSpace);
+        }
+        if !self.quota().admits(live_bytes, cost_bytes) {
+            usage.is_alarm_due = true;
+            self.alarm_outdated.notify_one();
+            return Err(Error::NoSpace);
+        }
+        Ok(())
+    }
+
+    /// Whether this member takes more entries from a leader, if its log uses so much memory. Only a
+    /// checkpoint frees that memory, so there is a bound while none can be written.
+    pub(crate) fn admits_entries(&self, log_memory_bytes: u64) -> bool {
+        self.lock().log_memory_bytes = log_memory_bytes;
+        if log_memory_bytes < self.log_memory_bytes_max() {
+            return true;
+        }
+        let blockers = [Shortage::LogWrite, Shortage::Checkpoint, Shortage::SecondCopy];
+        !blockers.into_iter().any(|shortage| self.has(shortage))
+    }
+
+    /// Records the size of the live data after some entries, and whether this member's alarm is
+    /// raised. Growing beyond the quota makes an alarm due. Staying beyond it does not, so that an
+    /// operator can disarm the alarm.
+    pub(crate) fn applied(&self, live_bytes: u64, is_raised: bool) {
+        let quota = self.quota();
+        let mut usage = self.lock();
+        let has_outgrown = quota.is_exceeded(live_bytes) && !quota.is_exceeded(usage.live_bytes);
+        usage.live_bytes = live_bytes;
+        usage.is_alarm_due |= has_outgrown;
+
+        if has_outgrown || (is_raised && quota.may_disarm(live_bytes)) {
+            self.alarm_outdated.notify_one();
+        }
+    }
+
+    /// How to change this member's alarm, given whether it is raised and the size of the live data.
+    pub(crate) fn alarm_action(&self, live_bytes: u64, is_raised: bool) -> Option<AlarmAction> {
+        let is_below_quota = self.quota().may_disarm(live_bytes);
+        let must_stop_log = self.must_stop_log();
+        let mut usage = self.lock();
+        if is_raised || is_below_quota {
+            usage.is_alarm_due = false;
+        }
+
+        if is_raised {
+            (is_below_quota && !must_stop_log).then_some(AlarmAction::Deactivate)
+        } else {
+            (usage.is_alarm_due || must_stop_log).then_some(AlarmAction::Activate)
+        }
+    }
+
+    /// Records that the change from `alarm_action` was applied.
+    pub(crate) fn alarm_changed(&self) {
+        self.lock().is_alarm_due = false;
+    }
+
+    /// Records that a batch was written, and the size of the next segment of the log.
+    pub(crate) fn log_grew(&self, next_segment_bytes: u64) {
+        self.lock().next_segment_bytes = next_segment_bytes;
+        self.set(Shortage::LogWrite, false);
+    }
+
+    /// Records that the log found the disk full. Returns true if it got the reserve and may try
+    /// again.
+    pub(crate) fn free_reserve_for_log(&self) -> bool {
+        self.set(Shortage::LogVolume, true);
+        self.set(Shortage::LogWrite, true);
+        self.log.spend_reserve()
+    }
+
+    /// The bytes that `lend_reserve` would free.
+    pub(crate) fn lendable_bytes(&self) -> u64 {
+        self.checkpoint_volume().reserved_bytes()
+    }
+
+    /// Frees the reserve for a checkpoint that makes space, until `end_loan`. Returns false if
+    /// there is none.
+    pub(crate) fn lend_reserve(&self) -> bool {
+        self.set(Shortage::ReserveLent, true);
+        self.checkpoint_volume().spend_reserve()
+    }
+
+    /// Lets `measure` restore the reserve again.
+    pub(crate) fn end_loan(&self) {
+        self.set(Shortage::ReserveLent, false);
+    }
+
+    /// Checks the free space, and restores each reserve that fits and is not being used.
+    pub(crate) fn measure(&self) {
+        let is_lent = self.has(Shortage::ReserveLent);
+        let is_log_reserve_lent = is_lent && self.data.is_none();
+        if !is_log_reserve_lent && !self.has(Shortage::LogWrite) {
+            self.measure_volume(&self.log, Shortage::LogVolume);
+        }
+        if !is_lent && let Some(data) = &self.data {
+            self.measure_volume(data, Shortage::DataVolume);
+        }
+    }
+
+    /// A volume needs space for the next segment, or for a checkpoint, which is about as long. One
+    /// that was full needs twice that, so that the member does not come and go.
+    fn measure_volume(&self, volume: &Volume, shortage: Shortage) {
+        let segments = if self.has(shortage) { 2 } else { 1 };
+        let segment_bytes = self.lock().next_segment_bytes.min(self.options.segment_bytes);
+
+        match volume.restore_reserve(self.wanted_reserve_bytes(), segments * segment_bytes) {
+            Ok(has_space) => self.set(shortage, !has_space),
+            Err(error) => {
+                let dir = volume.dir.display();
+                tracing::warn!(%error, %dir, "cannot check the free space, or create the disk reserve");
+            }
+        }
+    }
+
+    /// While there is little data, there is little to delete. So the reserve grows in step with the
+    /// segments of the log, or with the live data if that is more.
+    fn wanted_reserve_bytes(&self) -> u64 {
+        let SpaceOptions { reserve_bytes, reserve_bytes_min, segment_bytes, .. } = self.options;
+        let usage = self.lock();
+        let growth_left = (segment_bytes / usage.next_segment_bytes.max(1)).max(1);
+        let for_log = reserve_bytes / growth_left;
+        let for_data = usage.live_bytes.min(reserve_bytes);
+        for_log.max(for_data).max(reserve_bytes_min)
+    }
+
+    /// Whether only an alarm keeps deletes possible. With `--wal-dir`, the log goes on although no
+    /// checkpoint fits, and puts through other members would take this one to its bound of memory.
+    /// If the cluster needs it, no delete could be committed after that.
+    ///
+    /// A member that is about to stop taking entries must not hold an alarm: it would never learn
+    /// that it has to disarm it.
+    fn must_stop_log(&self) -> bool {
+        let usage = self.lock();
+        let margin_bytes = BACKLOG_MARGIN_BYTES.get() as u64;
+        self.data.is_some()
+            && usage.disk_state == DiskState::Needed
+            && usage.shortages.contains(&Shortage::Checkpoint)
+            && !usage.shortages.contains(&Shortage::LogVolume)
+            && usage.log_memory_bytes + margin_bytes < self.log_memory_bytes_max()
+    }
+
+    fn log_memory_bytes_max(&self) -> u64 {
+        let CheckpointOptions { keep_bytes, log_bytes, .. } = self.options.checkpoints;
+        keep_bytes + 2 * log_bytes + BACKLOG_MARGIN_BYTES.get() as u64
+    }
+
+    fn checkpoint_volume(&self) -> &Volume {
+        self.data.as_ref().unwrap_or(&self.log)
+    }
+
+    /// The volume on which an operator should free space.
+    fn full_volume(&self) -> &Volume {
+        if self.has(Shortage::LogVolume) { &self.log } else { self.checkpoint_volume() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().expect("no holder of this lock panics and goes on")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_env::{Disk, MemDisk};
+    use std::path::Path;
+    use std::sync::Arc;
+
+    fn volume(dir: &str) -> Volume {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        disk.create_dir_all(Path::new(dir)).expect("memory has space");
+        Volume::new(&disk, dir.into(), Path::new(dir).join("reserve"))
+    }
+
+    fn space(quota_bytes: i64) -> Space {
+        let options = SpaceOptions {
+            quota_bytes,
+            segment_bytes: 100,
+            reserve_bytes: 100,
+            reserve_bytes_min: 10,
+            checkpoints: CheckpointOptions::default(),
+        };
+        Space::new(options, volume("/log"), Some(volume("/data")), 100)
+    }
+
+    #[test]
+    fn the_reserve_grows_with_the_log_and_with_the_data() {
+        let space = space(-1);
+        // A single batch can be longer than a segment.
+        for (next_segment_bytes, live_bytes, expected) in
+            [(5, 0, 10), (25, 0, 25), (25, 60, 60), (25, 1000, 100), (500, 0, 100)]
+        {
+            space.log_grew(next_segment_bytes);
+            space.applied(live_bytes, false);
+            assert_eq!(space.wanted_reserve_bytes(), expected);
+        }
+    }
+
+    #[test]
+    fn an_alarm_is_due_when_a_write_is_refused_or_the_state_outgrows_the_quota() {
+        let space = space(1000);
+        assert_eq!(space.admit(700, 299), Ok(()));
+        assert!(!space.lock().is_alarm_due);
+        assert_eq!(space.admit(700, 300), Err(Error::NoSpace));
+        assert!(std::mem::take(&mut space.lock().is_alarm_due));
+        assert_eq!(space.admit(5000, 0), Ok(()), "deletes take no space");
+
+        space.applied(1000, false);
+        assert!(std::mem::take(&mut space.lock().is_alarm_due));
+        // The alarm was disarmed by hand, and there was no further write.
+        space.applied(1001, false);
+        assert!(!space.lock().is_alarm_due);
+    }
+
+    #[test]
+    fn only_a_member_that_is_needed_refuses_writes_and_raises_the_alarm() {
+        let space = space(-1);
+        space.set(Shortage::Checkpoint, true);
+        for state in [DiskState::Deciding, DiskState::SteppedAside] {
+            space.lock().disk_state = state;
+            assert_eq!(space.admit(0, 1), Ok(()));
+            assert_eq!(space.alarm_action(0, false), None);
+            assert_eq!(space.alarm_action(0, true), Some(AlarmAction::Deactivate));
+        }
+
+        space.lock().disk_state = DiskState::Needed;
+        assert_eq!(space.admit(0, 1), Err(Error::NoSpace));
+        assert_eq!(space.alarm_action(0, false), Some(AlarmAction::Activate));
+        assert_eq!(space.alarm_action(0, true), None);
+    }
+
+    #[test]
+    fn without_checkpoints_entries_have_a_bound_and_no_alarm_is_held_near_it() {
+        let space = space(-1);
+        assert!(space.admits_entries(176 << 20));
+
+        space.set(Shortage::Checkpoint, true);
+        space.lock().disk_state = DiskState::Needed;
+        assert!(!space.admits_entries(176 << 20));
+        assert!(space.admits_entries(175 << 20));
+        assert_eq!(space.alarm_action(0, false), None);
+    }
+
+    #[test]
+    fn a_reserve_is_not_restored_while_it_is_lent() {
+        let space = space(-1);
+        space.measure();
+        assert!(space.lend_reserve());
+        space.measure();
+        assert_eq!(space.lendable_bytes(), 0);
+
+        space.end_loan();
+        space.measure();
+        assert_eq!(space.lendable_bytes(), 100);
+    }
+
+    #[test]
+    fn the_disk_is_full_until_the_reserve_stands_again() {
+        let space = space(-1);
+        space.measure();
+        assert!(space.free_reserve_for_log(), "the reserve was spent");
+        assert!(!space.free_reserve_for_log(), "there is none left");
+        space.measure();
+        assert!(space.is_disk_full(), "the log still waits");
+
+        space.log_grew(100);
+        space.measure();
+        assert!(!space.is_disk_full());
+        assert_eq!(space.log.reserved_bytes(), 100);
+    }
+}

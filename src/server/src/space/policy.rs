@@ -1,0 +1,220 @@
+//! What a member does while its disk is full. This is a state machine without I/O: `driver` gives
+//! it events, and carries out its actions.
+//!
+//! A client with three endpoints sends a third of its writes to each. If one member refused them,
+//! the client would be worse off than if that member were dead. So the member steps aside, as long
+//! as the others can do without it.
+//!
+//! ```text
+//!                          the others are a quorum with space
+//!   HasSpace --> Deciding -----------------------------------> SteppedAside
+//!                    |                                            ^    |
+//!                    |  they are not, or do not respond           |    |
+//!                    +-----------------------------------> Needed +<---+
+//! ```
+//!
+//! Every state returns to `HasSpace`. A member tells the others that it is full before it asks
+//! them. So if all disks fill up together, at most a minority steps aside.
+
+use detcd_env::Mono;
+use detcd_raft::{NodeId, majority};
+use std::time::Duration;
+
+/// For so many election timeouts, silence of the others changes nothing. They may be electing.
+const SILENCE_ELECTIONS: u32 = 2;
+/// The time between two transfers of leadership, in election timeouts. A transfer that fails holds
+/// up the writes for one.
+const TRANSFER_ELECTIONS: u32 = 5;
+
+/// How a member deals with its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DiskState {
+    HasSpace,
+    /// The disk is full, and too few voters have responded yet. Writes use the reserve.
+    Deciding,
+    /// The member sends its clients to the others.
+    SteppedAside,
+    /// The cluster can't do without this member. It serves all that needs no space.
+    Needed,
+}
+
+/// The result of one check of the disk.
+pub(super) enum Event {
+    HasSpace,
+    Full(Survey),
+}
+
+/// What a full member has found out about the cluster.
+pub(super) struct Survey {
+    /// The number of voters, with this member if it is one. 0 if it knows no members yet.
+    pub(super) voter_count: usize,
+    /// All other voters.
+    pub(super) others: Vec<(NodeId, Voter)>,
+    pub(super) is_leader: bool,
+}
+
+/// What is known of another voter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Voter {
+    /// It has space, intact data and a leader, and has applied what this member has.
+    Current,
+    /// The same, but it has applied less.
+    Lagging,
+    /// Its disk is full too, or it has lost data.
+    Unable,
+    /// It has not responded, or has no leader.
+    Unknown,
+}
+
+/// What the driver must do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Turn clients away.
+    StepAside,
+    /// Serve clients again at once, because nobody else may be able to.
+    ServeNow,
+    /// Serve clients again after catching up. The member may have missed entries.
+    ServeWhenCaughtUp,
+    TransferLeadership(NodeId),
+}
+
+/// The state machine.
+pub(super) struct Policy {
+    election_timeout: Duration,
+    state: DiskState,
+    /// When the disk became full, or the others were last found to be a quorum.
+    silent_since: Mono,
+    /// The earliest time for the next transfer of leadership.
+    transfer_at: Mono,
+}
+
+impl Policy {
+    pub(super) fn new(election_timeout: Duration) -> Policy {
+        Policy {
+            election_timeout,
+            state: DiskState::HasSpace,
+            silent_since: Mono::default(),
+            transfer_at: Mono::default(),
+        }
+    }
+
+    pub(super) fn state(&self) -> DiskState {
+        self.state
+    }
+
+    /// Takes one event, and returns the actions in the order in which they must be done.
+    pub(super) fn step(&mut self, now: Mono, event: Event) -> Vec<Action> {
+        let was_aside = self.state == DiskState::SteppedAside;
+        let Event::Full(survey) = event else {
+            self.state = DiskState::HasSpace;
+            return if was_aside { vec![Action::ServeWhenCaughtUp] } else { Vec::new() };
+        };
+        assert!(survey.others.len() <= survey.voter_count, "others are a part of the voters");
+
+        let mut actions = Vec::new();
+        if survey.is_leader
+            && now >= self.transfer_at
+            && let Some((id, _)) = survey.others.iter().find(|(_, voter)| *voter == Voter::Current)
+        {
+            self.transfer_at = now + TRANSFER_ELECTIONS * self.election_timeout;
+            actions.push(Action::TransferLeadership(*id));
+        }
+
+        self.decide(now, &survey);
+        let is_aside = self.state == DiskState::SteppedAside;
+        if is_aside && !was_aside {
+            assert!(survey.others.len() >= majority(survey.voter_count), "no quorum is left");
+            actions.push(Action::StepAside);
+        } else if was_aside && !is_aside {
+            actions.push(Action::ServeNow);
+        }
+        actions
+    }
+
+    fn decide(&mut self, now: Mono, survey: &Survey) {
+        if self.state == DiskState::HasSpace {
+            self.state = DiskState::Deciding;
+            self.silent_since = now;
+        }
+
+        let quorum = majority(survey.voter_count);
+        let able = survey.count(Voter::Current) + survey.count(Voter::Lagging);
+        let may_become_quorum = able + survey.count(Voter::Unknown) >= quorum;
+        let is_overdue = now - self.silent_since >= SILENCE_ELECTIONS * self.election_timeout;
+        if able >= quorum {
+            self.state = DiskState::SteppedAside;
+            self.silent_since = now;
+        } else if !may_become_quorum || is_overdue {
+            self.state = DiskState::Needed;
+        }
+    }
+}
+
+impl Survey {
+    fn count(&self, wanted: Voter) -> usize {
+        self.others.iter().filter(|(_, voter)| *voter == wanted).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::error::Error;
+
+    #[derive(goldenscript::Command)]
+    enum Command {
+        /// Lets so many election timeouts pass.
+        Wait(u64),
+        Space,
+        /// The disk is full. Takes this member's role, and then a word for each other voter.
+        Full(String, #[arg(optional)] Vec<String>),
+    }
+
+    struct Script {
+        policy: Policy,
+        now: Mono,
+    }
+
+    fn survey(role: &str, words: &[String]) -> Survey {
+        let voters = words.iter().map(|word| match word.as_str() {
+            "current" => Voter::Current,
+            "lagging" => Voter::Lagging,
+            "unable" => Voter::Unable,
+            "unknown" => Voter::Unknown,
+            other => panic!("no such voter: {other}"),
+        });
+        Survey {
+            voter_count: words.len() + usize::from(role != "learner"),
+            others: (2..).zip(voters).collect(),
+            is_leader: role == "leader",
+        }
+    }
+
+    impl goldenscript::Runner for Script {
+        type Command = Command;
+
+        fn run(
+            &mut self,
+            command: &Command,
+            _: &goldenscript::Context,
+        ) -> Result<String, Box<dyn Error>> {
+            let event = match command {
+                Command::Wait(secs) => {
+                    self.now = self.now + Duration::from_secs(*secs);
+                    return Ok(String::new());
+                }
+                Command::Space => Event::HasSpace,
+                Command::Full(role, words) => Event::Full(survey(role, words)),
+            };
+            let actions = self.policy.step(self.now, event);
+            Ok(format!("{:?} {actions:?}", self.policy.state()))
+        }
+    }
+
+    #[test]
+    fn script() {
+        let mut script =
+            Script { policy: Policy::new(Duration::from_secs(1)), now: Mono::default() };
+        goldenscript::run(&mut script, "testdata/full_disk").unwrap();
+    }
+}

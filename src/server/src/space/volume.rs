@@ -1,0 +1,49 @@
+//! One file system that a member writes to, and its reserve.
+//!
+//! The reserve is a file that is deleted when the disk is full. An operator then deletes keys to
+//! make space, so it must hold the log of those deletes and the files of a checkpoint.
+
+use detcd_env::Disk;
+use detcd_storage::Reserve;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// A directory, and the reserve on its file system.
+pub(crate) struct Volume {
+    disk: Arc<dyn Disk>,
+    pub(super) dir: PathBuf,
+    reserve: Reserve,
+}
+
+impl Volume {
+    pub(crate) fn new(disk: &Arc<dyn Disk>, dir: PathBuf, reserve_path: PathBuf) -> Volume {
+        Volume { disk: disk.clone(), dir, reserve: Reserve::new(disk.clone(), reserve_path) }
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes(&self.dir).unwrap_or(0)
+    }
+
+    pub(super) fn reserved_bytes(&self) -> u64 {
+        self.reserve.held_bytes().unwrap_or(0)
+    }
+
+    /// Brings the reserve to `reserve_bytes`, if `spare_bytes` stay free beside it. Returns false
+    /// if there is too little space for that.
+    pub(super) fn restore_reserve(&self, reserve_bytes: u64, spare_bytes: u64) -> io::Result<bool> {
+        let free_bytes = self.disk.free_bytes(&self.dir)?;
+        if free_bytes < self.reserve.missing_bytes(reserve_bytes)? + spare_bytes {
+            return Ok(false);
+        }
+        self.reserve.restore(reserve_bytes)
+    }
+
+    /// Frees the reserve. Returns false if there is none.
+    pub(super) fn spend_reserve(&self) -> bool {
+        self.reserve.spend().unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot free the disk reserve");
+            false
+        })
+    }
+}
