@@ -85,6 +85,11 @@ const BANS: &[(&str, &[&str], &str)] = &[
         &["env/", "server/http/", "net/tls/", "jwt/", "server/system/", "ctl/", "client/"],
         "env.disk",
     ),
+    (
+        "remove_long",
+        &["env/", "storage/discard.rs", "storage/directory.rs"],
+        "discard, with a reason",
+    ),
     ("println!", &["server/system/", "ctl/", "client/"], "tracing"),
     ("unsafe", &["env/", "server/system/local_cluster.rs", "server/system/memory.rs"], "safe code"),
 ];

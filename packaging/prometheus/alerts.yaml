@@ -156,6 +156,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full."
           runbook: docs/runbooks/space-exceeded.md
+      - alert: detcdDataSetAside
+        expr: |
+          detcd_set_aside_bytes{job=~".*(etcd|detcd).*"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has set old data aside. If other members were damaged or restored too, it may hold writes that the cluster lacks."
+          runbook: docs/set-aside.md
       - alert: detcdDroppedLogLines
         expr: |
           increase(detcd_log_lost_lines_total{job=~".*(etcd|detcd).*"}[5m]) + increase(detcd_audit_lost_lines_total{job=~".*(etcd|detcd).*"}[5m]) > 0

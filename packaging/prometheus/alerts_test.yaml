@@ -228,6 +228,17 @@ tests:
       - eval_time: 1m
         expr: count(ALERTS{alertname="detcdDiskFull",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
+  - name: detcdDataSetAside
+    interval: 1m
+    input_series:
+      - {series: 'detcd_set_aside_bytes{job="detcd",instance="m1"}', values: '1x60'}
+    promql_expr_test:
+      - eval_time: 0m
+        expr: count(ALERTS{alertname="detcdDataSetAside",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 1m
+        expr: count(ALERTS{alertname="detcdDataSetAside",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
   - name: detcdDroppedLogLines
     interval: 1m
     input_series:

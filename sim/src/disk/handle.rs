@@ -111,6 +111,19 @@ impl Disk for SimDisk {
         Ok(())
     }
 
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.step(Operation::Create, to)?;
+        if state.tree.cached.files.contains_key(to) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+
+        state.reserve_name()?;
+        let file = state.tree.cached.files.get(from).cloned().ok_or_else(|| not_found(from))?;
+        state.tree.change(NameChange::Create(to.to_path_buf(), file));
+        Ok(())
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.step(Operation::Remove, path)?;

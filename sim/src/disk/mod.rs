@@ -110,12 +110,15 @@ impl State {
     }
 
     fn used_bytes(&self) -> u64 {
-        let mut files: Vec<&FileRef> = self.tree.cached.files.values().collect();
-        for (handle, file) in &self.opened {
-            if handle.strong_count() > 0 && !files.iter().any(|known| known.is(file)) {
+        // A file takes its space once, however many names and handles it has.
+        let open = self.opened.iter().filter(|(handle, _)| handle.strong_count() > 0);
+        let mut files: Vec<&FileRef> = Vec::new();
+        for file in self.tree.cached.files.values().chain(open.map(|(_, file)| file)) {
+            if !files.iter().any(|known| known.is(file)) {
                 files.push(file);
             }
         }
+
         let removed = self.freed_later.iter().filter(|(_, until)| Instant::now() < *until);
         let lengths = files.iter().map(|file| file.get().cached.len());
         lengths.chain(removed.map(|(bytes, _)| *bytes)).sum()

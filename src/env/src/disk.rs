@@ -42,6 +42,11 @@ pub trait Disk: Send + Sync {
     /// Renames a file, and replaces the target if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
+    /// Gives a file a second name; fails if that name exists. Not every file system can.
+    fn hard_link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Removes a file. It stays readable where it is still open.
     fn remove(&self, path: &Path) -> io::Result<()>;
 

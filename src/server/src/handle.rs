@@ -78,7 +78,7 @@ pub struct Internals {
     pub repairs: Writer<Repairs>,
     pub(crate) status: Arc<RaftStatus>,
     #[cfg(all(test, feature = "shuttle"))]
-    pub(crate) quarantine: Arc<crate::member::Quarantine>,
+    pub(crate) quarantine: Arc<crate::integrity::quarantine::Quarantine>,
     /// The inbox of the consensus task.
     pub(crate) inbox: mpsc::Sender<Event>,
     /// The requests that wait for their outcome.

@@ -12,6 +12,7 @@
 //! | `admission` | shares memory and work among the clients |
 //! | `transport`, `peer_service` | the connections to the other members, and from them |
 //! | `space` | the quota, and what a member does while its disk is full |
+//! | `integrity` | whether the state is trusted, and when it is replaced |
 //! | `node` | the tasks that propose, write and apply entries |
 //! | `service`, `api` | the services that clients call, and their gRPC adapters |
 //! | `background` | what a member does by itself: alarms, versions, compactions, comparisons |
@@ -27,6 +28,7 @@ pub mod daemon;
 mod data_files;
 mod handle;
 pub mod http;
+mod integrity;
 mod member;
 mod metrics;
 mod migration;

@@ -228,6 +228,7 @@ family! {
     }
     "detcd_" {
         disk_full: gauge("1 while the disk of this member has no space."),
+        set_aside_bytes: gauge("Bytes of old data that repairs have kept for the operator."),
         /// By port: clients, members, probes.
         connections: gauges("Open connections, by port.", &["port"]),
         refused_connections_total: counters(

@@ -37,7 +37,8 @@
 //! | `background/space_alarm` | raises and disarms the alarm NOSPACE |
 //! | `space/driver` | checks the disk, and steps aside while it is full |
 //! | `background/state_check` | compares this member's state with those of the others |
-//! | `member/quarantine` | checks the values in memory (`--corrupt-check-time`) |
+//! | `integrity/saved_copies` | measures the data that repairs have set aside |
+//! | `integrity/quarantine` | checks the values in memory (`--corrupt-check-time`) |
 //! | `admission` | ends calls that have had their time, and logs who is limited |
 //! | `background/quorum` | logs which members are missing; only the daemon starts it |
 //! | `daemon/scaling` | with `--statefulset`: removes the members that were scaled away |

@@ -13,7 +13,7 @@ use crate::server::Server;
 use crate::service::{Caller, WatchSession};
 use crate::startup::server_config::ServerConfig;
 use bytes::Bytes;
-use detcd_env::recorder::{Integrity, NoRecorder};
+use detcd_env::recorder::NoRecorder;
 use detcd_env::{Env, ManualClock, MemDisk, SeededSecrets};
 use detcd_proto::authpb::Permission;
 use detcd_proto::authpb::permission::Type;
@@ -249,7 +249,7 @@ fn a_member_in_quarantine_responds_to_nobody() {
         let tell = known.clone();
         // As a task of the node does it.
         tokio::spawn(async move {
-            handle.internals.quarantine.set_integrity(Integrity::Quarantined);
+            handle.internals.quarantine.report(crate::integrity::policy::Event::MemoryCorrupt);
             tell.store(true, Ordering::SeqCst);
         });
         let is_known = known.clone();

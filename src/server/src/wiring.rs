@@ -17,10 +17,12 @@ use crate::checkpoints::repair::Repairer;
 use crate::checkpoints::scrub::Scrubber;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::data_files::table::DataFileTable;
+use crate::integrity::quarantine::Quarantine;
+use crate::integrity::{self, saved_copies};
 use crate::member::{
     Authenticator, Checkpointing, Event, Everything, Findings, HaltFile, LeaseDeadlines, Lifecycle,
-    PendingTable, Quarantine, RaftStatus, Records, Removal, Repairs, Settings, SharedRng, State,
-    Throttler, Tokens, Watchers, Writer,
+    PendingTable, RaftStatus, Records, Removal, Repairs, Settings, SharedRng, State, Throttler,
+    Tokens, Watchers, Writer,
 };
 use crate::metrics::Metrics;
 use crate::migration::{self, migrator::Migrator};
@@ -50,12 +52,13 @@ use crate::transport::source::Source;
 use crate::transport::streams::Peers;
 use detcd_config::settings::Automation;
 use detcd_env::Threshold;
+use detcd_env::locks::Mutex;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, Disk, Env, Passwords, RateLimiter, Secrets, Signal, wakes};
 use detcd_raft::{Config, RaftCore};
 use detcd_state::membership::Members;
 use detcd_state::watch::{Hub, HubOptions};
-use detcd_storage::{DataDir, Wal};
+use detcd_storage::{DataDir, SetAside, Wal};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -134,7 +137,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
     let (rebuilds, rebuild_requests) = mpsc::channel(1);
     let checkpointer = wire!(CheckpointHandles from handles: clock, disk, recorder, settings,
         metrics, state, records, status, lifecycle, quarantine, inbox, space, removal, checkpoints,
-        files, peers);
+        files, peers; set_aside: SetAside::new(&data_dir));
     let checkpointer = Checkpointer::new(Arc::new(checkpointer), next);
     let (file, logged) = (HaltFile::new(&data_dir.beside_wal()), RateLimiter::default());
     let violations = wire!(Violations from handles: clock, disk, settings, metrics, state,
@@ -170,7 +173,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
             cluster);
         tasks.push(tokio::spawn(promoter.run()));
     }
-    tasks.extend(handles.spawn_background(config, &services, rebuilds));
+    tasks.extend(handles.spawn_background(config, &services, rebuilds, &data_dir));
     tasks.extend(services.migrator.iter().flat_map(migration::spawn));
     let quorum_log = wire!(QuorumLog from handles: clock, settings, state, status, lifecycle,
         peers);
@@ -207,8 +210,9 @@ impl Handles {
         let peers = wire!(PeerHandles: clock, recorder, settings, metrics, state, inbox;
             dialer: config.dialer.clone());
         let peers = Arc::new(Peers::new(peers));
+        let policy = integrity::policy::Policy::new(findings.data(), state.read().is_lost());
         let quarantine = Arc::new(wire!(Quarantine: clock, recorder, metrics, state, repairs,
-            status, lifecycle, watchers));
+            status, lifecycle, watchers; policy: Mutex::new(policy)));
         let throttler = Arc::new(wire!(Throttler: clock, status, checkpoints));
         let consensus = Arc::new(wire!(Consensus: lifecycle, inbox));
         let permissions = Arc::new(wire!(Permissions: clock, state, status, authenticator,
@@ -274,6 +278,7 @@ impl Handles {
         config: ServerConfig,
         services: &Handle,
         rebuilds: mpsc::Sender<Rebuild>,
+        data_dir: &DataDir,
     ) -> Vec<JoinHandle<()>> {
         let hint_writer =
             wire!(HintWriter from self: clock, disk, state, space, checkpoints, files);
@@ -296,11 +301,17 @@ impl Handles {
 
         let compactor = wire!(AutoCompactor from self: clock, recorder, state, status, lifecycle;
             kv: services.kv.clone());
+        let copies = saved_copies::measure(
+            SetAside::new(data_dir),
+            self.clock.clone(),
+            self.metrics.clone(),
+        );
         let tick = Duration::from_millis(config.heartbeat_ms) / TICKS_PER_HEARTBEAT;
         vec![
             tokio::spawn(hint_writer.run()),
             tokio::spawn(repairer.run()),
             tokio::spawn(scrubber.run()),
+            tokio::spawn(copies),
             tokio::spawn(ticker.run(tick)),
             tokio::spawn(prober.run()),
             tokio::spawn(checker.run()),

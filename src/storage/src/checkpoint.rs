@@ -10,7 +10,8 @@
 use crate::data_dir::DataDir;
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::directory::TEMPORARY;
-use crate::error::{StorageError, is_gone};
+use crate::discard::{Expendable, discard};
+use crate::error::StorageError;
 use crate::manifest::{self, KEPT, Manifest};
 use crate::replay::replay_rest;
 use crate::segment::WalMetadata;
@@ -89,7 +90,7 @@ pub async fn recover_before(
     let synced = disk.sync_dir(&checkpoint_dir).await;
     synced.map_err(|error| StorageError::io(&checkpoint_dir, "syncing", error))?;
     // A corrupt newest manifest stays until a newer one replaces it.
-    remove_unfinished(&**disk, &checkpoint_dir)?;
+    remove_unfinished(&**disk, &checkpoint_dir).await?;
     let mut notes = Vec::new();
     let mut broken = None;
     let mut checkpoint = None;
@@ -225,15 +226,10 @@ pub fn next_numbers(
     })
 }
 
-fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+async fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
     for name in names.iter().filter(|name| name.ends_with(TEMPORARY)) {
-        let path = dir.join(name);
-        if let Err(error) = disk.remove(&path)
-            && !is_gone(&error)
-        {
-            return Err(StorageError::io(&path, "removing", error));
-        }
+        discard(disk, &dir.join(name), Expendable::Unfinished).await?;
     }
     Ok(())
 }
@@ -320,13 +316,7 @@ async fn remove_data_files(
 
 async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(), StorageError> {
     for name in names {
-        let path = dir.join(name);
-        match disk.remove_long(&path).await {
-            Err(error) if !is_gone(&error) => {
-                return Err(StorageError::io(&path, "removing", error));
-            }
-            Ok(()) | Err(_) => {}
-        }
+        discard(disk, &dir.join(name), Expendable::SupersededCheckpoint).await?;
     }
     if names.is_empty() {
         return Ok(());

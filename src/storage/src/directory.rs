@@ -33,8 +33,8 @@ pub(crate) async fn make_durable(disk: &dyn Disk, dir: &Path) -> Result<(), Stor
     Ok(())
 }
 
-/// Removes a file that nothing needs, unless it is gone already. A file system that is too full
-/// even for that keeps the file, and a later cleanup finds it again.
+/// Removes a file that has no data of its own, such as a hint file, unless it is gone already. A
+/// file system that is too full even for that keeps the file, and a later cleanup finds it again.
 pub async fn remove_unneeded(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
     match disk.remove_long(path).await {
         Err(error) if !is_gone(&error) && !is_full(&error) => {

@@ -5,6 +5,7 @@
 //! - A [`data_file`] is an immutable file of [`record`]s in the order of their revisions.
 //! - A [`manifest`] names the data files, and holds the rest of the state, for one log index.
 //!   Together they are a [`checkpoint`].
+//! - [`SetAside`] keeps all of these before a repair replaces any. Only `discard` deletes them.
 //! - [`bbolt`] and [`etcd_wal`] are etcd's formats. [`restore()`] restores a backup.
 //! - [`verify()`] and [`walk()`] read the files of a member that is not running.
 //!
@@ -19,6 +20,7 @@ pub mod data_file;
 mod data_file_receiver;
 pub mod data_file_writer;
 mod directory;
+mod discard;
 mod error;
 pub mod etcd_wal;
 mod frame;
@@ -31,6 +33,7 @@ mod restored_id;
 mod salvage;
 mod scan;
 mod segment;
+mod set_aside;
 mod varint;
 mod verify;
 mod vote;
@@ -53,6 +56,7 @@ pub use restore::{
 };
 pub use salvage::{Salvage, SalvagedBackup};
 pub use segment::{Extent, SegmentHeader, SegmentName, WalMetadata};
+pub use set_aside::{SavedCopy, SetAside};
 pub use varint::Reader;
 pub use verify::{FileReport, verify};
 pub use vote::{DamagedVote, Vote, VoteFiles};

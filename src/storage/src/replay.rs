@@ -2,6 +2,7 @@
 //! whether data that does not verify was torn by a power cut or corrupted.
 
 use crate::directory::TEMPORARY;
+use crate::discard::{Expendable, discard};
 use crate::error::{StorageError, is_full};
 use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
 use crate::segment::{self, Extent, HEADER_BYTES, Segment, SegmentName, WalMetadata};
@@ -68,7 +69,12 @@ pub fn replay_rest(disk: &dyn Disk, dir: &Path) -> Result<Replayed, StorageError
 }
 
 fn read(disk: &dyn Disk, dir: &Path, checkpoint: Option<u64>) -> Result<Replayed, StorageError> {
-    let (names, leftovers) = find_segments(disk, dir, checkpoint.unwrap_or(u64::MAX))?;
+    let (names, mut leftovers) = find_segments(disk, dir, checkpoint.unwrap_or(u64::MAX))?;
+    if checkpoint.is_none() {
+        // Without a checkpoint, the segments before a gap may be all that is left of their entries.
+        leftovers.retain(|path| is_unfinished(path));
+    }
+
     let after = checkpoint.unwrap_or(0);
     let mut reader: Option<Reader> = None;
     let mut segments = VecDeque::new();
@@ -126,6 +132,10 @@ pub(super) fn find_segments(
         leftovers.extend(names.drain(..=gap).map(|name| dir.join(name.file_name())));
     }
     if names.is_empty() { Err(not_initialised()) } else { Ok((names, leftovers)) }
+}
+
+fn is_unfinished(path: &Path) -> bool {
+    path.to_string_lossy().ends_with(TEMPORARY)
 }
 
 /// The state of the reader between two batches.
@@ -394,11 +404,9 @@ pub(crate) async fn repair(
     replayed: &mut Replayed,
 ) -> Result<(), StorageError> {
     for path in &replayed.leftovers {
-        if let Err(error) = disk.remove(path)
-            && !crate::error::is_gone(&error)
-        {
-            return Err(StorageError::io(path, "removing", error));
-        }
+        let reason =
+            if is_unfinished(path) { Expendable::Unfinished } else { Expendable::CoveredLog };
+        discard(disk, path, reason).await?;
     }
     // If the process died between the rename of the last segment and the sync of the directory, the
     // segment's name may only be in the page cache. New batches must not vanish with it.

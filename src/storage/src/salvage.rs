@@ -12,11 +12,13 @@ use crate::checkpoint::Checkpoint;
 use crate::data_dir::DataDir;
 use crate::data_file_receiver::verify_file;
 use crate::directory::{DAMAGED, has_damaged};
+use crate::discard::{Expendable, discard};
 use crate::error::{StorageError, is_bad_inode};
 use crate::frame::Record;
 use crate::manifest::{self, Manifest};
 use crate::scan::{Part, Scan};
 use crate::segment::{self, SegmentName, WalMetadata};
+use crate::set_aside::SetAside;
 use crate::vote::{Vote, VoteFiles};
 use crate::wal::{Wal, WalBatch, WalOptions};
 use detcd_env::Disk;
@@ -148,15 +150,20 @@ impl Salvage {
         self.entries.last().map_or(checkpoint, |entry| (entry.term, entry.index))
     }
 
-    /// Records `loss` in the vote files, and replaces the log. The old files are renamed to
-    /// `*.damaged`. After a crash on the way, the next start finds the damage again.
+    /// Sets all files aside, records `loss` in the vote files, and replaces the log. Returns where
+    /// the old files are kept. After a crash on the way, the next start finds the damage again.
+    ///
+    /// The replaced files stay as `*.damaged` until the member has recovered. They are the evidence
+    /// of the loss if the vote files vanish too.
     pub async fn write(
         self,
         dir: &DataDir,
         votes: &mut VoteFiles,
         loss: Loss,
         options: WalOptions,
-    ) -> Result<(), StorageError> {
+    ) -> Result<PathBuf, StorageError> {
+        let copy = SetAside::new(dir).save("its log was damaged").await?;
+
         let Salvage { metadata, hard_state, end, entries, .. } = self;
         let HardState { term, vote, .. } = hard_state;
         let is_alone = self.is_alone == Some(true);
@@ -165,27 +172,28 @@ impl Salvage {
         // The new log does not reach the newer manifests, so they go first.
         let (segments, manifests): (Vec<_>, Vec<_>) =
             self.replaced.into_iter().partition(|path| path.starts_with(&wal_dir));
-        set_aside(&**disk, &dir.checkpoint_dir(), &manifests).await?;
+        mark_damaged(&**disk, &dir.checkpoint_dir(), &manifests).await?;
         let base = self.checkpoint.map_or((0, 0), |it| (it.applied_index, it.applied_term));
         let batch = WalBatch { restart: Some(base), hard_state: Some(hard_state), entries };
         Wal::create_after(disk.clone(), &wal_dir, (metadata, end.0), options, batch).await?;
-        set_aside(&**disk, &wal_dir, &segments).await
+        mark_damaged(&**disk, &wal_dir, &segments).await?;
+        Ok(copy)
     }
 
-    /// Removes the files that `write` has set aside in these directories. They are useless once the
-    /// member has recovered.
+    /// Removes the files that `write` has marked as damaged in these directories, once the member
+    /// has recovered. Their copies stay.
     pub async fn remove_damaged(disk: &dyn Disk, dirs: &[PathBuf]) -> Result<(), StorageError> {
         for dir in dirs {
             let failed = |error| StorageError::io(dir, "removing damaged files in", error);
             for name in disk.list(dir).map_err(failed)?.iter().filter(|it| it.ends_with(DAMAGED)) {
-                crate::remove_unneeded(disk, &dir.join(name)).await?;
+                discard(disk, &dir.join(name), Expendable::SetAside).await?;
             }
         }
         Ok(())
     }
 }
 
-async fn set_aside(disk: &dyn Disk, dir: &Path, paths: &[PathBuf]) -> Result<(), StorageError> {
+async fn mark_damaged(disk: &dyn Disk, dir: &Path, paths: &[PathBuf]) -> Result<(), StorageError> {
     for path in paths {
         let mut target = path.clone().into_os_string();
         target.push(DAMAGED);

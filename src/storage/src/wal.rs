@@ -11,6 +11,7 @@
 //! - Every segment begins with the metadata and the HardState, so the oldest may be removed.
 
 use crate::directory;
+use crate::discard::{Expendable, discard};
 use crate::error::{StorageError, is_full};
 use crate::frame::{self, BatchPosition, BatchWriter, Expected};
 use crate::replay::{self, Base, Replayed};
@@ -168,7 +169,11 @@ impl Detached {
     /// removals.
     pub async fn remove(self) -> Result<usize, StorageError> {
         for path in &self.segments {
-            directory::remove_unneeded(&*self.disk, path).await?;
+            match discard(&*self.disk, path, Expendable::CoveredLog).await {
+                // The next start finds the segment again.
+                Err(StorageError::NoSpace { .. }) => {}
+                discarded => discarded?,
+            }
         }
         if !self.segments.is_empty() {
             // Make sure that the space stays free after a power cut.

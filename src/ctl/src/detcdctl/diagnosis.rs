@@ -45,6 +45,7 @@ pub(crate) fn diagnose(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Ve
         if let Some(metrics) = &one.metrics {
             corrupt_files(one, metrics, &mut report);
             violations(one, metrics, &mut report);
+            set_aside(one.name(), metrics, &mut report);
             speed(one.name(), metrics, now, &mut report);
             resources(one.name(), metrics, now, &mut report);
         }
@@ -135,6 +136,19 @@ fn violations(one: &Seen, metrics: &Metrics, report: &mut Report) {
         );
         let remedy = "Its log names that member and the remedy. Read it before you start a member.";
         report.add(Warning, CORRUPTION, what, remedy);
+    }
+}
+
+fn set_aside(name: &str, metrics: &Metrics, report: &mut Report) {
+    let bytes = metrics.value("detcd_set_aside_bytes").unwrap_or(0.0);
+    if bytes > 0.0 {
+        let what = format!(
+            "{name} has set {} of old data aside. If other members were damaged or restored too, \
+             it may hold writes that the cluster lacks.",
+            size(bytes as u64)
+        );
+        let remedy = "See why, before you remove it: detcdutl set-aside list --data-dir DIR";
+        report.add(Warning, "docs/set-aside.md", what, remedy);
     }
 }
 

@@ -14,6 +14,7 @@ mod command_line;
 #[path = "../local_hint.rs"]
 mod local_hint;
 mod salvage;
+mod set_aside;
 mod shown;
 mod timeline;
 mod wal_dump;
@@ -73,6 +74,9 @@ enum Command {
     /// The log of a member.
     #[command(subcommand)]
     Wal(wal_dump::Wal),
+    /// The data that a repair has kept instead of deleting it.
+    #[command(subcommand)]
+    SetAside(set_aside::SetAside),
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -108,6 +112,7 @@ async fn run() -> Result<(), String> {
         Command::Check(args) => check::check(&args)?,
         Command::Timeline(args) => timeline::tell(&args)?,
         Command::Wal(wal_dump::Wal::Dump(args)) => wal_dump::dump(&args, format)?,
+        Command::SetAside(args) => set_aside::run(&args).map_err(|error| error.to_string())?,
     }
     Ok(())
 }

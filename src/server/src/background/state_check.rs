@@ -1,4 +1,4 @@
-//! Compares this member's state with the other members', and checks its memory for corruption.
+//! Compares this member's state with the other members'. `integrity/policy` draws the conclusions.
 //!
 //! Every member checks only itself. About once a second it asks the others for the hash of their
 //! state after an entry that it applied some time ago. If a majority of the voters agrees on
@@ -14,12 +14,13 @@
 //! A member that started without a state (`lost_state`) is rebuilt first, from any other member.
 //! One that is still joining knows no voters, and compares nothing.
 
-use crate::member::{Event, Lifecycle, Quarantine, RaftStatus, Settings, State};
+use crate::integrity::policy::{self, Action, Situation, Verdict, verdict_of};
+use crate::integrity::quarantine::Quarantine;
+use crate::member::{Event, Lifecycle, RaftStatus, Settings, State};
 use crate::service::{Consensus, Proposer};
 use crate::transport::contact::NO_STATE;
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
-use detcd_env::recorder::Integrity;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use detcd_proto::raftpb::StateHashRequest;
@@ -36,8 +37,6 @@ use tokio::sync::{mpsc, oneshot};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often the members that have not responded are asked again for the same index.
 const ROUNDS_MAX: u32 = 3;
-/// The target of a transfer to any member. The core chooses the most up-to-date one.
-const ANYBODY: NodeId = 0;
 /// How many rounds without a state pass between two checks whether any member has a usable one.
 const LOST_TURNS: usize = 20;
 
@@ -45,48 +44,6 @@ const LOST_TURNS: usize = 20;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rebuild {
     pub(crate) from: NodeId,
-}
-
-/// The result of a comparison for the member that made it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// A majority of the voters has the same state as this member.
-    Consistent,
-    /// A majority of the voters agrees on another state. These members have it.
-    Corrupt(Vec<NodeId>),
-    /// No state can get a majority, whatever the missing responses are.
-    NoMajority,
-    /// Too few members have responded.
-    Open,
-}
-
-/// Checks this member by the voters' hashes at one index. `own` is `None` if it is known to be
-/// corrupt.
-pub(crate) fn verdict_of(
-    voters: &[NodeId],
-    me: NodeId,
-    own: Option<u64>,
-    responses: &BTreeMap<NodeId, u64>,
-) -> Verdict {
-    let majority = voters.len() / 2 + 1;
-    let mut unknown = 0;
-    let mut groups: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
-    for voter in voters {
-        let hash = if *voter == me { own } else { responses.get(voter).copied() };
-        match hash {
-            Some(hash) => groups.entry(hash).or_default().push(*voter),
-            None if *voter == me => {}
-            None => unknown += 1,
-        }
-    }
-    if let Some((hash, agreeing)) = groups.iter().find(|(_, group)| group.len() >= majority) {
-        return match own == Some(*hash) {
-            true => Verdict::Consistent,
-            false => Verdict::Corrupt(agreeing.clone()),
-        };
-    }
-    let most = groups.values().map(Vec::len).max().unwrap_or(0);
-    if most + unknown >= majority { Verdict::Open } else { Verdict::NoMajority }
 }
 
 /// An index at which hashes are compared, and the responses so far.
@@ -108,8 +65,6 @@ pub(crate) struct Progress {
     asked_at: Index,
     /// The last index at which a majority had the same state as this member.
     consistent_at: Index,
-    /// The number of rebuilds that were requested, so that each one tries another member.
-    turns: usize,
     /// The number of rounds without a state.
     lost_rounds: usize,
 }
@@ -173,18 +128,14 @@ impl StateChecker {
         }
     }
 
-    /// Requests a state for a member that has none. Any other member's state will do, and it is
-    /// compared once it is installed. The leader is known to be reachable, so it is asked first.
+    /// Requests a state for a member that has none.
     async fn replace_lost(&mut self) {
-        let (me, leader) = (self.settings.member_id, self.status.view().leader);
+        let me = self.settings.member_id;
         let mut others: Vec<NodeId> =
             self.state.read().members.iter().map(|member| member.id).collect();
         others.retain(|id| *id != me);
-        let from = match self.progress.turns.is_multiple_of(2) && others.contains(&leader) {
-            true => leader,
-            false => others[self.progress.turns / 2 % others.len()],
-        };
-        self.heal(from).await;
+        self.act_on(policy::Event::NothingToCompare(others.clone(), self.situation()), &[]).await;
+
         self.progress.lost_rounds += 1;
         if self.progress.lost_rounds.is_multiple_of(LOST_TURNS)
             && self.is_beyond_help(&others).await
@@ -237,50 +188,43 @@ impl StateChecker {
 
     async fn settle(&mut self, verdict: Verdict, index: Index, voters: &[NodeId]) {
         match verdict {
-            Verdict::Consistent => {
-                self.progress.consistent_at = index;
-                self.quarantine.set_integrity(Integrity::Trusted);
-            }
-            Verdict::Corrupt(healthy) => {
+            Verdict::Consistent => self.progress.consistent_at = index,
+            Verdict::Corrupt(_) => {
                 tracing::error!(index, "the state of this member differs from that of a majority");
                 self.progress.consistent_at = 0;
-                self.quarantine.set_integrity(Integrity::Quarantined);
-                let from = healthy[self.progress.turns % healthy.len()];
-                self.heal(from).await;
             }
             Verdict::NoMajority => {
                 tracing::error!(index, "the states of the members differ, and no majority agrees");
+            }
+            Verdict::Open => {}
+        }
+        self.act_on(policy::Event::Compared(verdict, self.situation()), voters).await;
+    }
+
+    fn situation(&self) -> Situation {
+        let view = self.status.view();
+        let is_rebuild_queued = self.rebuilds.capacity() == 0;
+        Situation { leader: view.leader, is_leader: view.is_leader, is_rebuild_queued }
+    }
+
+    /// Carries out what the policy decides. `voters` are those whose hashes were compared. If a
+    /// task has ended, the server is stopping.
+    async fn act_on(&self, event: policy::Event, voters: &[NodeId]) {
+        let Some(action) = self.quarantine.report(event) else { return };
+        match action {
+            Action::TransferLeadership(target) => {
+                let (done, _unheard) = oneshot::channel();
+                let _stopping = self.inbox.send(Event::TransferLeader { target, done }).await;
+            }
+            Action::Rebuild(from) => {
+                let _stopping = self.rebuilds.try_send(Rebuild { from });
+            }
+            Action::RaiseAlarm => {
                 if self.may_raise_alarm(voters).await {
                     self.raise_alarm().await;
                 }
             }
-            Verdict::Open if self.lifecycle.is_quarantined() => {
-                // The members that have not responded may lag and need a checkpoint from their
-                // leader, but a corrupt leader sends none.
-                if self.status.view().is_leader {
-                    self.hand_over(ANYBODY).await;
-                }
-            }
-            Verdict::Open => {}
         }
-    }
-
-    /// Starts the repair of this member. A leader transfers leadership first. Any other member is
-    /// rebuilt from the member `from`, which has the right state.
-    async fn heal(&mut self, from: NodeId) {
-        if self.status.view().is_leader {
-            self.hand_over(from).await;
-        } else if self.rebuilds.try_send(Rebuild { from }).is_err() {
-            // One request waits already. If this one counted, a member could always be skipped.
-            return;
-        }
-        self.progress.turns += 1;
-    }
-
-    async fn hand_over(&self, target: NodeId) {
-        let (done, _unheard) = oneshot::channel();
-        // If the consensus task has ended, the server is stopping.
-        let _stopping = self.inbox.send(Event::TransferLeader { target, done }).await;
     }
 
     /// The state hash of a member at an index; `None` if it does not know it, or does not respond.
@@ -322,52 +266,5 @@ impl StateChecker {
             // The next comparison tries again.
             tracing::warn!(%error, "cannot raise the CORRUPT alarm now; trying again");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn verdict(voters: u64, own: Option<u64>, responses: &[(u64, u64)]) -> Verdict {
-        let voters: Vec<NodeId> = (1..=voters).collect();
-        verdict_of(&voters, 1, own, &responses.iter().copied().collect())
-    }
-
-    #[test]
-    fn only_an_agreeing_majority_of_the_voters_decides() {
-        let good = Some(7);
-        assert_eq!(verdict(1, good, &[]), Verdict::Consistent);
-        assert_eq!(verdict(3, good, &[]), Verdict::Open);
-        assert_eq!(verdict(3, good, &[(2, 7)]), Verdict::Consistent);
-        assert_eq!(verdict(3, good, &[(2, 8)]), Verdict::Open);
-        assert_eq!(verdict(3, good, &[(2, 8), (3, 8)]), Verdict::Corrupt(vec![2, 3]));
-        assert_eq!(verdict(3, good, &[(2, 8), (3, 9)]), Verdict::NoMajority);
-        assert_eq!(verdict(2, good, &[(2, 8)]), Verdict::NoMajority);
-        assert_eq!(verdict(5, good, &[(2, 8), (3, 8), (4, 7)]), Verdict::Open);
-        assert_eq!(verdict(5, good, &[(2, 8), (3, 8), (4, 9)]), Verdict::Open);
-        assert_eq!(verdict(5, good, &[(2, 8), (3, 9), (4, 6)]), Verdict::NoMajority);
-        let others = [(2, 8), (3, 8), (4, 7), (5, 8)];
-        assert_eq!(verdict(5, good, &others), Verdict::Corrupt(vec![2, 3, 5]));
-    }
-
-    #[test]
-    fn who_knows_itself_to_be_corrupt_does_not_vote() {
-        assert_eq!(verdict(1, None, &[]), Verdict::NoMajority);
-        assert_eq!(verdict(3, None, &[(2, 7)]), Verdict::Open);
-        assert_eq!(verdict(3, None, &[(2, 7), (3, 7)]), Verdict::Corrupt(vec![2, 3]));
-        assert_eq!(verdict(3, None, &[(2, 7), (3, 8)]), Verdict::NoMajority);
-    }
-
-    #[test]
-    fn a_learner_is_checked_and_does_not_vote() {
-        let voters = [2, 3, 4];
-        let verdict = |own, hash| {
-            let responses = BTreeMap::from([(2, hash), (3, hash)]);
-            verdict_of(&voters, 1, Some(own), &responses)
-        };
-        assert_eq!(verdict(7, 7), Verdict::Consistent);
-        assert_eq!(verdict(7, 8), Verdict::Corrupt(vec![2, 3]));
-        assert_eq!(verdict_of(&voters, 1, Some(7), &BTreeMap::from([(2, 7)])), Verdict::Open);
     }
 }

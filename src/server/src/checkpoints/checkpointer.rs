@@ -13,9 +13,10 @@ use super::reclaiming::Reclaiming;
 use crate::data_files::hint_file;
 use crate::data_files::load::positions;
 use crate::data_files::table::{DataFileTable, to_revision};
+use crate::integrity::quarantine::Quarantine;
 use crate::member::{
-    Checkpointing, Event, Lifecycle, Quarantine, RaftStatus, Records, Removal, Settings, State,
-    WriteGuard, Writer,
+    Checkpointing, Event, Lifecycle, RaftStatus, Records, Removal, Settings, State, WriteGuard,
+    Writer,
 };
 use crate::metrics::Metrics;
 use crate::space::Space;
@@ -32,7 +33,7 @@ use detcd_storage::data_file::{DataFile, DataFileMeta, Format};
 use detcd_storage::data_file_writer::{DataFileWriter, rewrite};
 use detcd_storage::manifest::{self, Manifest};
 use detcd_storage::record::RecordRevision;
-use detcd_storage::{StorageError, has_damaged, record as stored, to_stored};
+use detcd_storage::{SetAside, StorageError, record as stored, to_stored};
 use futures::StreamExt;
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
@@ -85,6 +86,7 @@ pub(crate) struct CheckpointHandles {
     pub(crate) checkpoints: Arc<Checkpointing>,
     pub(crate) files: Arc<DataFileTable>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) set_aside: SetAside,
 }
 
 /// Takes checkpoints, and owns the directory of data files.
@@ -123,22 +125,20 @@ impl Checkpointer {
         };
         let (dir, evicted) = (handles.checkpoints.checkpoint_dir.clone(), Revision::default());
         let (begun, burst) = ((handles.clock.now(), 0), BURST);
-        let is_damaged = handles.lifecycle.is_quarantined() || has_damaged(&*handles.disk, &dir);
-        let (rewritten, reclaiming) = (false, Reclaiming::new(is_damaged));
         Checkpointer {
             handles,
             dir,
             next,
             index,
             revision,
-            rewritten,
+            rewritten: false,
             evicted,
             begun,
             burst,
             awaited: None,
             installed: None,
             copy_refused_at: None,
-            reclaiming,
+            reclaiming: Reclaiming::new(),
         }
     }
 

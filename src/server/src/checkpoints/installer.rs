@@ -10,12 +10,15 @@
 //! After a crash before step 2 the old state remains. After a later crash the next start completes
 //! the install (`storage/checkpoint.rs`, `finish_install`).
 //!
+//! If the old state is quarantined, its files are set aside before step 1.
+//!
 //! Each data file is loaded into the new state as soon as it has arrived. So the sender sees
 //! progress until nearly the end, and it keeps its log only for a receiver that makes progress.
 
 use super::checkpointer::{CheckpointHandles, Checkpointer};
 use crate::background::state_check::Rebuild;
 use crate::data_files::restore::Loader;
+use crate::integrity::{policy, saved_copies};
 use crate::member::{Event, Swap};
 use crate::metrics::hex;
 use crate::transport::peer::Peer;
@@ -87,6 +90,9 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
     let Some((received, metas)) = receive(owner, source, ATTEMPTS_MAX).await? else {
         return Ok(());
     };
+    // The state may have been found corrupt during the transfer.
+    set_aside_if_distrusted(&owner.handles).await?;
+
     let index = received.applied().index;
     let (reply, allowed) = oneshot::channel();
     let asked = owner.handles.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
@@ -144,6 +150,16 @@ async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, 
         return Ok(false);
     }
     swap(owner, received, metas).await.map(|()| true)
+}
+
+/// Keeps the files of a quarantined state. The state that replaces it may be the wrong one.
+async fn set_aside_if_distrusted(handles: &CheckpointHandles) -> Result<(), StorageError> {
+    if let Some(reason) = handles.quarantine.reason_to_set_aside() {
+        let copy = handles.set_aside.save(reason).await?;
+        saved_copies::log(&copy);
+        handles.quarantine.report(policy::Event::FilesSetAside);
+    }
+    Ok(())
 }
 
 /// The member that sends a checkpoint, its preferred index, and the least index that is enough.
@@ -253,6 +269,7 @@ impl Transfer {
         while !data.is_empty() {
             if self.manifest.is_none() {
                 if let Some(bytes) = self.take_head(&mut data, owner)? {
+                    set_aside_if_distrusted(&owner.handles).await.map_err(Broken::Storage)?;
                     owner.make_space_for(bytes).await?;
                 }
                 continue;

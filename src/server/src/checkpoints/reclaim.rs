@@ -240,6 +240,11 @@ impl Checkpointer {
 
     /// Removes the data files that nothing needs, if there may be any.
     pub(super) async fn remove_leftovers(&self) -> Result<(), StorageError> {
+        // If the manifests are damaged, every data file looks like a leftover.
+        if self.handles.quarantine.reason_to_set_aside().is_some() {
+            return Ok(());
+        }
+
         if self.reclaiming.has_leftovers.load(Ordering::Relaxed) {
             let is_sending = self.handles.peers.transfers.count() > 0;
             self.handles.files.close_others();

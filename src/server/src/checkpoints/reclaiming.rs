@@ -34,14 +34,13 @@ pub(super) struct Reclaiming {
 }
 
 impl Reclaiming {
-    pub(super) fn new(is_damaged: bool) -> Reclaiming {
+    pub(super) fn new() -> Reclaiming {
         Reclaiming {
             superseded_bytes: 0,
             releasable: 0,
             left_bytes: 0,
             last_pressure: Pressure::Quiet,
-            // Without a state, the files stay for an operator until another member sends one.
-            has_leftovers: AtomicBool::new(!is_damaged),
+            has_leftovers: AtomicBool::new(true),
         }
     }
 
@@ -84,7 +83,7 @@ mod tests {
 
     #[test]
     fn with_space_only_much_garbage_in_a_quiet_store_is_reclaimed() {
-        let mut reclaiming = Reclaiming::new(false);
+        let mut reclaiming = Reclaiming::new();
         assert!(!reclaiming.is_due(Pressure::Busy, MUCH));
         assert!(!reclaiming.is_due(Pressure::Quiet, 1000));
         assert!(reclaiming.is_due(Pressure::Quiet, MUCH));
@@ -92,7 +91,7 @@ mod tests {
 
     #[test]
     fn garbage_that_could_not_be_freed_is_tried_again_only_after_a_change() {
-        let mut reclaiming = Reclaiming::new(false);
+        let mut reclaiming = Reclaiming::new();
         assert!(reclaiming.is_due(Pressure::Short, 0), "the disk has just become full");
 
         reclaiming.left_bytes = MUCH;

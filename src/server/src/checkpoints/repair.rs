@@ -19,9 +19,9 @@
 
 use super::checkpointer::Checkpointer;
 use crate::data_files::table::{DataFileTable, to_position};
+use crate::integrity::quarantine::Quarantine;
 use crate::member::{
-    Checkpointing, Lifecycle, Quarantine, RaftStatus, Repairs, Settings, State, StopReason,
-    Watchers, Writer,
+    Checkpointing, Lifecycle, RaftStatus, Repairs, Settings, State, StopReason, Watchers, Writer,
 };
 use crate::metrics::Metrics;
 use crate::startup::lost_state::alone;

@@ -10,7 +10,6 @@ mod lifecycle;
 mod lock_order;
 mod naming;
 mod pending;
-mod quarantine;
 mod removal;
 mod replicated;
 mod rng;
@@ -31,7 +30,6 @@ pub(crate) use lifecycle::Lifecycle;
 pub use lifecycle::StopReason;
 pub(crate) use lock_order::Ordered;
 pub(crate) use pending::PendingTable;
-pub(crate) use quarantine::Quarantine;
 pub(crate) use removal::{Removal, RemovalPin};
 pub(crate) use replicated::{
     Everything, LeaseDeadlines, Records, Repairs, State, WriteGuard, Writer,

@@ -3,14 +3,16 @@
 use super::{apply_metrics, member_log};
 use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
+use crate::integrity::policy;
+use crate::integrity::quarantine::Quarantine;
 use crate::member::{
     Authenticator, Checkpointing, Event, Everything, Installed, Lifecycle, PendingTable,
-    Quarantine, RaftStatus, Removal, Settings, State, StopReason, Swap, Watchers, Writer,
+    RaftStatus, Removal, Settings, State, StopReason, Swap, Watchers, Writer,
 };
 use crate::metrics::Metrics;
 use crate::space::Space;
 use detcd_env::Threshold;
-use detcd_env::recorder::{Integrity, Recorder};
+use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, recorder, yield_now};
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_proto::{Error, Result, raftpb};
@@ -202,9 +204,7 @@ impl Applier {
         // The old state is freed after the lock is released, because a large one takes long to
         // free.
         drop(before);
-        if self.lifecycle.is_quarantined() {
-            self.quarantine.set_integrity(Integrity::Unverified);
-        }
+        self.quarantine.report(policy::Event::Installed);
         self.removal.done(compacted);
         self.removal.wake();
         self.watchers.wake();

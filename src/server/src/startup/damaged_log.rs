@@ -3,6 +3,7 @@
 
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
+use crate::integrity::saved_copies;
 use detcd_raft::{HardState, Loss};
 use detcd_storage::{DataDir, Salvage, StorageError, Vote, VoteFiles, Wal, WalBatch, WalState};
 
@@ -44,7 +45,9 @@ pub(crate) async fn repair(
         }
     }
     let loss = salvage.loss.max(salvage.earlier_loss);
-    Ok(salvage.write(data_dir, votes, loss, config.wal_options()).await?)
+    let copy = salvage.write(data_dir, votes, loss, config.wal_options()).await?;
+    saved_copies::log(&copy);
+    Ok(())
 }
 
 /// Brings the log and the vote files in line, and returns the content for the files. They are

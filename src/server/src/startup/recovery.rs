@@ -9,6 +9,7 @@ use super::{damaged_log, identity, other_volumes};
 use crate::data_files::hint_file::HintFiles;
 use crate::data_files::restore::restore;
 use crate::data_files::table::DataFileTable;
+use crate::integrity::saved_copies;
 use crate::member::HaltFile;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Env, recorder};
@@ -23,8 +24,8 @@ use detcd_state::mvcc::{Restored, Store};
 use detcd_storage::checkpoint::{Checkpoint, NextNumbers, next_numbers};
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{
-    DataDir, FIRST_TERM, StorageError, Vote, VoteFiles, Wal, WalBatch, WalMetadata, WalOptions,
-    WalState, checkpoint, manifest,
+    DataDir, FIRST_TERM, SetAside, StorageError, Vote, VoteFiles, Wal, WalBatch, WalMetadata,
+    WalOptions, WalState, checkpoint, manifest,
 };
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -93,6 +94,11 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     if manifest.as_ref().map_or(0, |loaded| loaded.sequence + 1) != next.manifest {
         // The newest checkpoint is corrupt, and must not count among the two that are kept.
         files.corruption.report_manifest();
+        // A member without any checkpoint sets its files aside when it gets another's state.
+        if !state.is_lost() {
+            let copy = SetAside::new(&data_dir).save("its newest checkpoint was damaged").await?;
+            saved_copies::log(&copy);
+        }
     }
 
     // A removed member may still start, because others may need its vote (see `leave`).

@@ -1,12 +1,10 @@
-//! Decides whether the data of this member is trusted, and checks its memory for corruption.
+//! Shares the integrity `policy` among the tasks, and checks memory for corruption.
 
-use super::lifecycle::Lifecycle;
-use super::replicated::{Repairs, State, Writer};
-use super::state::Change;
-use super::status::RaftStatus;
-use super::watchers::Watchers;
+use super::policy::{Action, Event, Policy};
+use crate::member::{Change, Lifecycle, RaftStatus, Repairs, State, Watchers, Writer};
 use crate::metrics::Metrics;
 use detcd_env::Threshold;
+use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::recorder::{Integrity, Recorder};
 use detcd_env::{Clock, recorder, yield_now};
 use detcd_state::mvcc::Revision;
@@ -26,11 +24,33 @@ pub(crate) struct Quarantine {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) watchers: Arc<Watchers>,
+    pub(crate) policy: Mutex<Policy>,
 }
 
 impl Quarantine {
-    /// Sets whether the data of this member is trusted. A quarantine ends all watchers.
-    pub(crate) fn set_integrity(&self, integrity: Integrity) {
+    /// Passes an event to the policy, and shows its new state. Returns what the caller must do.
+    pub(crate) fn report(&self, event: Event) -> Option<Action> {
+        let mut policy = self.policy();
+        let action = policy.step(event);
+        let integrity = policy.integrity();
+        drop(policy);
+
+        self.show(integrity);
+        action
+    }
+
+    /// See [`Policy::reason_to_set_aside`].
+    pub(crate) fn reason_to_set_aside(&self) -> Option<&'static str> {
+        self.policy().reason_to_set_aside()
+    }
+
+    fn policy(&self) -> MutexGuard<'_, Policy> {
+        self.policy.lock().expect("no holder of the policy panics and goes on")
+    }
+
+    /// Tells the other tasks and the operator whether the data is trusted. A quarantine ends all
+    /// watchers.
+    fn show(&self, integrity: Integrity) {
         if self.lifecycle.integrity() == integrity {
             return;
         }
@@ -46,12 +66,8 @@ impl Quarantine {
                 self.metrics.quarantines_total.inc();
             }
         }
-        self.change(integrity);
-    }
 
-    fn change(&self, integrity: Integrity) {
         self.lifecycle.change_state(Change::Data(integrity));
-        let index = self.status.view().applied;
         self.recorder.record(&recorder::Event::Integrity { integrity, index });
         if integrity == Integrity::Quarantined {
             let revision = self.state.revision();
@@ -62,7 +78,7 @@ impl Quarantine {
     /// Stops using a corrupt state, until that of another member is installed.
     pub(crate) fn give_up_state(&self) {
         self.repairs.write().lose();
-        self.set_integrity(Integrity::Quarantined);
+        self.report(Event::ValueLost);
     }
 
     /// Checks every value in memory against its digest, once per interval; runs until the server
@@ -111,6 +127,6 @@ impl Quarantine {
             }
         }
         tracing::error!("a value in the memory of this member has changed by itself");
-        self.set_integrity(Integrity::Quarantined);
+        self.report(Event::MemoryCorrupt);
     }
 }

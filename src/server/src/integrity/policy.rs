@@ -1,0 +1,336 @@
+//! When the state of a member is trusted, and how it is replaced if not. This is a state machine
+//! without I/O.
+//!
+//! ```text
+//!                 a majority agrees
+//!   Unverified --------------------> Trusted
+//!       ^                               |  a majority disagrees, or memory has changed
+//!       |  another member's state       v
+//!       +------------------------- Quarantined
+//!       |                               |  apply needs a value that nobody has (from any state)
+//!       +---------------------------- Lost
+//! ```
+//!
+//! A majority can be wrong. So the files of a state that is quarantined or lost must be set aside
+//! before another state takes their place.
+
+use detcd_env::recorder::Integrity;
+use detcd_raft::NodeId;
+use std::collections::BTreeMap;
+
+/// The target of a transfer to any member. The Raft core chooses the most up-to-date one.
+const ANYBODY: NodeId = 0;
+
+/// What is known of a member's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DataState {
+    /// It was not compared yet.
+    Unverified,
+    Trusted,
+    /// It is not served, but entries are still applied to it.
+    Quarantined,
+    /// There is none that entries could be applied to.
+    Lost,
+}
+
+/// Something that a task has found out or done.
+pub(crate) enum Event {
+    /// The hash of the state was compared with those of the voters.
+    Compared(Verdict, Situation),
+    /// There was nothing to compare, because the state is lost. Has the other members.
+    NothingToCompare(Vec<NodeId>, Situation),
+    /// A value in memory does not match its digest.
+    MemoryCorrupt,
+    /// Apply needs a value that is corrupt here, and compacted on all other members.
+    ValueLost,
+    FilesSetAside,
+    /// Another member's state has replaced this one's.
+    Installed,
+}
+
+/// What limits the actions of a member at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct Situation {
+    /// 0 if none is known.
+    pub(crate) leader: NodeId,
+    pub(crate) is_leader: bool,
+    /// An earlier `Action::Rebuild` has not begun yet.
+    pub(crate) is_rebuild_queued: bool,
+}
+
+/// What the member must do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Only a follower can install a state.
+    TransferLeadership(NodeId),
+    /// Fetch the state of this member.
+    Rebuild(NodeId),
+    /// It is unknown which state is right, so an operator must decide.
+    RaiseAlarm,
+}
+
+/// The result of a comparison for the member that made it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// A majority of the voters has the same state as this member.
+    Consistent,
+    /// A majority of the voters agrees on another state. These members have it.
+    Corrupt(Vec<NodeId>),
+    /// No state can get a majority, whatever the missing responses are.
+    NoMajority,
+    /// Too few members have responded.
+    Open,
+}
+
+/// Checks this member by the voters' hashes at one index. `own` is `None` if it is known to be
+/// corrupt.
+pub(crate) fn verdict_of(
+    voters: &[NodeId],
+    me: NodeId,
+    own: Option<u64>,
+    responses: &BTreeMap<NodeId, u64>,
+) -> Verdict {
+    let majority = voters.len() / 2 + 1;
+    let mut unknown = 0;
+    let mut groups: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
+    for voter in voters {
+        let hash = if *voter == me { own } else { responses.get(voter).copied() };
+        match hash {
+            Some(hash) => groups.entry(hash).or_default().push(*voter),
+            None if *voter == me => {}
+            None => unknown += 1,
+        }
+    }
+    if let Some((hash, agreeing)) = groups.iter().find(|(_, group)| group.len() >= majority) {
+        return match own == Some(*hash) {
+            true => Verdict::Consistent,
+            false => Verdict::Corrupt(agreeing.clone()),
+        };
+    }
+    let most = groups.values().map(Vec::len).max().unwrap_or(0);
+    if most + unknown >= majority { Verdict::Open } else { Verdict::NoMajority }
+}
+
+/// The state machine.
+pub(crate) struct Policy {
+    state: DataState,
+    /// The files of the present quarantined or lost state are set aside.
+    is_set_aside: bool,
+    /// The number of attempts to repair, so that each one tries another member.
+    attempts: usize,
+}
+
+impl Policy {
+    /// For a member that has just started.
+    pub(crate) fn new(integrity: Integrity, is_lost: bool) -> Policy {
+        assert!(!is_lost || integrity == Integrity::Quarantined, "a lost state is {integrity:?}");
+        let state = match integrity {
+            Integrity::Unverified => DataState::Unverified,
+            Integrity::Trusted => DataState::Trusted,
+            Integrity::Quarantined if is_lost => DataState::Lost,
+            Integrity::Quarantined => DataState::Quarantined,
+        };
+        Policy { state, is_set_aside: false, attempts: 0 }
+    }
+
+    /// The state as the other tasks see it.
+    pub(crate) fn integrity(&self) -> Integrity {
+        match self.state {
+            DataState::Unverified => Integrity::Unverified,
+            DataState::Trusted => Integrity::Trusted,
+            DataState::Quarantined | DataState::Lost => Integrity::Quarantined,
+        }
+    }
+
+    /// Why the files must be set aside before any is replaced; `None` if they need not be.
+    pub(crate) fn reason_to_set_aside(&self) -> Option<&'static str> {
+        match self.state {
+            DataState::Unverified | DataState::Trusted => None,
+            DataState::Quarantined | DataState::Lost if self.is_set_aside => None,
+            DataState::Quarantined => Some("its state differed from that of the other members"),
+            DataState::Lost => Some("its checkpoints were damaged"),
+        }
+    }
+
+    /// Takes one event. Only the results of comparisons lead to actions.
+    pub(crate) fn step(&mut self, event: Event) -> Option<Action> {
+        let is_lost = self.state == DataState::Lost;
+        let mut action = None;
+        match event {
+            // These are about the state before it was lost.
+            Event::Compared(..) | Event::MemoryCorrupt if is_lost => {}
+            Event::Compared(verdict, situation) => action = self.compared(verdict, situation),
+            Event::NothingToCompare(others, situation) if is_lost => {
+                action = self.replace_lost(&others, situation);
+            }
+            Event::NothingToCompare(..) => {}
+            Event::MemoryCorrupt => self.state = DataState::Quarantined,
+            Event::ValueLost => self.state = DataState::Lost,
+            Event::FilesSetAside => self.is_set_aside = true,
+            // That was an ordinary snapshot for a follower that lagged.
+            Event::Installed if self.state == DataState::Trusted => {}
+            Event::Installed => self.state = DataState::Unverified,
+        }
+
+        if self.integrity() != Integrity::Quarantined {
+            assert!(!matches!(action, Some(Action::Rebuild(_))), "{:?} is rebuilt", self.state);
+            self.is_set_aside = false;
+        }
+        action
+    }
+
+    fn compared(&mut self, verdict: Verdict, situation: Situation) -> Option<Action> {
+        match verdict {
+            Verdict::Consistent => {
+                self.state = DataState::Trusted;
+                None
+            }
+            Verdict::Corrupt(majority) => {
+                self.state = DataState::Quarantined;
+                self.repair_from(majority[self.attempts % majority.len()], situation)
+            }
+            Verdict::NoMajority => Some(Action::RaiseAlarm),
+            // The members that have not responded may lag and need a checkpoint from their leader,
+            // but a quarantined leader sends none.
+            Verdict::Open if self.state == DataState::Quarantined && situation.is_leader => {
+                Some(Action::TransferLeadership(ANYBODY))
+            }
+            Verdict::Open => None,
+        }
+    }
+
+    /// Any other member's state will do, because it is compared once it is installed. The leader is
+    /// known to be reachable, so every second attempt asks it.
+    fn replace_lost(&mut self, others: &[NodeId], situation: Situation) -> Option<Action> {
+        assert!(!others.is_empty(), "a single member stops if it loses its state");
+        if self.attempts.is_multiple_of(2) && others.contains(&situation.leader) {
+            self.repair_from(situation.leader, situation)
+        } else {
+            self.repair_from(others[self.attempts / 2 % others.len()], situation)
+        }
+    }
+
+    fn repair_from(&mut self, source: NodeId, situation: Situation) -> Option<Action> {
+        let action = if situation.is_leader {
+            Action::TransferLeadership(source)
+        } else if situation.is_rebuild_queued {
+            // If this counted as an attempt, one member could always be skipped.
+            return None;
+        } else {
+            Action::Rebuild(source)
+        };
+        self.attempts += 1;
+        Some(action)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verdict(voters: u64, own: Option<u64>, responses: &[(u64, u64)]) -> Verdict {
+        let voters: Vec<NodeId> = (1..=voters).collect();
+        verdict_of(&voters, 1, own, &responses.iter().copied().collect())
+    }
+
+    #[test]
+    fn only_an_agreeing_majority_of_the_voters_decides() {
+        let good = Some(7);
+        assert_eq!(verdict(1, good, &[]), Verdict::Consistent);
+        assert_eq!(verdict(3, good, &[]), Verdict::Open);
+        assert_eq!(verdict(3, good, &[(2, 7)]), Verdict::Consistent);
+        assert_eq!(verdict(3, good, &[(2, 8)]), Verdict::Open);
+        assert_eq!(verdict(3, good, &[(2, 8), (3, 8)]), Verdict::Corrupt(vec![2, 3]));
+        assert_eq!(verdict(3, good, &[(2, 8), (3, 9)]), Verdict::NoMajority);
+        assert_eq!(verdict(2, good, &[(2, 8)]), Verdict::NoMajority);
+        assert_eq!(verdict(5, good, &[(2, 8), (3, 8), (4, 7)]), Verdict::Open);
+        assert_eq!(verdict(5, good, &[(2, 8), (3, 8), (4, 9)]), Verdict::Open);
+        assert_eq!(verdict(5, good, &[(2, 8), (3, 9), (4, 6)]), Verdict::NoMajority);
+        let others = [(2, 8), (3, 8), (4, 7), (5, 8)];
+        assert_eq!(verdict(5, good, &others), Verdict::Corrupt(vec![2, 3, 5]));
+    }
+
+    #[test]
+    fn who_knows_itself_to_be_corrupt_does_not_vote() {
+        assert_eq!(verdict(1, None, &[]), Verdict::NoMajority);
+        assert_eq!(verdict(3, None, &[(2, 7)]), Verdict::Open);
+        assert_eq!(verdict(3, None, &[(2, 7), (3, 7)]), Verdict::Corrupt(vec![2, 3]));
+        assert_eq!(verdict(3, None, &[(2, 7), (3, 8)]), Verdict::NoMajority);
+    }
+
+    #[test]
+    fn a_learner_is_checked_and_does_not_vote() {
+        let voters = [2, 3, 4];
+        let verdict = |own, hash| {
+            let responses = BTreeMap::from([(2, hash), (3, hash)]);
+            verdict_of(&voters, 1, Some(own), &responses)
+        };
+        assert_eq!(verdict(7, 7), Verdict::Consistent);
+        assert_eq!(verdict(7, 8), Verdict::Corrupt(vec![2, 3]));
+        assert_eq!(verdict_of(&voters, 1, Some(7), &BTreeMap::from([(2, 7)])), Verdict::Open);
+    }
+
+    #[derive(goldenscript::Command)]
+    enum Command {
+        /// Takes the hashes of members 2 and 3, where 0 means no response. That of member 1 is 7.
+        Compare(u64, u64),
+        /// A round without a state.
+        Nothing,
+        Leader(u64),
+        Queued(bool),
+        /// One of the events without data.
+        Report(String),
+    }
+
+    /// Member 1 of three.
+    struct Script {
+        policy: Policy,
+        situation: Situation,
+    }
+
+    impl goldenscript::Runner for Script {
+        type Command = Command;
+
+        fn run(
+            &mut self,
+            command: &Command,
+            _: &goldenscript::Context,
+        ) -> Result<String, Box<dyn std::error::Error>> {
+            let event = match command {
+                Command::Leader(leader) => {
+                    self.situation.leader = *leader;
+                    self.situation.is_leader = *leader == 1;
+                    return Ok(String::new());
+                }
+                Command::Queued(is_queued) => {
+                    self.situation.is_rebuild_queued = *is_queued;
+                    return Ok(String::new());
+                }
+                Command::Compare(second, third) => {
+                    let mut responses = vec![(2, *second), (3, *third)];
+                    responses.retain(|(_, hash)| *hash != 0);
+                    Event::Compared(verdict(3, Some(7), &responses), self.situation)
+                }
+                Command::Nothing => Event::NothingToCompare(vec![2, 3], self.situation),
+                Command::Report(name) => match name.as_str() {
+                    "memory_corrupt" => Event::MemoryCorrupt,
+                    "value_lost" => Event::ValueLost,
+                    "files_set_aside" => Event::FilesSetAside,
+                    "installed" => Event::Installed,
+                    other => panic!("no such event: {other}"),
+                },
+            };
+
+            let action = self.policy.step(event);
+            let duty = self.policy.reason_to_set_aside().map_or("", |_| ", must set aside");
+            Ok(format!("{:?} {:?}{duty}", self.policy.state, action.as_slice()))
+        }
+    }
+
+    #[test]
+    fn script() {
+        let policy = Policy::new(Integrity::Unverified, false);
+        let situation = Situation { leader: 2, is_leader: false, is_rebuild_queued: false };
+        goldenscript::run(&mut Script { policy, situation }, "testdata/integrity").unwrap();
+    }
+}

@@ -1,0 +1,281 @@
+//! Keeps the files of a member as they were before a repair.
+//!
+//! A repair trusts the other members. If they are wrong, for example because two of them were
+//! started from old copies, the files that it replaces are the only ones with some writes. So each
+//! repair first saves them in `set-aside/repair-N`, which is a data directory that all tools can
+//! read. Only an operator removes it.
+//!
+//! Files that never change are saved as hard links, which take no time and at first no space.
+
+use crate::data_dir::DataDir;
+use crate::directory::{make_durable, remove_unneeded};
+use crate::error::{StorageError, is_gone, is_lost};
+use crate::{data_file, manifest, segment};
+use bytes::Bytes;
+use detcd_env::{Disk, File, SECTOR_BYTES};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The directory of all saved copies, in the data directory and in `--wal-dir`.
+const SET_ASIDE: &str = "set-aside";
+/// A text file in each copy that says why it was made.
+const REASON: &str = "reason";
+/// An empty file that marks a copy as incomplete. No repair has relied on such a copy.
+const UNFINISHED: &str = "unfinished";
+/// Bytes that are copied in one step.
+const COPY_BYTES: u64 = 1 << 20;
+
+/// Saves the files of one member.
+#[derive(Clone)]
+pub struct SetAside {
+    disk: Arc<dyn Disk>,
+    root: PathBuf,
+    wal_dir: PathBuf,
+    votes_dir: PathBuf,
+    checkpoint_dir: PathBuf,
+}
+
+/// One directory with data that was set aside.
+pub struct SavedCopy {
+    /// The directory.
+    pub path: PathBuf,
+    /// The length of all its files. Some may still share their space with the member's own.
+    pub bytes: u64,
+}
+
+impl SetAside {
+    /// For the member that holds the lock of `dir`.
+    pub fn new(dir: &DataDir) -> SetAside {
+        SetAside {
+            disk: dir.disk().clone(),
+            root: dir.root().to_path_buf(),
+            wal_dir: dir.wal_dir(),
+            votes_dir: dir.beside_wal(),
+            checkpoint_dir: dir.checkpoint_dir(),
+        }
+    }
+
+    /// Saves the votes, the log and the checkpoints, durably. Returns the new directory. The log
+    /// may grow meanwhile, but the checkpoints must not change.
+    ///
+    /// # Errors
+    /// When the disk fails or is full. The repair must not go on then.
+    pub async fn save(&self, reason: &str) -> Result<PathBuf, StorageError> {
+        let disk = &*self.disk;
+        let target = self.begin().await?;
+        let member_dir = target.join("member");
+        let wal_dir = member_dir.join("wal");
+        let checkpoint_dir = member_dir.join("runs");
+
+        // The votes say how far the log reaches at least, so they must not be newer than it.
+        for name in ["vote.0", "vote.1"] {
+            self.copy(&self.votes_dir.join(name), &member_dir.join(name)).await?;
+        }
+
+        // The last segment is still written to, so a link would not keep it as it is.
+        let mut segments = segment::names(disk, &self.wal_dir)?;
+        let last = segments.pop().map(|segment| segment.file_name());
+        for name in segments.iter().map(|segment| segment.file_name()) {
+            self.link(&self.wal_dir.join(&name), &wal_dir.join(&name)).await?;
+        }
+        if let Some(name) = last {
+            self.copy(&self.wal_dir.join(&name), &wal_dir.join(&name)).await?;
+        }
+
+        for name in list(disk, &self.checkpoint_dir)? {
+            if manifest::parse_name(&name).is_some() || data_file::parse_name(&name).is_some() {
+                self.link(&self.checkpoint_dir.join(&name), &checkpoint_dir.join(&name)).await?;
+            }
+        }
+
+        let finished = self.finish(&target, &[wal_dir, checkpoint_dir, member_dir], reason).await;
+        finished.map_err(|error| StorageError::io(&target, "finishing", error))?;
+        Ok(target)
+    }
+
+    /// All copies of this member. This waits for the disk.
+    pub fn copies(&self) -> Result<Vec<SavedCopy>, StorageError> {
+        SavedCopy::all(&*self.disk, &self.root, &self.wal_dir)
+    }
+
+    /// Makes the empty directories of a copy. An unfinished copy is replaced, so that attempts on a
+    /// full disk do not pile up.
+    async fn begin(&self) -> Result<PathBuf, StorageError> {
+        let disk = &*self.disk;
+        let mut number = 1;
+        let target = loop {
+            let target = self.root.join(SET_ASIDE).join(format!("repair-{number}"));
+            if !is_finished(disk, &target)? {
+                break target;
+            }
+            number += 1;
+        };
+
+        let marker = target.join(UNFINISHED);
+        make_durable(disk, &target).await?;
+        if list(disk, &target)?.is_empty() {
+            disk.create(&marker).map_err(|error| StorageError::io(&marker, "making", error))?;
+        }
+        for path in files_below(disk, &target) {
+            if path != marker {
+                remove_unneeded(disk, &path).await?;
+            }
+        }
+
+        make_durable(disk, &target.join("member/wal")).await?;
+        make_durable(disk, &target.join("member/runs")).await?;
+        Ok(target)
+    }
+
+    async fn finish(&self, target: &Path, dirs: &[PathBuf], reason: &str) -> io::Result<()> {
+        let file = self.disk.create(&target.join(REASON))?;
+        file.write_at(0, format!("{reason}\n").as_bytes())?;
+        file.sync().await?;
+        for dir in dirs {
+            self.disk.sync_dir(dir).await?;
+        }
+
+        self.disk.remove(&target.join(UNFINISHED))?;
+        self.disk.sync_dir(target).await
+    }
+
+    /// Links a file. It is copied if it is on another file system, or if there are no hard links.
+    async fn link(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
+        match self.disk.hard_link(from, to) {
+            Err(error) if !is_gone(&error) => self.copy(from, to).await,
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Copies what is readable of a file, durably.
+    async fn copy(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
+        let source = match self.disk.open_to_read(from) {
+            Ok(source) => source,
+            Err(error) if is_lost(&error) => return Ok(()),
+            Err(error) => return Err(StorageError::io(from, "opening", error)),
+        };
+        let copied = async { copy_contents(&*source, &*self.disk.create(to)?).await };
+        copied.await.map_err(|error| StorageError::io(to, "copying to", error))
+    }
+}
+
+impl SavedCopy {
+    /// The complete copies in a data directory and in the directory of its log.
+    ///
+    /// # Errors
+    /// When a directory can't be listed.
+    pub fn all(
+        disk: &dyn Disk,
+        root: &Path,
+        wal_dir: &Path,
+    ) -> Result<Vec<SavedCopy>, StorageError> {
+        let mut copies = Vec::new();
+        for parent in [root.join(SET_ASIDE), wal_dir.join(SET_ASIDE)] {
+            for path in list(disk, &parent)?.iter().map(|name| parent.join(name)) {
+                if !is_finished(disk, &path)? {
+                    continue;
+                }
+                let files = files_below(disk, &path);
+                let bytes = files.iter().flat_map(|file| disk.open_to_read(file)?.len()).sum();
+                copies.push(SavedCopy { path, bytes });
+            }
+        }
+        Ok(copies)
+    }
+
+    /// Why a repair has made this copy; `None` if an operator has made it.
+    pub fn reason(&self, disk: &dyn Disk) -> Option<String> {
+        let file = disk.open_to_read(&self.path.join(REASON)).ok()?;
+        let mut text = vec![0; file.len().ok()?.min(COPY_BYTES) as usize];
+        file.read_at(0, &mut text).ok()?;
+        Some(String::from_utf8_lossy(&text).trim().to_string())
+    }
+}
+
+async fn copy_contents(source: &dyn File, target: &dyn File) -> io::Result<()> {
+    let length = source.len()?;
+    target.set_len(length)?;
+    for offset in (0..length).step_by(COPY_BYTES as usize) {
+        let bytes = read_damaged(source, offset, COPY_BYTES.min(length - offset)).await?;
+        // The unused end of a segment stays a hole.
+        if !crate::frame::is_zero(&bytes) {
+            target.write(offset, bytes).await?;
+        }
+    }
+    target.sync().await
+}
+
+/// Reads a part of a file. Bad sectors become ones, because zeros would look like a torn write.
+async fn read_damaged(file: &dyn File, offset: u64, length: u64) -> io::Result<Bytes> {
+    match file.read(offset, length as usize).await {
+        Err(error) if is_lost(&error) => {}
+        read => return read,
+    }
+
+    let mut bytes = vec![u8::MAX; length as usize];
+    for (number, sector) in bytes.chunks_mut(SECTOR_BYTES as usize).enumerate() {
+        match file.read(offset + number as u64 * SECTOR_BYTES, sector.len()).await {
+            Ok(read) => sector.copy_from_slice(&read),
+            Err(error) if is_lost(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(bytes.into())
+}
+
+fn is_finished(disk: &dyn Disk, copy: &Path) -> Result<bool, StorageError> {
+    let names = list(disk, copy)?;
+    Ok(!names.is_empty() && !names.iter().any(|name| name == UNFINISHED))
+}
+
+/// The names in a directory; none if there is no such directory.
+fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, StorageError> {
+    use io::ErrorKind::{NotADirectory, NotFound};
+    match disk.list(dir) {
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Vec::new()),
+        listed => listed.map_err(|error| StorageError::io(dir, "listing", error)),
+    }
+}
+
+/// All files in a directory and its subdirectories.
+fn files_below(disk: &dyn Disk, path: &Path) -> Vec<PathBuf> {
+    match disk.list(path) {
+        Ok(names) => names.iter().flat_map(|name| files_below(disk, &path.join(name))).collect(),
+        // Only a directory can be listed.
+        Err(_) => vec![path.to_path_buf()],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_env::MemDisk;
+    use futures::executor::block_on;
+
+    #[test]
+    fn a_failed_attempt_is_replaced_and_a_finished_copy_never() {
+        let disk = MemDisk::new();
+        let dir = block_on(DataDir::open(Arc::new(disk.clone()), Path::new("/data"))).unwrap();
+        let set_aside = SetAside::new(&dir);
+        let name = format!("member/runs/{}", data_file::file_name(7));
+        disk.set_contents(&dir.root().join(&name), b"old".to_vec());
+        let first = block_on(set_aside.save("first")).unwrap();
+
+        // The disk becomes full at each step of the second copy in turn.
+        disk.set_contents(&dir.root().join(&name), b"new".to_vec());
+        let mut steps = 0;
+        while set_aside.copies().unwrap().len() == 1 {
+            disk.fail_after(steps, io::ErrorKind::StorageFull);
+            let _may_fail = block_on(set_aside.save("second"));
+            steps += 1;
+            assert!(steps < 100, "no attempt succeeds");
+        }
+
+        let second = set_aside.copies().unwrap().remove(1);
+        assert!(second.path.ends_with("repair-2"));
+        assert_eq!(second.reason(&disk).unwrap(), "second");
+        assert_eq!(disk.contents(&second.path.join(&name)).unwrap(), b"new");
+        assert_eq!(disk.contents(&first.join(&name)).unwrap(), b"old");
+    }
+}
