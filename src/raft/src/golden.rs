@@ -34,6 +34,8 @@ enum Command {
     /// Cuts the log of a node that is down after this index. It remembers its last entry, unless
     /// `unknown`: then it loses its vote too.
     Lose(NodeId, Index, #[arg(key = "unknown", optional)] bool),
+    /// Empties the log, the term and the vote of a node that is down, without a trace.
+    Wipe(NodeId),
     /// Prints one line for each node.
     State,
     /// The oldest write of a node becomes durable, and its messages leave.
@@ -360,6 +362,7 @@ impl goldenscript::Runner for Group {
             }
             Command::Log(id, term, ref terms) => self.set_log(id, term, terms),
             Command::Lose(id, after, unknown) => self.lose(id, after, unknown),
+            Command::Wipe(id) => self.set_log(id, 0, &[]),
             Command::State => self.state(),
             Command::Sync(id) => {
                 if !self.sync(id) {

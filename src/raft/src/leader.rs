@@ -175,6 +175,7 @@ impl State {
         }
         if index > log.last_index() {
             // A leader has all committed entries (Leader Completeness, paper section 5.4).
+            self.send(from, Payload::BeyondLog { index });
             return self.violated(Violation::FollowerAhead { follower: from, index });
         }
         progress.accepted(index);

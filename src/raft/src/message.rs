@@ -187,6 +187,9 @@ pub enum Payload {
     /// The response to a heartbeat from a member that has halted (`Violation::halts`). It counts
     /// for no quorum.
     Halted { last_index: Index },
+    /// The leader's response to an acknowledgement of `index`, which is beyond the end of its log.
+    /// The receiver can't tell that from an append, which may just be short or late.
+    BeyondLog { index: Index },
     /// Returns the round, so that the response to an old round never confirms a later read.
     HeartbeatResponse { read_seq: u64 },
     /// A follower forwards proposals to the leader. There is no response.

@@ -44,6 +44,7 @@ pub(super) fn is_sane(message: &Message) -> bool {
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
+            | Payload::BeyondLog { .. }
             | Payload::Recover { .. }
             | Payload::RecoverResponse { .. }
             | Payload::TransferLeader { .. }
@@ -65,6 +66,7 @@ pub(super) fn request_of(message: Message) -> Step {
         | Payload::ReadIndexResponse { .. }
         | Payload::Committed { .. }
         | Payload::Halted { .. }
+        | Payload::BeyondLog { .. }
         | Payload::Recover { .. }
         | Payload::RecoverResponse { .. }
         | Payload::TransferLeader { .. } => Step::Request(message),
@@ -123,6 +125,11 @@ impl State {
             Payload::Committed { index, term } => self.handle_committed(index, term),
             Payload::Halted { last_index } => {
                 self.violated(Violation::FollowerHalted { follower: from, last_index });
+            }
+            Payload::BeyondLog { index } => {
+                if term == self.term && from == self.leader() && index <= self.log.commit() {
+                    self.diverged(from);
+                }
             }
             Payload::Recover { nonce, loss } => self.handle_recover(from, nonce, loss),
             Payload::RecoverResponse { nonce, index, loss, last, voters } => {
@@ -184,6 +191,7 @@ impl State {
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
+            | Payload::BeyondLog { .. }
             | Payload::Recover { .. }
             | Payload::RecoverResponse { .. }
             | Payload::TransferLeader { .. } => {}
@@ -226,6 +234,7 @@ impl State {
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
+            | Payload::BeyondLog { .. }
             | Payload::Recover { .. }
             | Payload::RecoverResponse { .. }
             | Payload::TransferLeader { .. } => {
@@ -263,6 +272,7 @@ impl State {
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
+            | Payload::BeyondLog { .. }
             | Payload::Recover { .. }
             | Payload::RecoverResponse { .. }
             | Payload::TransferLeader { .. } => {}

@@ -56,6 +56,7 @@ fn encode_payload(payload: Payload) -> Wire {
         Payload::Heartbeat { commit, read_seq, matched: (matched_index, matched_term) } => {
             Wire::Heartbeat(pb::Heartbeat { commit, read_seq, matched_index, matched_term })
         }
+        Payload::BeyondLog { index } => Wire::BeyondLog(index),
         Payload::Halted { last_index } => Wire::Halted(pb::Halted { last_index }),
         Payload::HeartbeatResponse { read_seq } => {
             Wire::HeartbeatResponse(pb::HeartbeatResponse { read_seq })
@@ -114,6 +115,7 @@ fn decode_payload(payload: Wire) -> Option<Payload> {
             let matched = (p.matched_index, p.matched_term);
             Payload::Heartbeat { commit: p.commit, read_seq: p.read_seq, matched }
         }
+        Wire::BeyondLog(index) => Payload::BeyondLog { index },
         Wire::Halted(p) => Payload::Halted { last_index: p.last_index },
         Wire::HeartbeatResponse(p) => Payload::HeartbeatResponse { read_seq: p.read_seq },
         Wire::Propose(p) => {
