@@ -16,8 +16,9 @@ pub enum Violation {
     /// The entries that this member has committed, up to `commit`, are not those of the member
     /// `other`. So the cluster has two histories.
     Diverged { other: NodeId, commit: Index },
-    /// This member's log says that it is the only voter, and `leader` leads the same cluster. Only
-    /// this member could have let another one vote, so it has lost the entries that did.
+    /// This member's log says that it is the only voter, and `leader` leads or campaigns in the
+    /// same cluster. Only this member could have let another one vote, so it has lost the entries
+    /// that did.
     UnknownLeader { leader: NodeId },
     /// So many voters have a `Loss` that none can be elected. Only an operator can decide what to
     /// give up.

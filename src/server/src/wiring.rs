@@ -56,7 +56,7 @@ use detcd_env::locks::Mutex;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, Disk, Env, Passwords, RateLimiter, Secrets, Signal, wakes};
 use detcd_raft::{Config, RaftCore};
-use detcd_state::membership::Members;
+use detcd_state::membership::{Members, cluster_id};
 use detcd_state::watch::{Hub, HubOptions};
 use detcd_storage::{DataDir, SetAside, Wal};
 use std::sync::Arc;
@@ -363,6 +363,8 @@ impl ServerConfig {
             name: self.name.clone(),
             cluster_id: recovery.cluster_id,
             member_id: recovery.member_id,
+            is_sole_founder: !recovery.was_forced
+                && recovery.cluster_id == cluster_id([recovery.member_id]),
             limits: self.limits.clone(),
             election_timeout: Duration::from_millis(self.election_ms),
             peer_urls: self.advertise_peer_urls.clone(),

@@ -12,6 +12,8 @@ pub struct Settings {
     pub name: String,
     pub cluster_id: u64,
     pub member_id: NodeId,
+    /// This member has bootstrapped its cluster alone, and was neither restored nor forced.
+    pub is_sole_founder: bool,
     pub limits: Limits,
     pub election_timeout: Duration,
     /// The addresses at which the other members reach this one.

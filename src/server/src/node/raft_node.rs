@@ -228,12 +228,7 @@ impl Node {
     }
 
     fn receive(&mut self, message: Message) {
-        // A first member that starts on an empty disk bootstraps its cluster again, with the same
-        // ids.
-        if matches!(message.payload, Payload::Heartbeat { .. } | Payload::Append { .. })
-            && self.core.is_only_voter()
-            && !self.handles.state.read().members.is_removed(message.from)
-        {
+        if self.proves_lost_members(&message) {
             self.core.report_unknown_leader(message.from);
         }
         if matches!(message.payload, Payload::Recover { loss: Loss::Unknown, .. })
@@ -251,6 +246,27 @@ impl Node {
             Payload::Append { .. }
                 if !self.handles.space.admits_entries(self.log_memory_bytes()) => {}
             _ => self.core.step(message),
+        }
+    }
+
+    /// Whether a message proves that this member's cluster has voters which it has forgotten. A
+    /// first member that starts on an empty disk bootstraps its cluster again, with the same ids.
+    fn proves_lost_members(&self, message: &Message) -> bool {
+        if !self.core.is_only_voter() {
+            return false;
+        }
+
+        let members = &self.handles.state.read().members;
+        match message.payload {
+            Payload::Heartbeat { .. } | Payload::Append { .. } => !members.is_removed(message.from),
+            // After a restore or a forced start, former members may still campaign. That must not
+            // stop the history that the operator has chosen.
+            Payload::PreVote { .. } | Payload::Vote { .. } => {
+                let was_always_alone =
+                    members.iter().count() == 1 && members.removed().count() == 0;
+                self.handles.settings.is_sole_founder && was_always_alone
+            }
+            _ => false,
         }
     }
 

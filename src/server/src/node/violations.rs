@@ -58,9 +58,9 @@ impl Violations {
             ),
             Violation::MajorityDamaged => format!(
                 "so many members have lost a part of their logs that none can be elected without \
-                 the risk of losing acknowledged writes. Restore a backup, or compare what \
-                 `detcdutl salvage` says on each member, and start the best one with \
-                 --force-new-cluster ({RUNBOOK})"
+                 the risk of losing acknowledged writes. Stop all members, and keep their data \
+                 directories. `detcdutl triage` finds the most complete one, and says how to go on \
+                 with it or with `detcdutl salvage` ({RUNBOOK})"
             ),
             Violation::Diverged { other, commit } => format!(
                 "the cluster has two histories: the entries that this member has committed, up to \
@@ -70,10 +70,10 @@ impl Violations {
                 self.state.named(other)
             ),
             Violation::UnknownLeader { leader } => format!(
-                "this member has lost log entries: by its log it is the only voter, but {} leads a \
-                 cluster with the same id. Its data directory was empty at its start, or is an \
+                "this member has lost log entries: by its log it is the only voter, but {} votes in \
+                 a cluster with the same id. Its data directory was empty at its start, or is an \
                  older copy. Writes that it has acknowledged since are only in that directory, so \
-                 move it aside. {}",
+                 keep it. {}",
                 self.state.named(leader),
                 self.replace()
             ),
@@ -104,9 +104,9 @@ impl Violations {
     /// How to replace this member.
     fn replace(&self) -> String {
         format!(
-            "Start all other members, remove this one (etcdctl member remove {:x}), add it again, \
-             and start it with --initial-cluster-state existing, an empty data directory and an \
-             empty --wal-dir if it has one ({RUNBOOK})",
+            "Start all other members. If they elect a leader, remove this one (etcdctl member \
+             remove {:x}), move its files aside (detcdutl move-aside), add it again, and start it \
+             with --initial-cluster-state existing. If not, see docs/runbooks/disaster.md",
             self.settings.member_id
         )
     }

@@ -46,6 +46,8 @@ pub(crate) struct Recovery {
     pub(crate) state: StateMachine,
     /// The state differs from the one that the checkpoint was taken of, or there is no state.
     pub(crate) is_corrupt: bool,
+    /// This start or an earlier one had `--force-new-cluster`.
+    pub(crate) was_forced: bool,
     /// If the state is lost, this has no configuration, so that this member never stands for
     /// election.
     pub(crate) core: Recovered,
@@ -131,6 +133,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         applied: applied.index,
     };
     Ok(Recovery {
+        was_forced: remember_force(&data_dir, config.force_new_cluster).await?,
         data_dir,
         wal,
         votes: (votes, vote),
@@ -253,6 +256,22 @@ async fn forget_halt(data_dir: &DataDir) -> Result<(), StorageError> {
         true => file.remove(disk).await.map_err(failed),
         false => Ok(()),
     }
+}
+
+/// Records a forced start, and returns whether there ever was one. The log does not show that if it
+/// had no other members to remove.
+async fn remember_force(data_dir: &DataDir, is_forced: bool) -> Result<bool, StorageError> {
+    let disk = data_dir.disk();
+    let path = data_dir.beside_wal().join("forced");
+    // In doubt it was forced, so that no vote request halts this member.
+    let was_forced = disk.exists(&path).unwrap_or(true);
+
+    if is_forced && !was_forced {
+        disk.create(&path).map_err(|error| StorageError::io(&path, "making", error))?;
+        let synced = disk.sync_dir(&data_dir.beside_wal()).await;
+        synced.map_err(|error| StorageError::io(&path, "syncing", error))?;
+    }
+    Ok(is_forced || was_forced)
 }
 
 /// Looks for a running cluster if this start could destroy or replace one.
