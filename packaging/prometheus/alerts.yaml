@@ -164,6 +164,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has set old data aside. If other members were damaged or restored too, it may hold writes that the cluster lacks."
           runbook: docs/set-aside.md
+      - alert: detcdMemberOfAnotherCluster
+        expr: |
+          detcd_foreign_members{job=~".*(etcd|detcd).*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A member that {{ $labels.instance }} expects belongs to another cluster. If a backup was restored on only some members, the others serve an empty cluster: stop all, and restore it on each."
+          runbook: docs/runbooks/disaster.md
       - alert: detcdDroppedLogLines
         expr: |
           increase(detcd_log_lost_lines_total{job=~".*(etcd|detcd).*"}[5m]) + increase(detcd_audit_lost_lines_total{job=~".*(etcd|detcd).*"}[5m]) > 0

@@ -239,6 +239,17 @@ tests:
       - eval_time: 1m
         expr: count(ALERTS{alertname="detcdDataSetAside",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
+  - name: detcdMemberOfAnotherCluster
+    interval: 1m
+    input_series:
+      - {series: 'detcd_foreign_members{job="detcd",instance="m1"}', values: '1x60'}
+    promql_expr_test:
+      - eval_time: 0m
+        expr: count(ALERTS{alertname="detcdMemberOfAnotherCluster",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 1m
+        expr: count(ALERTS{alertname="detcdMemberOfAnotherCluster",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
   - name: detcdDroppedLogLines
     interval: 1m
     input_series:

@@ -229,6 +229,7 @@ family! {
     "detcd_" {
         disk_full: gauge("1 while the disk of this member has no space."),
         set_aside_bytes: gauge("Bytes of old data that repairs have kept for the operator."),
+        foreign_members: gauge("Members of this cluster last seen with another cluster id."),
         /// By port: clients, members, probes.
         connections: gauges("Open connections, by port.", &["port"]),
         refused_connections_total: counters(

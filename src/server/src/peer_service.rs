@@ -72,6 +72,8 @@ impl PeerService {
         if header.cluster_id == self.settings.cluster_id {
             return Ok(());
         }
+
+        self.peers.record_foreign(header);
         let reason = format!(
             "cluster ID mismatch: the sender is of cluster {:x}, the receiver of {:x}. After a \
              restore: stop all members, and restore the same backup on each, with the same \

@@ -54,6 +54,7 @@ pub(crate) fn diagnose(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Ve
     Migration::worst(migrations).iter().for_each(|migration| migration.report(&mut report));
     differences(seen, &mut report);
     two_leaders(seen, &mut report);
+    foreign_members(seen, &mut report);
     size_of_cluster(seen, &mut report);
     exposure(seen, needs_login, &mut report);
     report.0.sort_by_key(|finding| finding.severity);
@@ -150,6 +151,24 @@ fn set_aside(name: &str, metrics: &Metrics, report: &mut Report) {
         let remedy = "See why, before you remove it: detcdutl set-aside list --data-dir DIR";
         report.add(Warning, "docs/set-aside.md", what, remedy);
     }
+}
+
+/// Two empty members can form a cluster that looks healthy, and refuse the third, which has data.
+fn foreign_members(seen: &[Seen], report: &mut Report) {
+    let witness = seen.iter().find(|one| {
+        one.metrics.as_ref().and_then(|metrics| metrics.value("detcd_foreign_members")) > Some(0.0)
+    });
+    let Some(witness) = witness else { return };
+
+    let what = format!(
+        "A member that {} expects belongs to another cluster. If a backup was restored on only \
+         some members, the others do not have its data.",
+        witness.name()
+    );
+    let remedy = "To go on from the backup, stop all members, move their data aside (detcdutl \
+                  move-aside), and restore it on each. To keep the running cluster instead, let \
+                  that one member join it again.";
+    report.add(Broken, "docs/runbooks/disaster.md", what, remedy);
 }
 
 /// A term has one leader, so members that name different ones have different histories.

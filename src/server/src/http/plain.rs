@@ -254,6 +254,7 @@ async fn metrics(pages: &Pages) -> Bytes {
 /// Updates the metrics that are only set when they are requested.
 fn observe(pages: &Pages) {
     let metrics = &pages.metrics;
+    metrics.foreign_members.set(pages.internals.peers.foreign_count() as i64);
     {
         let state = pages.state.read();
         let size = db_size(state.store.live_bytes());

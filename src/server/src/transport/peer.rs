@@ -96,6 +96,8 @@ pub(super) struct Activity {
     has_lost_messages: bool,
     /// The peer's address refused the connection, and the peer has not been heard from since.
     is_gone: bool,
+    /// It has called with the id of another cluster, and has not been heard from since.
+    pub(super) is_foreign: bool,
 }
 
 impl PeerHandles {
@@ -126,6 +128,7 @@ impl Peer {
             is_active: false,
             has_lost_messages: false,
             is_gone: false,
+            is_foreign: false,
         };
 
         Peer {
@@ -291,6 +294,10 @@ impl Peer {
         }
     }
 
+    pub(super) fn record_foreign(&self) {
+        self.lock_activity().is_foreign = true;
+    }
+
     pub(super) fn activity(&self) -> Activity {
         *self.lock_activity()
     }
@@ -364,6 +371,7 @@ impl Peer {
         activity.heard_at = now;
         activity.heard_on = stream;
         activity.is_gone = false;
+        activity.is_foreign = false;
         let was_active = replace(&mut activity.is_active, true);
         let had_lost_messages = take(&mut activity.has_lost_messages);
         drop(activity);

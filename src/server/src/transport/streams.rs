@@ -99,6 +99,23 @@ impl Peers {
         self.get(header.from)
     }
 
+    /// Records a call from another cluster, if its sender has the id or a URL of a peer. That is
+    /// what a member looks like that was restored from a backup while this one was not.
+    pub(crate) fn record_foreign(&self, header: &PeerHeader) {
+        for LinkedPeer { peer, .. } in self.lock().values() {
+            let shares_url =
+                peer.contact.urls.get().iter().any(|url| header.peer_urls.contains(url));
+            if peer.id == header.from || shares_url {
+                peer.record_foreign();
+            }
+        }
+    }
+
+    /// The number of peers that were last seen as members of another cluster.
+    pub(crate) fn foreign_count(&self) -> usize {
+        self.lock().values().filter(|linked| linked.peer.activity().is_foreign).count()
+    }
+
     /// Removes a member and ends its task.
     pub(crate) fn remove(&self, id: NodeId) {
         let removed = self.lock().remove(&id);
