@@ -105,7 +105,7 @@
 //! - Long JSON messages are converted one at a time (`gateway`).
 
 use crate::handle::Handle;
-use crate::member::{Calls, Change, StopReason};
+use crate::member::{Calls, Change, MemberState, StopReason};
 use crate::peer_service::PeerService;
 use crate::startup;
 use crate::startup::recovery::recover;
@@ -118,7 +118,11 @@ use detcd_proto::HttpService;
 use detcd_proto::raftpb::peer_server::{Peer, PeerServer};
 use detcd_storage::{DataDir, StorageError};
 use std::net::SocketAddr;
+use std::time::Duration;
 use tokio::task::JoinHandle;
+
+/// How long a stop waits for its checkpoint.
+const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A running server. Dropping it leaves its tasks running; `stop` ends them.
 pub struct Server(wiring::Running);
@@ -186,6 +190,16 @@ impl Server {
                 _nobody = consensus.transfer_leadership(0) => {}
                 () = clock.sleep(settings.election_timeout) => {}
             }
+        }
+    }
+
+    /// Takes a last checkpoint, so that no write is only in the log while this member is down. The
+    /// stop does not depend on it, so it gets only a few seconds.
+    pub(crate) async fn checkpoint_before_stop(&self) {
+        let Handle { lifecycle, status, clock, internals, .. } = &self.0.handle;
+        if lifecycle.member_state() == MemberState::Stopping && !internals.space.is_disk_full() {
+            let checkpoint = internals.checkpoints.wait_for(status.view().applied);
+            clock.within(LAST_CHECKPOINT_TIMEOUT, checkpoint).await;
         }
     }
 

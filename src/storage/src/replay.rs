@@ -6,13 +6,16 @@ use crate::discard::{Expendable, discard};
 use crate::error::{StorageError, is_full};
 use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
 use crate::segment::{self, Extent, HEADER_BYTES, Segment, SegmentName, WalMetadata};
-use detcd_env::{Disk, File};
+use detcd_env::{Disk, File, Threshold};
 use detcd_raft::{Entry, HardState};
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// The most bytes of entries before the checkpoint that are kept.
+const COVERED_BYTES_MAX: Threshold = Threshold::new("replay/covered-bytes-max", 4 << 20, 256);
 
 /// The position at which the log continues.
 pub(crate) struct Tail {
@@ -39,6 +42,7 @@ pub struct Replayed {
     pub hard_state: HardState,
     /// The entries after the checkpoint, without gaps.
     pub entries: Vec<Entry>,
+    pub(crate) covered: Vec<Entry>,
     /// The last entry, or the checkpoint that replaced all entries.
     pub last_index: u64,
     pub(crate) term_at_checkpoint: Option<u64>,
@@ -138,6 +142,32 @@ fn is_unfinished(path: &Path) -> bool {
     path.to_string_lossy().ends_with(TEMPORARY)
 }
 
+/// The last entries that the checkpoint covers, without a gap.
+#[derive(Default)]
+struct Covered {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+}
+
+impl Covered {
+    fn push(&mut self, entry: Entry) {
+        // The entry replaces those from its index on. After a gap, none is left.
+        while let Some(removed) = self.entries.pop_back_if(|last| last.index + 1 != entry.index) {
+            self.bytes -= removed.size_bytes();
+        }
+
+        // A slice would keep the whole segment in memory.
+        let entry = Entry { data: entry.data.to_vec().into(), ..entry };
+        self.bytes += entry.size_bytes();
+        self.entries.push_back(entry);
+        while self.bytes > COVERED_BYTES_MAX.get()
+            && let Some(removed) = self.entries.pop_front()
+        {
+            self.bytes -= removed.size_bytes();
+        }
+    }
+}
+
 /// The state of the reader between two batches.
 struct Reader {
     after: u64,
@@ -146,6 +176,7 @@ struct Reader {
     /// The highest commit index in any durable HardState.
     commit: u64,
     entries: Vec<Entry>,
+    covered: Covered,
     last_index: u64,
     term_at_checkpoint: Option<u64>,
     base: Base,
@@ -164,6 +195,7 @@ impl Reader {
             hard_state: header.hard_state,
             commit: header.hard_state.commit,
             entries: Vec::new(),
+            covered: Covered::default(),
             last_index: index,
             term_at_checkpoint: None,
             base: Base { index, term: (index == 0).then_some(0) },
@@ -281,6 +313,7 @@ impl Reader {
             Record::Entry(entry) => self.push(entry),
             Record::Reset { index, term } => {
                 self.entries.clear();
+                self.covered = Covered::default();
                 self.last_index = index;
                 self.base = Base { index, term: Some(term) };
                 self.term_at_checkpoint = (index == self.after).then_some(term);
@@ -308,6 +341,7 @@ impl Reader {
                 // void.
                 self.term_at_checkpoint = None;
             }
+            self.covered.push(entry);
             return;
         }
         let keep = self.entries.partition_point(|kept| kept.index < index);
@@ -355,6 +389,7 @@ impl Reader {
             metadata: self.metadata,
             hard_state: self.hard_state,
             entries: self.entries,
+            covered: self.covered.entries.into(),
             last_index: self.last_index,
             term_at_checkpoint: self.term_at_checkpoint,
             base: self.base,

@@ -70,6 +70,9 @@ pub struct WalState {
     pub hard_state: HardState,
     /// The entries after the checkpoint, without gaps and without overwritten entries.
     pub entries: Vec<Entry>,
+    /// A few MiB of the last entries up to the checkpoint, without gaps. They may be of a log that
+    /// a snapshot has replaced, unless the last has the checkpoint's index and term.
+    pub covered: Vec<Entry>,
     /// The log's term at the index of the checkpoint, if the log still has it. If it differs from
     /// the checkpoint's term, the entries do not continue the checkpoint.
     pub term_at_checkpoint: Option<u64>,
@@ -352,6 +355,7 @@ impl Wal {
             metadata,
             hard_state,
             entries,
+            covered: replayed.covered,
             term_at_checkpoint: replayed.term_at_checkpoint,
             repaired: replayed.repaired,
         };

@@ -132,7 +132,9 @@ async fn take_if_due(owner: &mut Checkpointer, looks: bool) -> Result<bool, Stor
     if looks && owner.reclaim_if_due().await? {
         return Ok(true);
     }
-    let is_due = owner.is_due() || (looks && owner.handles.space.has(Shortage::Checkpoint));
+    let is_due = owner.is_due()
+        || owner.is_outdated()
+        || (looks && owner.handles.space.has(Shortage::Checkpoint));
     if is_due {
         owner.checkpoint().await?;
     }

@@ -59,6 +59,9 @@ const SPARSE: u64 = 8;
 /// How long background work runs between two pauses when the write rate is high.
 pub(super) const BUSY_BURST: Duration = Duration::from_millis(2);
 
+/// With few writes, a checkpoint is due this long after the last one.
+const AGE_MAX: Duration = Duration::from_secs(30);
+
 /// The result of writing the records since the last checkpoint.
 enum Written {
     DataFile(u64),
@@ -145,6 +148,14 @@ impl Checkpointer {
     /// Whether to take a checkpoint now. A state that is known to be corrupt gets none.
     pub(crate) fn is_due(&self) -> bool {
         !self.handles.lifecycle.is_quarantined() && self.handles.checkpoints.is_due()
+    }
+
+    /// Whether entries have waited long for a checkpoint. In a quiet store, one damaged entry of
+    /// the log would otherwise put all later ones in doubt, for months.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.handles.status.view().applied > self.index
+            && self.handles.clock.now() - self.begun.0 >= AGE_MAX
+            && !self.handles.space.is_disk_full()
     }
 
     /// Takes a checkpoint, and a second one if data files were rewritten after it.

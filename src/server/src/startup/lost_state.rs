@@ -170,6 +170,7 @@ mod tests {
             metadata: WalMetadata { cluster_id: 1, member_id: 2 },
             hard_state: HardState { term: 5, vote: 0, commit },
             entries: (first..first + 3).map(entry).collect(),
+            covered: Vec::new(),
             term_at_checkpoint: None,
             repaired: None,
         }

@@ -109,7 +109,6 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     }
     let is_corrupt = state.is_lost() || is_corrupt(&state, manifest.as_ref(), &data_dir)?;
     check_neighbors(config, env, manifest.as_ref(), &state, &log).await?;
-    let applied = state.applied();
     let mut vote = damaged_log::reconcile(&mut votes, (&mut wal, &mut log)).await?;
     if config.force_new_cluster {
         let batch = go_on_alone(&state, &log, member_id);
@@ -124,13 +123,9 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         forget_halt(&data_dir).await?;
     }
     let core = Recovered {
-        hard_state: log.hard_state,
         loss: vote.loss,
         conf_state: manifest.map(|manifest| manifest.conf_state).unwrap_or_default(),
-        snapshot_index: applied.index,
-        snapshot_term: applied.term,
-        entries: log.entries,
-        applied: applied.index,
+        ..raft_log(log, state.applied(), config.checkpoints.keep_entries)
     };
     Ok(Recovery {
         was_forced: remember_force(&data_dir, config.force_new_cluster).await?,
@@ -146,6 +141,30 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         next,
         remotes,
     })
+}
+
+/// The log for the Raft core. It begins up to `keep_entries` before the checkpoint at `applied`.
+///
+/// Each member takes a checkpoint when it stops. Without those entries, the member that had stopped
+/// first would need a whole snapshot after a restart of the cluster.
+fn raft_log(log: WalState, applied: Position, keep_entries: u64) -> Recovered {
+    let mut entries = log.covered;
+    if entries.last().is_none_or(|last| last.index != applied.index || last.term != applied.term) {
+        entries.clear();
+    }
+    entries.retain(|entry| applied.index - entry.index <= keep_entries);
+
+    let snapshot_index = entries.first().map_or(applied.index, |first| first.index);
+    let snapshot_term = entries.first().map_or(applied.term, |first| first.term);
+    entries.extend(log.entries);
+    Recovered {
+        hard_state: log.hard_state,
+        snapshot_index,
+        snapshot_term,
+        entries,
+        applied: applied.index,
+        ..Recovered::default()
+    }
 }
 
 /// How often one start repairs the log.
