@@ -43,7 +43,7 @@ fn edit(dir: &Path, change: impl FnOnce(&mut [u8], usize)) {
     std::os::unix::fs::FileExt::write_all_at(&file, &bytes[..end], 0).expect("a write");
 }
 
-fn flip(dir: &Path, value: &str) {
+pub(crate) fn flip(dir: &Path, value: &str) {
     edit(dir, |bytes, _| {
         let at = bytes.windows(value.len()).position(|it| it == value.as_bytes());
         bytes[at.expect("the value is in the log")] ^= 1;
@@ -62,7 +62,7 @@ async fn wait_for_text(cluster: &Cluster, member: usize, text: &str) {
     }
 }
 
-fn salvage(dir: &Path, flags: &[&str]) -> String {
+pub(crate) fn salvage(dir: &Path, flags: &[&str]) -> String {
     let mut command = Command::new(process::binary("detcdutl"));
     let output = command.args(["salvage", "--data-dir"]).arg(dir).args(flags).output().unwrap();
     assert!(output.status.success(), "{output:?}");

@@ -36,6 +36,7 @@ mod peers;
 mod quorum;
 mod recording;
 mod restore;
+mod second_faults;
 mod side_channels;
 mod space;
 mod starvation;

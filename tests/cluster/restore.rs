@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const SOON: Duration = Duration::from_secs(60);
 
 /// A cluster of three with one key, and a backup of it.
-async fn with_backup() -> (Cluster, PathBuf) {
+pub(crate) async fn with_backup() -> (Cluster, PathBuf) {
     let cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let file = cluster.members[0].dir.with_file_name("backup.db");
     save(&cluster, "saved", &file).await;
@@ -27,7 +27,7 @@ async fn save(cluster: &Cluster, value: &str, file: &Path) {
     assert!(saved.expect("the client starts").status.success());
 }
 
-fn wipe(cluster: &mut Cluster, members: &[usize]) {
+pub(crate) fn wipe(cluster: &mut Cluster, members: &[usize]) {
     for index in members {
         cluster.kill(*index).expect("a member dies");
         cluster.wipe(*index).expect("its directory is removed");

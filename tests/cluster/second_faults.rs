@@ -1,0 +1,189 @@
+//! Faults that Raft does not survive: a majority goes back to old copies, or a member is wiped
+//! beside one without a quorum. No member may destroy data then, and the operator must be told.
+
+use crate::binary;
+use crate::client::{bounded, channel, put, status};
+use crate::log_damage::{flip, salvage};
+use crate::lost_files::files;
+use crate::restore::{logged, refused, restore, wipe, with_backup};
+use crate::space::{LIMIT, move_leader, until};
+use crate::states::{keys, wait_state};
+use detcd_proto::etcdserverpb as pb;
+use pb::cluster_client::ClusterClient;
+use process::Cluster;
+use std::fs;
+use std::process::Command;
+
+async fn put_keys(url: &str, prefix: &str, count: usize) {
+    for number in 0..count {
+        put(url, &format!("{prefix}/{number}"), &format!("{prefix}-{number}"))
+            .await
+            .expect("a put");
+    }
+}
+
+fn start(cluster: &mut Cluster, members: &[usize]) {
+    members.iter().for_each(|member| cluster.spawn(*member).expect("it starts"));
+    members.iter().for_each(|member| cluster.wait_ready(*member, LIMIT).expect("it serves"));
+}
+
+fn stop(cluster: &mut Cluster, member: usize) {
+    cluster.terminate(member).expect("it runs");
+    cluster.wait_exit(member, LIMIT).expect("it is ours").expect("it ends");
+}
+
+fn output_of(tool: &'static str, words: &[&str]) -> String {
+    let output = Command::new(process::binary(tool)).args(words).output().expect("it starts");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+fn doctor(url: &str) -> String {
+    let words = output_of("detcdctl", &["--endpoints", url, "doctor"]);
+    words.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Runs members 0 and 1 from old copies, in the same term in which member 2, which is down, has
+/// committed 50 keys that they lack.
+async fn rolled_back_majority() -> Cluster {
+    // A split vote gives the two histories different terms, which is an easier case.
+    for _ in 0..10 {
+        let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+        let urls = cluster.endpoints();
+        (0..3).for_each(|member| cluster.kill(member).expect("it dies"));
+        for member in &cluster.members[..2] {
+            let mut copy = Command::new("cp");
+            copy.arg("-a").arg(&member.dir).arg(member.dir.with_extension("old"));
+            assert!(copy.status().expect("cp starts").success());
+        }
+
+        start(&mut cluster, &[0, 1]);
+        start(&mut cluster, &[2]);
+        put_keys(&urls[2], "first", 50).await;
+        let term = status(&urls[2]).await.expect("it serves").raft_term;
+        stop(&mut cluster, 2);
+
+        wipe(&mut cluster, &[0, 1]);
+        for member in &cluster.members[..2] {
+            fs::rename(member.dir.with_extension("old"), &member.dir).expect("it is ours");
+        }
+        start(&mut cluster, &[0, 1]);
+        if status(&urls[0]).await.expect("it serves").raft_term == term {
+            return cluster;
+        }
+    }
+    panic!("the two histories never had the same term");
+}
+
+#[tokio::test]
+async fn a_member_that_has_committed_beyond_its_leader_halts_and_keeps_its_data() {
+    let mut cluster = rolled_back_majority().await;
+    cluster.spawn(2).expect("it starts");
+    cluster.wait_exit(2, LIMIT).expect("it is ours").expect("it halts");
+    logged(&cluster, 2, &["two histories"]);
+    assert!(doctor(&cluster.members[0].client_url).contains("has lost entries"));
+
+    let dir = &cluster.members[2].dir;
+    let saved = salvage(dir, &["--backup", dir.with_extension("db").to_str().unwrap()]);
+    assert!(saved.contains("saved    50 keys"), "{saved}");
+}
+
+#[tokio::test]
+async fn a_member_that_differs_only_by_its_hash_sets_its_data_aside_before_the_rebuild() {
+    let mut cluster = rolled_back_majority().await;
+    let urls = cluster.endpoints();
+    put_keys(&urls[0], "second", 60).await;
+    cluster.spawn(2).expect("it starts");
+    logged(&cluster, 2, &["set the old files aside", "snapshot installed"]);
+    wait_state(&urls[2], "serving").await;
+    assert_eq!(keys(&urls[2], "second/").await.len(), 60);
+    until("doctor reports it", || async { doctor(&urls[0]).contains("old data aside") }).await;
+
+    let dir = cluster.members[2].dir.clone();
+    let flag = format!("--data-dir={}", dir.display());
+    assert!(output_of("detcdutl", &["set-aside", "list", &flag]).contains("differed"));
+    let backup = dir.with_extension("db");
+    salvage(&dir.join("set-aside/repair-1"), &["--backup", backup.to_str().unwrap()]);
+    let mut restored = Cluster::prepare(&binary(), 1, &[]).expect("ports");
+    restore(&restored, 0, &backup, &[]);
+    start(&mut restored, &[0]);
+    assert_eq!(keys(&restored.members[0].client_url, "first/").await.len(), 50);
+
+    output_of("detcdutl", &["set-aside", "remove", &flag]);
+    until("it is gone", || async { !doctor(&urls[0]).contains("old data aside") }).await;
+    assert_eq!(keys(&urls[2], "second/").await.len(), 60);
+}
+
+#[tokio::test]
+async fn a_flipped_bit_in_the_log_costs_nothing_after_a_stop_or_a_quiet_time() {
+    for is_clean_stop in [true, false] {
+        let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+        let url = cluster.members[0].client_url.clone();
+        let dir = cluster.members[0].dir.clone();
+        put_keys(&url, "key", 30).await;
+        if is_clean_stop {
+            stop(&mut cluster, 0);
+        } else {
+            until("a checkpoint", || async { !files(&dir, "manifest").is_empty() }).await;
+            cluster.kill(0).expect("it dies");
+        }
+
+        flip(&dir, "key-10");
+        start(&mut cluster, &[0]);
+        assert_eq!(keys(&url, "key/").await.len(), 30);
+    }
+}
+
+#[tokio::test]
+async fn the_member_that_stopped_first_needs_no_snapshot_after_a_restart_of_all() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let urls = cluster.endpoints();
+    move_leader(&urls, 2).await;
+    stop(&mut cluster, 0);
+    put_keys(&urls[1], "key", 10).await;
+    stop(&mut cluster, 1);
+    stop(&mut cluster, 2);
+
+    start(&mut cluster, &[0, 1, 2]);
+    assert_eq!(keys(&urls[0], "key/").await.len(), 10);
+    assert!(!cluster.log(0).expect("its log").contains("snapshot installed"));
+}
+
+#[tokio::test]
+async fn doctor_reports_an_empty_cluster_beside_a_restored_member() {
+    let (mut cluster, backup) = with_backup().await;
+    wipe(&mut cluster, &[0, 1, 2]);
+    restore(&cluster, 0, &backup, &[]);
+    start(&mut cluster, &[1, 2]);
+    let url = cluster.members[1].client_url.clone();
+    assert!(!doctor(&url).contains("another cluster"));
+
+    refused(&mut cluster, 0, &[], "was restored from a backup");
+    let said = doctor(&url);
+    assert!(said.contains("another cluster") && said.contains("restore it on each"), "{said}");
+}
+
+#[tokio::test]
+async fn a_vote_request_halts_a_wiped_founder_unless_it_was_forced() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let url = cluster.members[0].client_url.clone();
+    let second = cluster.add().expect("ports");
+    let peer_ur_ls = vec![cluster.members[second].peer_url.clone()];
+    let add = pb::MemberAddRequest { peer_ur_ls, is_learner: false };
+    bounded(ClusterClient::new(channel(&url)).member_add(add)).await.expect("it is added");
+    cluster.join(second, &[0]).expect("it joins");
+    move_leader(&cluster.endpoints(), 0).await;
+
+    wipe(&mut cluster, &[0]);
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_exit(0, LIMIT).expect("it is ours").expect("it halts");
+    logged(&cluster, 0, &["by its log it is the only voter"]);
+
+    // The operator chooses this history. That also holds for the starts without the flag.
+    cluster.spawn_with(0, &["--force-new-cluster"]).expect("it starts");
+    cluster.wait_ready(0, LIMIT).expect("it serves");
+    stop(&mut cluster, 0);
+    start(&mut cluster, &[0]);
+    logged(&cluster, 0, &["peer became active"]);
+    let three_campaigns = std::time::Duration::from_secs(6);
+    assert_eq!(cluster.wait_exit(0, three_campaigns).expect("it is ours"), None);
+}
