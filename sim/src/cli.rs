@@ -101,6 +101,7 @@ enum Command {
 #[derive(Args)]
 struct PlanArgs {
     /// safety, liveness, partial-cut, slow-disk or lite; switches (two clusters); idle (no faults);
+    /// beyond-raft (a majority loses data);
     /// or any (drawn from the seed)
     #[arg(long, default_value = "any")]
     mode: Modes,
@@ -249,9 +250,11 @@ fn one(seed: u64, plans: Plans) -> Result<(), String> {
 
 fn replay(incident: &Incident, page: Option<&str>) -> Result<(), String> {
     let outcome = run::run(&incident.plan, true);
-    if incident.plan.switches {
+    if !incident.plan.lists_faults() {
         print!("{}", outcome.trace.concat());
-        println!("\nThis run switches between two clusters, so it has a trace and no timeline.");
+        println!(
+            "\nThe faults of this run are not in its plan, so it has a trace and no timeline."
+        );
         println!("{}", verdict(&outcome));
     } else {
         let (story, page) = incident.render(&outcome, page)?;

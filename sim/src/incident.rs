@@ -61,8 +61,8 @@ impl Incident {
         outcome: &Outcome,
         page: Option<&str>,
     ) -> Result<(String, PathBuf), String> {
-        if self.plan.switches {
-            return Err("a run with two clusters has no timeline".to_string());
+        if !self.plan.lists_faults() {
+            return Err("a run whose faults are not in its plan has no timeline".to_string());
         }
         let Some(mut record) = outcome.record.clone() else {
             let what = outcome.violation.as_ref().map_or(String::new(), ToString::to_string);

@@ -69,6 +69,8 @@ pub(crate) struct Totals {
     pub(crate) clusters: BTreeMap<usize, u64>,
     /// Runs with two clusters. They do not count in `clusters`, and their faults are not counted.
     pub(crate) switch_runs: u64,
+    /// Runs in which a majority lost data.
+    pub(crate) beyond_raft_runs: u64,
     /// What the checkers have compared with the model, beside the operations.
     pub(crate) watch_events: u64,
     pub(crate) leases: u64,
@@ -104,6 +106,7 @@ impl Totals {
         self.full_runs += other.full_runs;
         self.inconclusive_runs += other.inconclusive_runs;
         self.switch_runs += other.switch_runs;
+        self.beyond_raft_runs += other.beyond_raft_runs;
         self.watch_events += other.watch_events;
         self.leases += other.leases;
         self.locks += other.locks;

@@ -43,6 +43,10 @@ pub struct Plan {
     /// seed, the network, the checkpoints and the thresholds from this plan.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) switches: bool,
+    /// A majority loses data (`world/beyond_raft`). The run takes only the seed, the network and
+    /// the thresholds from this plan.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) beyond_raft: bool,
 }
 
 /// The last part of some runs, after the checks of the healed cluster: a majority loses its disks,
@@ -119,6 +123,7 @@ impl Plan {
             actions: Vec::new(),
             disaster: None,
             switches: false,
+            beyond_raft: false,
         };
         if size == Size::Small {
             plan.workload.make_small(seed);
@@ -237,6 +242,18 @@ impl Plan {
     pub(crate) fn switches(seed: u64) -> Plan {
         let plan = Plan::draw(seed, Some(Mode::Safety));
         Plan { switches: true, checks: Vec::new(), actions: Vec::new(), disaster: None, ..plan }
+    }
+
+    /// The plan of a run in which a majority loses data. Its faults follow from the seed.
+    pub(crate) fn beyond_raft(seed: u64) -> Plan {
+        let plan = Plan::draw(seed, Some(Mode::Safety));
+        Plan { beyond_raft: true, checks: Vec::new(), actions: Vec::new(), disaster: None, ..plan }
+    }
+
+    /// Whether the faults of the run are the plan's actions. Otherwise it can't be shrunk, and has
+    /// no timeline.
+    pub(crate) fn lists_faults(&self) -> bool {
+        !self.switches && !self.beyond_raft
     }
 
     /// The plan of a nearly idle cluster: three members, five simulated minutes, one operation a

@@ -128,6 +128,7 @@ fn base_plan(recordings: &[Recording], roster: &Roster) -> Plan {
         actions: Vec::new(),
         disaster: None,
         switches: false,
+        beyond_raft: false,
     }
 }
 

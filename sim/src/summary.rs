@@ -72,6 +72,9 @@ fn clusters(totals: &Totals) -> Vec<String> {
         let plural = if *members == 1 { "" } else { "s" };
         rows.push(row(*count, &format!("began with {members} member{plural}")));
     }
+    if totals.beyond_raft_runs > 0 {
+        rows.push(row(totals.beyond_raft_runs, "clusters in which a majority lost data"));
+    }
     if totals.switch_runs > 0 {
         rows.push(row(totals.switch_runs, "pairs of clusters, with switches between them"));
     }

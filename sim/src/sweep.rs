@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The share of seeds with two clusters, if no mode is chosen.
 const SWITCHES_PER_MILLE: u64 = 25;
+/// Of a thousand of the other seeds, so many go beyond what Raft survives.
+const BEYOND_RAFT_PER_MILLE: u64 = 50;
 
 /// Which seeds to run, and how.
 #[derive(Clone, Debug)]
@@ -47,6 +49,8 @@ pub(crate) enum Modes {
     Only(Mode),
     /// Two clusters, between which an operator switches.
     Switches,
+    /// Two or all of three disks are damaged, rolled back or wiped.
+    BeyondRaft,
     /// A nearly idle cluster without faults, to measure what that costs.
     Idle,
 }
@@ -57,11 +61,15 @@ impl Plans {
         if modes == Modes::Any && SimRng::new(seed, "switches").chance(SWITCHES_PER_MILLE) {
             modes = Modes::Switches;
         }
+        if modes == Modes::Any && SimRng::new(seed, "beyond-raft").chance(BEYOND_RAFT_PER_MILLE) {
+            modes = Modes::BeyondRaft;
+        }
 
         match modes {
             Modes::Any => Plan::draw_sized(seed, None, self.size),
             Modes::Only(mode) => Plan::draw_sized(seed, Some(mode), self.size),
             Modes::Switches => Plan::switches(seed),
+            Modes::BeyondRaft => Plan::beyond_raft(seed),
             Modes::Idle => Plan::idle(seed),
         }
     }
@@ -85,6 +93,7 @@ impl Modes {
             Modes::Any => "any",
             Modes::Only(mode) => mode.name(),
             Modes::Switches => "switches",
+            Modes::BeyondRaft => "beyond-raft",
             Modes::Idle => "idle",
         }
     }
@@ -95,7 +104,7 @@ impl FromStr for Modes {
 
     fn from_str(name: &str) -> Result<Modes, String> {
         let mut all = Mode::ALL.map(Modes::Only).to_vec();
-        all.extend([Modes::Switches, Modes::Idle, Modes::Any]);
+        all.extend([Modes::Switches, Modes::BeyondRaft, Modes::Idle, Modes::Any]);
         all.iter().copied().find(|modes| modes.name() == name).ok_or_else(|| {
             let names: Vec<&str> = all.iter().map(|modes| modes.name()).collect();
             format!("the modes are {}", names.join(", "))
@@ -259,8 +268,7 @@ pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
     )
     .expect("a String takes everything");
 
-    // A run with two clusters has no timeline, and its faults are not in its plan.
-    if !plan.switches {
+    if plan.lists_faults() {
         out += &format!("as a page: cargo sim replay --seed {seed}\n");
         out += &format!("made small: cargo sim shrink --seed {seed}\n");
     }

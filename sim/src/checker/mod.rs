@@ -98,6 +98,8 @@ pub(crate) enum Guarantee {
     SpaceComesBack,
     /// A member whose disk has gone back to an earlier copy takes no part any more.
     LostLogRecovers,
+    /// Even if a majority has lost data, no repair deletes what is still readable.
+    RepairKeepsData,
     /// A daemon exits with 0 after a signal, and in time. After a failure it exits with 1 and a
     /// reason.
     OrderlyExit,

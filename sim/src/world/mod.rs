@@ -8,6 +8,7 @@
 //! at the end.
 
 pub(crate) mod actors;
+mod beyond_raft;
 pub(crate) mod event_log;
 pub(crate) mod faults;
 pub(crate) mod harness;
@@ -55,9 +56,12 @@ const DOWN_MS: u64 = 200;
 pub(crate) fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     let thresholds = harness::lower_thresholds(plan.options.thresholds);
     let runtime = harness::runtime(plan, SIMULATED_MAX);
-    let mut outcome = match plan.switches {
-        true => runtime.block_on(switch::simulate(plan.clone(), keep_trace)),
-        false => runtime.block_on(simulate(plan.clone(), keep_trace)),
+    let mut outcome = if plan.switches {
+        runtime.block_on(switch::simulate(plan.clone(), keep_trace))
+    } else if plan.beyond_raft {
+        runtime.block_on(beyond_raft::simulate(plan.clone(), keep_trace))
+    } else {
+        runtime.block_on(simulate(plan.clone(), keep_trace))
     };
     drop(runtime);
     let lowered = thresholds.take().into_iter();
