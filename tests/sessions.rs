@@ -113,7 +113,7 @@ async fn a_lease_ends_when_nobody_keeps_it_alive_and_not_before() {
     let world = World::new().await;
     let lease = world.grant(5).await;
     let put = world.put("key", "value", lease).await;
-    let mut session = world.handle().watch.open(true).expect("a leader is there");
+    let mut session = world.handle().watch.open().expect("it runs");
     session.create(&Identity::Anonymous, &watch("key", put + 1));
     assert!(world.next(&mut session).await.created);
 
@@ -339,7 +339,7 @@ async fn a_watch_of_the_past_meets_the_present() {
     for n in 0..300 {
         last = world.put("key", &n.to_string(), 0).await;
     }
-    let mut session = world.handle().watch.open(false).expect("no leader is asked for");
+    let mut session = world.handle().watch.open().expect("it runs");
     session.create(&Identity::Anonymous, &watch("key", 2));
     let created = world.next(&mut session).await;
     let header = created.header.expect("filled in");
@@ -359,7 +359,7 @@ async fn a_watch_of_the_past_meets_the_present() {
 #[tokio::test]
 async fn streams_end_when_the_server_stops() {
     let world = World::new().await;
-    let mut session = world.handle().watch.open(true).expect("a leader is there");
+    let mut session = world.handle().watch.open().expect("it runs");
     session.create(&Identity::Anonymous, &watch("key", 0));
     assert!(world.next(&mut session).await.created);
     let handle = world.handle();

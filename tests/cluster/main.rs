@@ -35,6 +35,7 @@ mod overload;
 mod peers;
 mod quorum;
 mod recording;
+mod require_leader;
 mod restore;
 mod second_faults;
 mod side_channels;

@@ -162,7 +162,7 @@ fn a_watcher_gets_each_change_once_wherever_it_begins() {
         // From the first change, and from whatever comes after the creation.
         for start in [2, 0] {
             world.client(move |handle| {
-                let mut session = handle.watch.open(true).expect("a leader");
+                let mut session = handle.watch.open().expect("it runs");
                 watch_everything(&session, &Identity::Anonymous, start);
                 let created = next(&mut session).expect("created");
                 assert!(created.created && created.events.is_empty());
@@ -184,7 +184,7 @@ fn an_event_is_there_when_its_writer_has_the_response() {
     in_many_orders(|world| {
         for key in ["a", "b"] {
             world.client(move |handle| {
-                let mut session = handle.watch.open(true).expect("a leader");
+                let mut session = handle.watch.open().expect("it runs");
                 watch_everything(&session, &Identity::Anonymous, 0);
                 next(&mut session).expect("created");
                 for _ in 0..3 {
@@ -267,7 +267,7 @@ fn a_member_in_quarantine_responds_to_nobody() {
         world.client(move |handle| {
             loop {
                 let must_fail = known.load(Ordering::SeqCst);
-                match handle.watch.open(false) {
+                match handle.watch.open() {
                     Ok(mut session) => {
                         assert!(!must_fail);
                         watch_everything(&session, &Identity::Anonymous, 0);
@@ -311,7 +311,7 @@ fn a_user_without_permission_sees_nothing_more() {
             let reader = Identity::user("reader", handle.state.read().auth.revision());
             let watcher = handle.clone();
             let watcher = thread::spawn(move || {
-                let mut session = watcher.watch.open(true).expect("a leader");
+                let mut session = watcher.watch.open().expect("it runs");
                 watch_everything(&session, &reader, 0);
                 loop {
                     let response = next(&mut session).expect("the stream goes on");
@@ -369,7 +369,7 @@ fn every_call_gets_a_response_when_the_server_stops() {
             |handle| while block_on(handle.lease.renew(&Caller::anonymous(), 7)).is_ok() {},
         );
         world.client(|handle| {
-            let mut session = handle.watch.open(false).expect("it runs");
+            let mut session = handle.watch.open().expect("it runs");
             while next(&mut session).is_ok() {}
         });
         let stop = world.stop.clone();

@@ -180,7 +180,7 @@ enum Source {
 impl Source {
     async fn open(kind: Kind, cluster: &Cluster, member: usize) -> Option<Source> {
         if kind == Kind::Slow {
-            let session = cluster.server(member)?.watch.open(false).ok()?;
+            let session = cluster.server(member)?.watch.open().ok()?;
             return Some(Source::Pulled(Box::new(session)));
         }
         let mut client = WatchClient::new(channel(member));

@@ -70,7 +70,7 @@ async fn load_keys(server: Handle) -> Result<usize, Error> {
         server.kv.txn(&caller, api::TxnRequest { success, ..Default::default() }).await?;
     }
     // It wants none of the keys, so it reads all of them without a pause for its client.
-    let mut watch = server.watch.open(false)?;
+    let mut watch = server.watch.open()?;
     let request = api::WatchCreateRequest {
         key: "filler".into(),
         start_revision: begun,

@@ -1,7 +1,7 @@
 //! The Election service: elections for clients that have no library for them.
 
 use crate::api::encoder::encoded;
-use crate::api::interceptor::{Interceptor, counted, permit};
+use crate::api::interceptor::{Interceptor, permit};
 use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{Caller, ElectionService};
@@ -101,7 +101,8 @@ impl Election for ElectionApi {
         };
         let permit = permit(request.extensions());
         self.observe.received(request.get_ref().encoded_len());
-        let (observer, call) = self.interceptor.open_stream(&self.observe, request, open).await?;
+        let (observer, accepted) =
+            self.interceptor.open_stream(&self.observe, request, open).await?;
         let states = futures::stream::unfold(Some(observer), |open| async {
             let mut observer = open?;
             match observer.next_if_permitted().await {
@@ -109,7 +110,7 @@ impl Election for ElectionApi {
                 Err(error) => Some((Err(to_status(error)), None)),
             }
         });
-        Ok(encoded(counted(call, states), permit))
+        Ok(encoded(accepted.respond(states), permit))
     }
 
     async fn resign(

@@ -1,6 +1,6 @@
 //! The gRPC health service: whether this server accepts requests.
 
-use crate::api::interceptor::{Interceptor, counted, permit};
+use crate::api::interceptor::{Interceptor, permit};
 use crate::member::{Calls, Lifecycle};
 use crate::metrics::Call;
 use detcd_proto::health::health_check_response::ServingStatus;
@@ -67,17 +67,19 @@ impl Health for HealthApi {
         let call = self.watch.begin(self.interceptor.clock.now());
         self.watch.received(request.get_ref().encoded_len());
         self.interceptor.identify(&permit(request.extensions()), &Identity::Anonymous)?;
+        let accepted = self.interceptor.accept_stream(call, request.metadata());
+
         let lifecycle = self.interceptor.lifecycle.clone();
         if !is_known(request.get_ref()) {
             let unknown = stream::iter([Ok(to_response(ServingStatus::ServiceUnknown))]);
             let closing = async move { lifecycle.closing().await };
-            return Ok(counted(call, unknown.chain(stream::pending().take_until(closing))));
+            return Ok(accepted.respond(unknown.chain(stream::pending().take_until(closing))));
         }
         let first = to_response(status_of(&lifecycle));
         let stopped = stream::once(async move {
             lifecycle.closing().await;
             Ok(to_response(ServingStatus::NotServing))
         });
-        Ok(counted(call, stream::iter([Ok(first)]).chain(stopped)))
+        Ok(accepted.respond(stream::iter([Ok(first)]).chain(stopped)))
     }
 }

@@ -4,6 +4,7 @@ use crate::admission::Permit;
 use crate::api::audit::subject::Audited;
 use crate::api::audit::{Audit, Origin, Record};
 use crate::api::metadata::Metadata;
+use crate::api::open_stream::{OpenStream, leader_lost};
 use crate::handle::{Handle, wire};
 use crate::member::{Lifecycle, RaftStatus, Settings};
 use crate::metrics::{Call, Metrics, OpenCall};
@@ -12,8 +13,7 @@ use detcd_env::Threshold;
 use detcd_env::{Clock, RateLimiter};
 use detcd_proto::{Error, to_status};
 use detcd_state::auth::{Credentials, Identity};
-use futures::stream::BoxStream;
-use futures::{Stream, StreamExt, TryFutureExt};
+use futures::{FutureExt, TryFutureExt};
 use prost::Message;
 use std::future::Future;
 use std::sync::Arc;
@@ -123,7 +123,7 @@ impl Interceptor {
         call: &Call,
         request: Request<T>,
         open: impl FnOnce(Caller, T) -> F,
-    ) -> Result<(S, OpenCall), Status> {
+    ) -> Result<(S, OpenStream), Status> {
         let mut counted = call.begin(self.clock.now());
         let mut record = self.record(call, request.get_ref(), || Origin::of(&request));
         let (credentials, (metadata, extensions, message)) =
@@ -139,7 +139,20 @@ impl Interceptor {
         if let Some(record) = record {
             record.end(opened.as_ref().err());
         }
-        Ok((opened.inspect_err(|refusal| counted.code = refusal.code())?, counted))
+
+        let opened = opened.inspect_err(|refusal| counted.code = refusal.code())?;
+        Ok((opened, self.accept_stream(counted, &metadata)))
+    }
+
+    /// Accepts a stream without the checks of `open_stream`.
+    pub(crate) fn accept_stream(&self, call: OpenCall, metadata: &MetadataMap) -> OpenStream {
+        if !Metadata::of(metadata).requires_leader() {
+            return OpenStream { call, leader_lost: None };
+        }
+
+        let lost =
+            leader_lost(self.clock.clone(), self.status.clone(), self.settings.election_timeout);
+        OpenStream { call, leader_lost: Some(lost.boxed()) }
     }
 
     /// Counts a request, and refuses it if this member serves no clients. Returns whether its
@@ -265,20 +278,6 @@ impl Interceptor {
         begun.open.code = response.map_or_else(Status::code, |_| Code::Ok);
         bytes
     }
-}
-
-/// Counts the responses of a stream, and how it ends.
-pub(crate) fn counted<M: Message + 'static>(
-    mut open: OpenCall,
-    responses: impl Stream<Item = Result<M, Status>> + Send + 'static,
-) -> Response<BoxStream<'static, Result<M, Status>>> {
-    let mut responses = responses.boxed();
-    let counted = futures::stream::poll_fn(move |cx| {
-        let next = std::task::ready!(responses.poll_next_unpin(cx));
-        open.count(&next);
-        std::task::Poll::Ready(next)
-    });
-    Response::new(counted.boxed())
 }
 
 /// The permit of a call. One that did not come through a port has no limits.

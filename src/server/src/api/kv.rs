@@ -2,7 +2,7 @@
 
 use crate::api::audit::subject::Audited;
 use crate::api::encoder::encoded;
-use crate::api::interceptor::{Interceptor, counted, permit};
+use crate::api::interceptor::{Interceptor, permit};
 use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{Caller, KvService};
@@ -244,9 +244,9 @@ impl Kv for KvApi {
         self.range_stream.received(request.get_ref().encoded_len());
         let permit = permit(request.extensions());
         let open = |caller, request| self.open_stream(caller, request);
-        let (chunks, call) =
+        let (chunks, accepted) =
             self.interceptor.open_stream(&self.range_stream, request, open).await?;
-        Ok(encoded(counted(call, chunks), permit))
+        Ok(encoded(accepted.respond(chunks), permit))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

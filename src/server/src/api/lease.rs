@@ -1,7 +1,7 @@
 //! The Lease service.
 
 use crate::api::audit::Origin;
-use crate::api::interceptor::{Interceptor, counted, credentials, split};
+use crate::api::interceptor::{Interceptor, credentials, split};
 use crate::handle::Handle;
 use crate::member::Lifecycle;
 use crate::metrics::Call;
@@ -98,7 +98,7 @@ impl Lease for LeaseApi {
             .map(move |request| keep_alive(stream.clone(), request))
             .buffered(ALIVES_UNDER_WAY.get())
             .inspect(move |response| failures.inc_by(response.is_err().into()));
-        Ok(counted(open, responses))
+        Ok(open.respond(responses))
     }
 
     async fn lease_time_to_live(

@@ -1,6 +1,6 @@
 //! The Maintenance service: status, alarms, hashes, backups, leadership transfers and downgrades.
 
-use crate::api::interceptor::{Interceptor, counted};
+use crate::api::interceptor::Interceptor;
 use crate::handle::Handle;
 use crate::metrics::Call;
 use crate::service::{BackupChunk, BackupChunks, Caller, MaintenanceService};
@@ -150,11 +150,12 @@ impl Maintenance for MaintenanceApi {
             Ok((self.service.backup(&caller).await.map_err(to_status)?, caller.for_long()))
         };
         self.snapshot.received(0);
-        let ((pieces, caller), call) =
+        let ((pieces, caller), accepted) =
             self.interceptor.open_stream(&self.snapshot, request, open).await?;
-        let (service, begun) = (self.service.clone(), call.begun);
+        let service = self.service.clone();
+        let begun = accepted.call.begun;
         let session = SnapshotSession { service, begun, caller, pieces, has_failed: false };
-        Ok(counted(call, futures::stream::unfold(session, SnapshotSession::next)))
+        Ok(accepted.respond(futures::stream::unfold(session, SnapshotSession::next)))
     }
 
     async fn move_leader(

@@ -18,6 +18,7 @@ pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod metadata;
 pub(crate) mod migration;
+pub(crate) mod open_stream;
 pub(crate) mod watch;
 
 use crate::api::auth::AuthApi;

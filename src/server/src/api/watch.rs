@@ -5,7 +5,7 @@ use crate::api::audit::Origin;
 use crate::api::encoder::encoded;
 use crate::api::interceptor::{Interceptor, credentials, split};
 use crate::handle::Handle;
-use crate::metrics::{Call, OpenCall};
+use crate::metrics::Call;
 use crate::service::{Caller, WatchService, WatchSession};
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -15,7 +15,7 @@ use detcd_proto::{Error, to_status};
 use detcd_state::auth::Credentials;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{FutureExt, Stream};
 use prometheus::IntCounter;
 use prost::Message;
 use std::pin::Pin;
@@ -56,7 +56,7 @@ impl Watch for WatchApi {
             (self.interceptor.clone(), credentials(&request), Origin::of(&request));
         let (head, requests) = split(request);
         let open = |caller: Caller, ()| async move {
-            Ok((self.service.open(caller.require_leader).map_err(to_status)?, caller.permit))
+            Ok((self.service.open().map_err(to_status)?, caller.permit))
         };
         let ((session, permit), open) =
             self.interceptor.open_stream(&self.watch, head, open).await?;
@@ -73,10 +73,10 @@ impl Watch for WatchApi {
             sent: 0,
             turn: None,
             requests,
-            open,
+            call: self.watch.clone(),
             failures,
         };
-        Ok(encoded(Response::new(responses.boxed()), permit))
+        Ok(encoded(open.respond(responses), permit))
     }
 }
 
@@ -95,7 +95,7 @@ struct Responses {
     turn: Option<BoxFuture<'static, ()>>,
     /// `None` once the client has closed its sending side.
     requests: Option<Streaming<WatchRequest>>,
-    open: OpenCall,
+    call: Call,
     /// Counts the streams whose requests could not be read.
     failures: IntCounter,
 }
@@ -135,11 +135,10 @@ impl Responses {
 
     fn take(&mut self, request: WatchRequest) {
         self.taken += 1;
-        self.open.call.received(request.encoded_len());
+        self.call.received(request.encoded_len());
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                let record =
-                    self.interceptor.record(&self.open.call, &create, || self.origin.clone());
+                let record = self.interceptor.record(&self.call, &create, || self.origin.clone());
                 let who = self.interceptor.auth.identify(&self.credentials);
                 let refusal = match self.admit(&create) {
                     Ok(()) => self.session.create(&who, &create),
@@ -185,7 +184,6 @@ impl Stream for Responses {
             }
             None => ready!(this.session.poll_next(cx)).map(|response| response.map_err(to_status)),
         };
-        this.open.count(&response);
         this.sent += 1;
         if this.sent.is_multiple_of(RESPONSES_IN_TURN.get()) && !this.permit.is_alone() {
             this.turn = Some(this.permit.pace(Work::Events));

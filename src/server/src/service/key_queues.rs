@@ -235,7 +235,7 @@ impl KeyQueues {
         keys: [Bytes; 2],
         revision: i64,
     ) -> Result<()> {
-        let mut session = self.watch.open(false)?;
+        let mut session = self.watch.open()?;
         for key in keys {
             let request =
                 WatchCreateRequest { key, start_revision: revision + 1, ..Default::default() };
@@ -313,7 +313,7 @@ impl KeyQueues {
         key: &Bytes,
         from: i64,
     ) -> Result<WatchSession> {
-        let session = self.watch.open(false)?;
+        let session = self.watch.open()?;
         let key = key.clone();
         let request = WatchCreateRequest { key, start_revision: from, ..Default::default() };
         session.create(&caller.who, &request);
@@ -322,7 +322,7 @@ impl KeyQueues {
 
     /// Watches a whole queue from a revision on.
     pub fn watch_queue(&self, caller: &Caller, prefix: &Bytes, from: i64) -> Result<WatchSession> {
-        let session = self.watch.open(false)?;
+        let session = self.watch.open()?;
         let request = WatchCreateRequest {
             key: prefix.clone(),
             range_end: prefix_end(prefix),

@@ -16,10 +16,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// If a client requires a leader, its stream ends after this many checks in a row without one. The
-/// checks are an election timeout apart (etcd, `v3rpc/interceptor.go`, `maxNoLeaderCnt`).
-const LEADERLESS_CHECKS_MAX: u32 = 3;
-
 /// The shortest and the longest time between two checks of the progress timers and the metrics.
 const CHECK_MIN: Duration = Duration::from_millis(10);
 const CHECK_MAX: Duration = Duration::from_secs(1);
@@ -57,12 +53,9 @@ impl WatchService {
     /// Opens a stream of watchers.
     ///
     /// # Errors
-    /// When the server has stopped, or knows no leader and the client wants one.
-    pub fn open(self: &Arc<Self>, require_leader: bool) -> Result<WatchSession> {
+    /// When the server has stopped, or has no state that it may serve.
+    pub fn open(self: &Arc<Self>) -> Result<WatchSession> {
         self.lifecycle.check_running()?;
-        if require_leader && self.status.view().leader == 0 {
-            return Err(Error::NoLeader);
-        }
         let (stream, generation) = {
             // An import that begins later ends this stream too.
             let state = self.state.read();
@@ -72,29 +65,9 @@ impl WatchService {
             self.lifecycle.check_trusted()?;
             (hub.open_stream(), hub.generation())
         };
-        let ending = Box::pin(self.clone().ending(require_leader));
+        let lifecycle = self.lifecycle.clone();
+        let ending = Box::pin(async move { lifecycle.closing().await });
         Ok(WatchSession { service: self.clone(), stream, generation, ending, ended: false })
-    }
-
-    /// Waits until a stream must end, and returns the reason.
-    async fn ending(self: Arc<Self>, require_leader: bool) -> Error {
-        let mut leaderless_checks = 0;
-        loop {
-            if !require_leader {
-                return self.lifecycle.closing().await;
-            }
-            let pause = self.clock.sleep(self.settings.election_timeout);
-            tokio::select! {
-                biased;
-                error = self.lifecycle.closing() => return error,
-                () = pause => {}
-            }
-            leaderless_checks =
-                if self.status.view().leader == 0 { leaderless_checks + 1 } else { 0 };
-            if leaderless_checks >= LEADERLESS_CHECKS_MAX {
-                return Error::NoLeader;
-            }
-        }
     }
 
     /// Sends events to the watchers that lag behind, and sends progress notifications; runs until
