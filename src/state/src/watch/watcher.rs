@@ -108,7 +108,7 @@ impl Watcher {
             state: State::Synced,
             pending: VecDeque::new(),
             in_line: false,
-            quiet: false,
+            quiet: true,
             progress_in_line: false,
             hits: Vec::new(),
             in_step: false,
