@@ -23,7 +23,7 @@ pub(crate) const NO_WATCH_ID: i64 = -1;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-const NEGATIVE_START: &str = "mvcc: required revision has been compacted";
+const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// The id of a stream in its hub. It is valid until the stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
