@@ -443,9 +443,17 @@ impl Lessor {
         self.leases.is_empty()
     }
 
-    /// The ids of all leases, in order.
-    pub fn leases(&self) -> Vec<i64> {
-        self.leases.keys().copied().collect()
+    /// The ids of all leases, beginning with those that expire first, as etcd lists them. A
+    /// follower knows no deadlines, and lists them by id.
+    pub fn leases_by_expiry(&self) -> Vec<i64> {
+        let mut ids = Vec::with_capacity(self.leases.len());
+        for (id, lease) in &self.leases {
+            if matches!(lease.deadline, Deadline::None | Deadline::InFlight(_)) {
+                ids.push(*id);
+            }
+        }
+        ids.extend(self.deadlines.iter().map(|(_, id)| *id));
+        ids
     }
 
     /// All leases in order: id, granted TTL, and the remaining time at the last checkpoint (0: full

@@ -181,7 +181,7 @@ impl LeaseService {
         self.lifecycle.check_trusted()?;
         let ids = || {
             let state = self.state.read();
-            let ids = state.lessor.leases();
+            let ids = state.lessor.leases_by_expiry();
             let authorizer = state.authorizer(&caller.who);
             authorizer.check(&Needs::User)?;
             // Nobody needs to be asked about each lease if permissions are not checked.

@@ -33,6 +33,23 @@ fn a_grant_is_refused_for_what_it_says() {
 }
 
 #[test]
+fn the_leader_lists_leases_by_expiry() {
+    let mut lessor = Lessor::new(MIN);
+    for (id, ttl) in [(1, 30), (2, 10), (3, 20)] {
+        lessor.grant(nth(id), ttl, secs(0)).expect("a free id");
+    }
+    assert_eq!(lessor.leases_by_expiry(), [1, 2, 3]);
+
+    lessor.promote(secs(0), extended(0));
+    assert_eq!(lessor.leases_by_expiry(), [2, 3, 1]);
+
+    // An expired lease is listed until it is revoked.
+    assert_eq!(lessor.expired(secs(15), 10), [nth(2)]);
+    lessor.renew(3, secs(15)).expect("it has not expired");
+    assert_eq!(lessor.leases_by_expiry(), [2, 1, 3]);
+}
+
+#[test]
 fn keys_go_with_their_lease_in_order() {
     let mut lessor = Lessor::new(MIN);
     lessor.grant(nth(7), 60, secs(0)).expect("it is the first");
@@ -338,7 +355,9 @@ proptest! {
             let again = Lessor::restore(1, &encoded).expect("it was encoded just above");
             prop_assert_eq!(again.encode(), lessor.encode());
             prop_assert_eq!(again.state_hash(), lessor.state_hash());
-            prop_assert_eq!(lessor.leases(), model.keys().copied().collect::<Vec<_>>());
+            let mut listed = lessor.leases_by_expiry();
+            listed.sort_unstable();
+            prop_assert_eq!(listed, model.keys().copied().collect::<Vec<_>>());
             for (&id, l) in &model {
                 let got = lessor.time_to_live(id, secs(now)).expect("both have it");
                 prop_assert_eq!(got.granted, l.ttl);
