@@ -231,3 +231,12 @@ async fn pages_are_served_to_simple_scripts() {
         assert!(response.contains(expected), "{head}: {response}");
     }
 }
+
+#[tokio::test]
+async fn a_call_may_have_long_metadata() {
+    let member = Member::start().await;
+    for bytes in [20_000, 60_000] {
+        let status = member.call(PUT, ("baggage", &"x".repeat(bytes)), framed(0, PUT_KEY)).await;
+        assert_eq!(status.code(), Code::Ok, "{bytes} bytes");
+    }
+}

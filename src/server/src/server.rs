@@ -94,7 +94,7 @@
 //!
 //! - Open files and sockets: the limit of the process (`permits`). Without a free one, the log and
 //!   the checkpoints wait and log a warning.
-//! - Request headers: 16 KiB (`http2`); in HTTP/1 64 KiB and 30 seconds (`settings`).
+//! - Request headers: 64 KiB (`http2`); in HTTP/1 also 30 seconds (`settings`).
 //! - Bytes that a connection reads before other connections run: 32 KiB (`http2`).
 //! - Bytes that wait for the socket: about 640 KiB a connection (`http2`). Then it is not read.
 //! - Unread data: 2 MiB per call. Then the client must wait (`settings`). This window grows up to

@@ -5,9 +5,9 @@ use hyper::header::{HOST, HeaderName, HeaderValue};
 use hyper::{Method, Request, Version};
 use std::borrow::Cow;
 
-/// The most bytes of the decoded fields of a request. It is plenty for the name of a call and a
-/// token.
-pub(crate) const HEAD_BYTES_MAX: usize = 16 << 10;
+/// The most bytes of the decoded fields of a request. Proxies and tracing add metadata, so it is
+/// far more than a call needs. The limit of HTTP/1 is the same.
+pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The head of a request. Most calls need no `Request`, so making one is left to those that do.
 #[derive(Debug, Default)]

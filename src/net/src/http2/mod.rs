@@ -17,7 +17,7 @@
 //!
 //! | a client that | meets this limit |
 //! |---|---|
-//! | sends long headers | 16 KiB when decoded, then status 431 |
+//! | sends long headers | 64 KiB when decoded, then status 431 |
 //! | splits headers into many frames | 6 frames, then the connection ends |
 //! | sends more than its calls read | the window of each stream, and `Calls::end_turn` |
 //! | opens many calls | `Settings::streams_max` or `Calls::start`, then `REFUSED_STREAM` |

@@ -274,7 +274,7 @@ async fn a_few_bytes_that_decode_to_long_headers_get_status_431() {
 fn fields_beyond_the_limit_take_no_memory() {
     let mut head = Head::default();
     hpack::Decoder::default().decode(&[0x90; 16_000], |field| head.add(field)).expect("valid");
-    assert_eq!(head.headers().count(), 273, "16 KiB of fields with 60 bytes each");
+    assert_eq!(head.headers().count(), 1092, "64 KiB of fields with 60 bytes each");
 }
 
 #[tokio::test]
