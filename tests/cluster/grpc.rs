@@ -7,8 +7,10 @@ use bytes::Bytes;
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_proto::v3electionpb::CampaignRequest;
 use detcd_proto::v3lockpb::LockRequest;
-use http_body_util::{BodyExt, Full};
+use futures::{StreamExt, stream};
+use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::Request;
+use hyper::body::Frame;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use process::Cluster;
@@ -239,4 +241,34 @@ async fn a_call_may_have_long_metadata() {
         let status = member.call(PUT, ("baggage", &"x".repeat(bytes)), framed(0, PUT_KEY)).await;
         assert_eq!(status.code(), Code::Ok, "{bytes} bytes");
     }
+}
+
+#[tokio::test]
+async fn a_unary_call_is_served_without_the_end_of_its_request() {
+    let member = Member::start().await;
+    let socket = TokioIo::new(connect(&member.url).await);
+    let (mut client, connection) = handshake(TokioExecutor::new(), socket).await.expect("HTTP/2");
+    tokio::spawn(connection);
+
+    let message = framed(0, PUT_KEY);
+    let cases = [
+        (PUT, vec![message.clone()]),
+        (PUT, vec![message[..3].to_vec(), message[3..].to_vec()]),
+        (PUT, vec![[&message[..], b"ignored"].concat()]),
+        ("etcdserverpb.KV/DeleteRange", vec![message]),
+        ("etcdserverpb.Maintenance/Status", vec![framed(0, b"")]),
+    ];
+    for (method, parts) in cases {
+        let frames =
+            stream::iter(parts).map(|part| Ok::<_, Status>(Frame::data(Bytes::from(part))));
+        let request = Request::post(format!("{}/{method}", member.url))
+            .header("content-type", "application/grpc")
+            .body(StreamBody::new(frames.chain(stream::pending())))
+            .expect("it is valid");
+
+        let response = bounded(client.send_request(request)).await.expect("a response");
+        let body = bounded(response.into_body().collect()).await.expect("a whole response");
+        assert_eq!(body.trailers().expect("a status")["grpc-status"], "0", "{method}");
+    }
+    member.wait_for(5, 0).await;
 }

@@ -466,6 +466,16 @@ impl Call {
     }
 }
 
+/// Whether `/package.Service/Method` has one request and one response.
+pub(crate) fn is_unary(path: &str) -> bool {
+    let Some((service, method)) = path.trim_start_matches('/').split_once('/') else {
+        return false;
+    };
+    METHODS
+        .iter()
+        .any(|(of, kind, names)| *of == service && *kind == UNARY && names.contains(&method))
+}
+
 /// A call that has begun. Dropping it counts its end, so a call that is given up counts too.
 pub struct OpenCall {
     pub(crate) call: Call,

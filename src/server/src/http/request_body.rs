@@ -2,6 +2,7 @@
 
 use crate::admission::Permit;
 use crate::api::framing::{PREFIX_BYTES, Unfinished};
+use crate::metrics;
 use bytes::{Buf, Bytes};
 use detcd_proto::etcdserverpb::RequestOp;
 use detcd_proto::{Error, to_status};
@@ -32,8 +33,16 @@ pub(crate) struct Bounds {
 pub(crate) fn admitted(body: Body, path: &str, permit: Permit, bounds: Bounds) -> Body {
     let copies = if path.starts_with("/etcdserverpb.Cluster/") { URL_COPIES } else { COPIES };
     let txn = (path == "/etcdserverpb.KV/Txn").then(Vec::new);
-    let request =
-        Request { body, permit, bounds, copies, txn, message: Unfinished::default(), held: 0 };
+    let request = Request {
+        body,
+        permit,
+        bounds,
+        copies,
+        txn,
+        message: Unfinished::default(),
+        held: 0,
+        is_unary: metrics::is_unary(path),
+    };
     Body::new(StreamBody::new(stream::try_unfold(request, Request::next)))
 }
 
@@ -46,11 +55,12 @@ struct Request {
     /// The unfinished message, if the request is a transaction.
     txn: Option<Vec<u8>>,
     held: usize,
+    is_unary: bool,
 }
 
 impl Request {
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Request)>, Status> {
-        let Some(frame) = self.body.frame().await.transpose()? else { return Ok(None) };
+        let Some(mut frame) = self.body.frame().await.transpose()? else { return Ok(None) };
         let mut rest = frame.data_ref().map_or(&[][..], |data| data);
         self.permit.moved();
         while !rest.is_empty() {
@@ -70,6 +80,15 @@ impl Request {
             if bytes > self.held {
                 self.held = bytes;
                 hold(&self.permit, bytes).await?;
+            }
+
+            // The library would wait for the end of the body, which some clients never send. etcd
+            // serves a unary call as soon as it has one message, and ignores the rest.
+            if self.is_unary && self.message.bytes() == 0 {
+                let ignored_bytes = rest.len();
+                frame = frame.map_data(|data| data.slice(..data.len() - ignored_bytes));
+                self.body = Body::empty();
+                break;
             }
         }
         Ok(Some((frame, self)))

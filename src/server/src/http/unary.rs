@@ -12,7 +12,7 @@ use crate::api::metadata::Metadata;
 use crate::http::grpc::Services;
 use crate::http::gzip;
 use crate::http::request_body::operations;
-use crate::http::resumed::{Next, resumed};
+use crate::http::resumed::resumed;
 use bytes::Bytes;
 use detcd_env::Threshold;
 use detcd_env::spawn_blocking;
@@ -57,7 +57,7 @@ pub(crate) async fn respond<T: Frequent>(
     if head.header(gzip::HEADER).is_some_and(|name| name != b"identity") {
         return Rest::Request(Body::new(call.body()));
     }
-    let message: T = match only_message(call.body()).await {
+    let message: T = match first_message(call.body()).await {
         Ok(message) => message,
         Err(body) => return Rest::Request(body),
     };
@@ -92,20 +92,17 @@ pub(crate) async fn respond<T: Frequent>(
     Rest::Nothing
 }
 
-/// Takes the message out of a body that has nothing else. Returns any other body whole.
-async fn only_message<T: Frequent>(
+/// Takes the message out of a body whose first frame has nothing else, without waiting for the end
+/// of the body. Returns any other body whole.
+async fn first_message<T: Frequent>(
     mut body: impl HttpBody<Data = Bytes, Error = Status> + Unpin + Send + 'static,
 ) -> Result<T, Body> {
     // An error is never followed by more data, and the body repeats it.
     let first = body.frame().await.and_then(|frame| frame.ok()?.into_data().ok());
-    let mut second: Next = None;
     if let Some(message) = first.as_ref().and_then(decode) {
-        second = body.frame().await;
-        if second.is_none() {
-            return Ok(message);
-        }
+        return Ok(message);
     }
-    Err(resumed([first.map(|data| Ok(Frame::data(data))), second], Body::new(body)))
+    Err(resumed([first.map(|data| Ok(Frame::data(data))), None], Body::new(body)))
 }
 
 fn decode<T: Frequent>(data: &Bytes) -> Option<T> {
@@ -149,7 +146,7 @@ mod tests {
 
     async fn put(frames: &'static [&'static [u8]]) -> Result<PutRequest, Body> {
         let frames = frames.iter().map(|data| Ok(Frame::data(Bytes::from(*data))));
-        only_message(StreamBody::new(stream::iter(frames))).await
+        first_message(StreamBody::new(stream::iter(frames))).await
     }
 
     #[tokio::test]
@@ -163,7 +160,7 @@ mod tests {
         const UNUSUAL: [&[&[u8]]; 7] = [
             &[],
             &[b"\0\0"],
-            &[PUT, PUT, PUT],
+            &[b"\0\0\0\0\x03\x0a\x01k\0", PUT, PUT],
             &[b"\0\0\0\0\x03", b"\x0a\x01k"],
             &[b"\x01\0\0\0\x03\x0a\x01k"],
             &[b"\0\0\0\0\0\x0a\x01k"],
