@@ -131,6 +131,17 @@ impl Keys {
         revisions: Revisions,
         has_lease: &dyn Fn(i64) -> bool,
     ) -> Vec<Error> {
+        self.refusals_after(&mut Vec::new(), op, revisions, has_lease)
+    }
+
+    /// Like `refusals`, after the earlier `deletes` of the same transaction. Adds those of `op`.
+    fn refusals_after(
+        &self,
+        deletes: &mut Vec<DeleteRangeRequest>,
+        op: &request_op::Request,
+        revisions: Revisions,
+        has_lease: &dyn Fn(i64) -> bool,
+    ) -> Vec<Error> {
         match op {
             request_op::Request::RequestRange(range) => {
                 // A negative revision is the newest for Range, and a compacted one in a
@@ -144,16 +155,23 @@ impl Keys {
             }
             request_op::Request::RequestPut(put) => {
                 let is_new = || self.live(&put.key, &[], revisions.newest).is_empty();
-                let lacks_key = (put.ignore_value || put.ignore_lease) && is_new();
+                let is_deleted =
+                    deletes.iter().any(|delete| contains(&delete.key, &delete.range_end, &put.key));
+                let lacks_key = (put.ignore_value || put.ignore_lease) && (is_deleted || is_new());
                 let lacks_lease = put.lease != 0 && !has_lease(put.lease);
                 let reasons =
                     [(lacks_key, Error::KeyNotFound), (lacks_lease, Error::LeaseNotFound)];
                 reasons.into_iter().filter(|reason| reason.0).map(|reason| reason.1).collect()
             }
-            request_op::Request::RequestDeleteRange(_) => Vec::new(),
+            request_op::Request::RequestDeleteRange(delete) => {
+                deletes.push(delete.clone());
+                Vec::new()
+            }
             request_op::Request::RequestTxn(txn) => {
                 let (_, ops) = self.branch(txn, revisions.newest);
-                ops.into_iter().flat_map(|op| self.refusals(op, revisions, has_lease)).collect()
+                ops.into_iter()
+                    .flat_map(|op| self.refusals_after(deletes, op, revisions, has_lease))
+                    .collect()
             }
         }
     }

@@ -94,12 +94,15 @@ impl Found {
     }
 
     /// No key may be put twice, or be put and deleted (`checkIntervals`). As in etcd, a deletion in
-    /// a nested transaction does not count for the nested ones before it.
+    /// a nested transaction does not count for the nested ones before it, and one up to the last
+    /// key does not count at all.
     fn writes(&mut self, ops: &[RequestOp]) -> Writes {
         let ops = || ops.iter().filter_map(|op| op.request.as_ref());
         let mut all = Writes::default();
         for op in ops() {
-            if let Op::RequestDeleteRange(delete) = op {
+            if let Op::RequestDeleteRange(delete) = op
+                && delete.range_end != "\0"
+            {
                 all.1.push((delete.key.clone(), delete.range_end.clone()));
             }
         }

@@ -54,6 +54,28 @@ async fn transactions_that_the_source_would_refuse_as_plain_changes_are_written_
 }
 
 #[tokio::test]
+async fn a_put_within_a_delete_to_the_last_key_is_served_and_written_back() {
+    let (pair, mut client) = switched().await;
+    let put_y = Request::RequestPut(put_request("y", "v"));
+
+    client.call(txn([put_y.clone(), deletes("y", "\0")])).await.expect("etcd accepts it too");
+    assert_eq!(client.call(get_request("y", false)).await.expect("a read").count, 0);
+
+    for key in ["a", "b", "x", "y", "z"] {
+        put(&mut client, key, 0).await;
+    }
+    let replace = txn([deletes("x", "\0"), deletes("a", ""), put_y]);
+    client.call(replace).await.expect("etcd accepts it too");
+    pair.must("back").await;
+
+    let all = pb::RangeRequest { range_end: "\0".into(), ..get_request("a", false) };
+    let mut source = pair.client(pair.source.endpoints()).await;
+    let found = source.call(all).await.expect("a read").kvs;
+    let versions: Vec<_> = found.into_iter().map(|kv| (kv.key, kv.version)).collect();
+    assert_eq!(versions, [("b".into(), 1), ("y".into(), 1)]);
+}
+
+#[tokio::test]
 async fn a_lease_that_is_granted_again_has_its_new_ttl_on_the_source() {
     let (mut pair, mut client) = switched().await;
     for (id, first) in [(7, 3600), (8, 400)] {

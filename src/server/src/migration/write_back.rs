@@ -307,6 +307,11 @@ impl Session {
         let puts = changes.iter().filter(|change| !change.deleted);
         let puts: BTreeSet<&Bytes> = puts.map(|change| &change.kv.key).collect();
         while let Some(first) = rest.first() {
+            if first.deleted && puts.contains(&first.kv.key) && is_put(&first.kv.key, rest) {
+                operations.push(take_open_ended_delete(&mut rest));
+                continue;
+            }
+
             // etcd refuses a put within a deleted range.
             let next_put = puts.range::<&Bytes, _>(&first.kv.key..).next().copied();
             let may_merge = merges && operations.len() <= (SOURCE_TXN_OPS / 2).pow(2);
@@ -370,6 +375,29 @@ impl Session {
         }
         Ok(low)
     }
+}
+
+fn is_put(key: &Bytes, changes: &[Change]) -> bool {
+    changes.iter().any(|change| !change.deleted && change.kv.key == key)
+}
+
+/// Makes a delete from the key of the first change to the last key, and takes the changes that it
+/// covers. Only after such a delete may a transaction put a key again, so the client has used one.
+fn take_open_ended_delete(changes: &mut &[Change]) -> api::RequestOp {
+    let delete = api::DeleteRangeRequest {
+        key: changes[0].kv.key.clone(),
+        range_end: Bytes::from_static(b"\0"),
+        prev_kv: false,
+    };
+
+    // It left no higher key, so a delete that follows it begins with a lower one.
+    let further = changes
+        .windows(2)
+        .take_while(|pair| pair[1].deleted && pair[0].kv.key < pair[1].kv.key)
+        .count();
+    *changes = &changes[1 + further..];
+
+    api::RequestOp { request: Some(Request::RequestDeleteRange(delete)) }
 }
 
 fn is_long(operations: &[api::RequestOp]) -> bool {

@@ -6,11 +6,8 @@
 //! request, now and after every later restart. Changes of membership have their own check on the
 //! leader, `node/reconfig_check.rs`.
 //!
-//! Two checks are stricter than in etcd, on purpose:
-//! - A range with the end `"\0"` is open-ended also when the deletes and puts of a transaction are
-//!   checked for overlaps. etcd takes this end literally there and misses the overlap.
-//! - A compare with an unknown operator or target is refused. etcd treats an unknown operator as
-//!   satisfied, and an unknown target as equal.
+//! One check is stricter than in etcd, on purpose: a compare with an unknown operator or target is
+//! refused. etcd treats an unknown operator as satisfied, and an unknown target as equal.
 
 use super::request::Op;
 use crate::auth::ranges::Ranges;
@@ -203,7 +200,11 @@ impl<'a> Touched<'a> {
     fn of(ops: &'a [RequestOp]) -> Result<Touched<'a>> {
         let mut touched = Touched::default();
         for op in ops {
-            if let Some(Request::RequestDeleteRange(delete)) = &op.request {
+            // etcd takes the end "\0" literally here, so a delete up to the last key overlaps
+            // nothing. A client may therefore delete all keys and put new ones in one transaction.
+            if let Some(Request::RequestDeleteRange(delete)) = &op.request
+                && delete.range_end != "\0"
+            {
                 touched.deletes.insert(&delete.key, &delete.range_end);
             }
         }
@@ -411,7 +412,8 @@ mod tests {
         assert_eq!(success(vec![put("a"), delete("a", "")]), duplicate);
         assert_eq!(success(vec![put("a"), delete("a", "b")]), duplicate);
         assert_eq!(success(vec![put("b"), delete("a", "b")]), Ok(()));
-        assert_eq!(success(vec![put("z"), delete("a", "\0")]), duplicate);
+        assert_eq!(success(vec![put("z"), delete("a", "\0")]), Ok(()));
+        assert_eq!(success(vec![delete("a", "\0"), put("a")]), Ok(()));
         assert_eq!(success(vec![put("a"), delete("b", "\0")]), Ok(()));
         assert_eq!(success(vec![put("b"), delete("b", "a")]), Ok(()));
         assert_eq!(success(vec![put("b"), delete("b", "b")]), Ok(()));

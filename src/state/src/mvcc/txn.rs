@@ -383,8 +383,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Whether `key` exists when the operation under check is executed. (The API refuses
-    /// transactions that write a key twice; the store does not depend on that.)
+    /// Whether `key` exists when the operation under check is executed. An earlier operation of
+    /// the transaction may have deleted it.
     fn lives(&self, key: &Bytes) -> bool {
         if let Some((_, put)) = self.written.iter().rev().find(|(range, _)| range.contains(key)) {
             return *put;
