@@ -1,10 +1,13 @@
-//! Leases while leadership keeps moving.
+//! Leases while leadership keeps moving, and leases with negative ids.
 
 use crate::binary;
 use crate::client::{CALL_MAX, bounded, channel, status, wait_writable};
+use crate::restore::restore;
 use crate::space::move_leader;
 use detcd_proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
+use detcd_proto::v3lockpb::{LockRequest, lock_client::LockClient};
 use process::Cluster;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 async fn renew(url: &str, id: i64) -> i64 {
@@ -43,4 +46,39 @@ async fn a_lease_ends_although_no_leader_stays_for_its_ttl() {
     }
     let after = status(&urls[0]).await.expect("it is up");
     assert!(after.raft_index < before.raft_index + 10, "{before:?}, then {after:?}");
+}
+
+#[tokio::test]
+async fn a_lease_with_a_negative_id_holds_a_lock_and_survives_a_restore() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+    let grant = pb::LeaseGrantRequest { id: -26, ttl: 3600 };
+    bounded(LeaseClient::new(channel(&url)).lease_grant(grant)).await.expect("granted");
+
+    let lock = LockRequest { name: "lock".into(), lease: -26 };
+    let held = bounded(LockClient::new(channel(&url)).lock(lock)).await.expect("it is free");
+    assert_eq!(held.key, "lock/-1a");
+
+    let file = cluster.members[0].dir.with_file_name("backup.db");
+    detcdctl(&url, &["snapshot", "save", &file.to_string_lossy()]);
+    cluster.kill(0).expect("it dies");
+    cluster.wipe(0).expect("its directory is removed");
+    restore(&cluster, 0, &file, &[]);
+    cluster.spawn(0).expect("it starts again");
+    cluster.wait_ready(0, CALL_MAX).expect("it serves");
+
+    assert_eq!(renew(&url, -26).await, 3600);
+    assert_eq!(detcdctl(&url, &["lease", "list"]), "found 1 leases\n-00000000000001a\n");
+    assert_eq!(detcdctl(&url, &["get", "lock/-1a"]), "lock/-1a\n\n");
+
+    detcdctl(&url, &["lease", "revoke", "--", "-00000000000001a"]);
+    assert_eq!(detcdctl(&url, &["get", "lock/-1a"]), "");
+}
+
+/// Runs a command that must succeed, and returns its output.
+fn detcdctl(url: &str, words: &[&str]) -> String {
+    let mut command = Command::new(process::binary("detcdctl"));
+    let output = command.args(["--endpoints", url]).args(words).output().expect("it starts");
+    assert!(output.status.success(), "{words:?}: {output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }

@@ -310,12 +310,12 @@ impl Generator {
     }
 
     /// A random lease id. There are only a few, so that grants collide and revokes hit existing
-    /// leases. None is negative: etcd grants such leases, detcd does not (docs/compatibility.md).
+    /// leases.
     fn lease(&mut self) -> i64 {
         if !self.leases {
             return 0;
         }
-        [1, 2, 3, 4, 5, 99, 0][self.rng.random_range(0..7)]
+        [1, 2, 3, 4, -5, 99, 0][self.rng.random_range(0..7)]
     }
 
     /// A TTL so long that no lease expires during a run, or one that is refused.

@@ -29,6 +29,8 @@ pub(crate) struct Generator {
     weights: [u64; 10],
     /// The newest revision that this client has seen.
     pub(crate) revision: i64,
+    /// The feature version of the cluster allows negative lease ids.
+    pub(crate) has_negative_leases: bool,
 }
 
 fn grant(role: &str, perm_type: i32, key: &str, range_end: &str) -> Request {
@@ -67,7 +69,16 @@ impl Generator {
         weights[9] *= u64::from(has_users) * if client == 0 { 3 } else { 1 };
         let keys = if s.chance(150) { s.between(20, 60) } else { KEYS };
         let rng = SimRng::new(seed, &format!("api/client/{client}"));
-        Generator { rng, client, values: 0, keys, has_users, weights, revision: 1 }
+        Generator {
+            rng,
+            client,
+            values: 0,
+            keys,
+            has_users,
+            weights,
+            revision: 1,
+            has_negative_leases: false,
+        }
     }
 
     pub(crate) fn request(&mut self) -> Request {
@@ -133,7 +144,8 @@ impl Generator {
     }
 
     fn lease(&mut self) -> i64 {
-        self.rng.between(1, 4) as i64
+        let id = self.rng.between(1, 4) as i64;
+        if id == 3 && self.has_negative_leases { -id } else { id }
     }
 
     fn put(&mut self) -> PutRequest {
@@ -219,7 +231,7 @@ impl Generator {
         let id = self.lease();
         match self.rng.below(10) {
             // The TTL follows from the id, because the response to TimeToLive has two sources.
-            0..=2 => Request::LeaseGrant(LeaseGrantRequest { id, ttl: id - 1 }),
+            0..=2 => Request::LeaseGrant(LeaseGrantRequest { id, ttl: id.abs() - 1 }),
             3 => Request::LeaseGrant(LeaseGrantRequest { id: 0, ttl: 1 }),
             4 => Request::LeaseRevoke(LeaseRevokeRequest { id }),
             5 | 6 => Request::LeaseKeepAlive(LeaseKeepAliveRequest { id }),

@@ -199,7 +199,7 @@ impl Model {
                 Response::Compact(Default::default())
             }
             Request::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
-                demand(*id > 0, Error::LeaseNotFound)?;
+                demand(*id != 0, Error::LeaseNotFound)?;
                 demand(*ttl <= LEASE_TTL_SECS_MAX, Error::LeaseTtlTooLarge)?;
                 demand(!state.leases.contains_key(id), Error::LeaseExists)?;
                 Rc::make_mut(&mut state.leases).insert(*id, (*ttl, index));

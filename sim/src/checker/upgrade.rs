@@ -14,6 +14,7 @@ pub(crate) const COMPRESSION: u32 = 3;
 pub(crate) fn version_of(op: &Op) -> u32 {
     match op {
         Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compaction(_) | Op::Alarm(_) => 1,
+        Op::LeaseGrant(grant) if grant.id < 0 => 6,
         Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => 1,
         Op::MemberAttributes(_) | Op::Downgrade(_) | Op::MemberUpdate(_) => 1,
         Op::ClusterVersion(version) => version.feature_version,

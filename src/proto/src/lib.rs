@@ -4,12 +4,14 @@
 //! modules follow the protobuf packages, because generated code names them by relative paths.
 
 mod error;
+mod lease_id;
 mod prefix;
 mod status;
 #[cfg_attr(madsim, path = "transport/simulated.rs")]
 pub mod transport;
 
 pub use error::{Error, Result};
+pub use lease_id::LeaseId;
 pub use prefix::prefix_end;
 pub use status::{RETRY_HEADER, denies_access, over_limit, to_codeless_status, to_status};
 pub use transport::{Channel, HttpService};

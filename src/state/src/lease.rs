@@ -128,7 +128,7 @@ impl Lease {
 /// `Lessor`: all leases of one replica.
 ///
 /// Invariants:
-/// - every TTL is within 1..=TTL_SECS_MAX, every id is positive;
+/// - every TTL is within 1..=TTL_SECS_MAX, no id is 0;
 /// - the remaining time of the last checkpoint is within 0..=ttl;
 /// - if this member does not lead, no lease has a deadline, and `deadlines` and `checkpoints` are
 ///   empty;
@@ -174,7 +174,7 @@ impl Lessor {
     /// Grants a lease. If this member is the leader, the lease's time begins at `now`.
     pub fn grant(&mut self, grant: Grant, ttl: i64, now: Duration) -> Result<i64> {
         let Grant { id, index: granted_at } = grant;
-        if id <= 0 {
+        if id == 0 {
             return Err(Error::LeaseNotFound);
         }
         if ttl > TTL_SECS_MAX {

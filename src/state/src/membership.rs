@@ -156,7 +156,7 @@ impl Members {
 
     /// Notes that every member knows the operations of a feature version. It never goes down,
     /// because the log may have such operations by now.
-    pub(crate) fn raise_feature_version(&mut self, feature_version: u32) {
+    pub fn raise_feature_version(&mut self, feature_version: u32) {
         self.feature_version = self.feature_version.max(feature_version);
     }
 

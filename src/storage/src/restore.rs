@@ -23,6 +23,7 @@ use detcd_proto::etcdserverpb::{AlarmResponse, AlarmType};
 use detcd_proto::raftpb::MemberAttributes;
 use detcd_raft::{ConfState, HardState};
 use detcd_state::apply::buckets::{Decoded, decode_record};
+use detcd_state::apply::operations::NEGATIVE_LEASE_IDS;
 use detcd_state::apply::{buckets, encode_sections};
 use detcd_state::lease::Lessor;
 use detcd_state::membership::{Members, member_id};
@@ -415,6 +416,12 @@ fn sections(lessor: &Lessor, members: &Members, decoded: &Decoded) -> Vec<(Strin
     for member in members.iter() {
         unnamed.set_attributes(&MemberAttributes { id: member.id, ..Default::default() });
     }
+
+    // A member that could not hold these leases must not join.
+    if decoded.leases.iter().any(|lease| lease.id < 0) {
+        unnamed.raise_feature_version(NEGATIVE_LEASE_IDS);
+    }
+
     let alarms = AlarmResponse { header: None, alarms: decoded.alarms.list(AlarmType::None) };
     encode_sections(lessor, &unnamed, &alarms, &decoded.auth)
 }

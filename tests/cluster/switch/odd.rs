@@ -76,6 +76,27 @@ async fn a_put_within_a_delete_to_the_last_key_is_served_and_written_back() {
 }
 
 #[tokio::test]
+async fn leases_with_negative_ids_are_taken_over_and_written_back() {
+    process::binary("detcdctl");
+    let mut pair = Pair::new(1);
+    let mut source = pair.client(pair.source.endpoints()).await;
+    grant(&mut source, -1, 600).await;
+    put(&mut source, "a", -1).await;
+    pair.follow().await;
+    pair.must("switch").await;
+
+    let mut client = pair.client(pair.public.clone()).await;
+    assert_eq!(ttl(&mut client, -1).await, 600);
+    client.call(pb::LeaseRevokeRequest { id: -1 }).await.expect("a revocation");
+    assert_eq!(client.call(get_request("a", false)).await.expect("a read").count, 0);
+
+    grant(&mut client, i64::MIN, 700).await;
+    put(&mut client, "b", i64::MIN).await;
+    pair.must("back").await;
+    assert_eq!(ttl(&mut source, i64::MIN).await, 700);
+}
+
+#[tokio::test]
 async fn a_lease_that_is_granted_again_has_its_new_ttl_on_the_source() {
     let (mut pair, mut client) = switched().await;
     for (id, first) in [(7, 3600), (8, 400)] {

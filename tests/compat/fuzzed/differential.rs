@@ -61,7 +61,6 @@ const MEANT: &[Meant] = &[
     meant("LeaseKeepAlive", "Ok", "InvalidArgument ", "a stream whose first object is no JSON"),
     meant("", "", "InvalidArgument etcdserver: invalid sort option", UNKNOWN_ENUM),
     meant("", "", "InvalidArgument etcdserver: unknown value of ", UNKNOWN_ENUM),
-    meant("LeaseGrant", "", "NotFound ", "a lease with an id below zero"),
     meant("RangeStream", "Unimplemented unknown method", "", "etcd has the call since 3.7"),
     meant(
         "Downgrade",

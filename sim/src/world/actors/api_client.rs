@@ -19,6 +19,7 @@ use detcd_proto::etcdserverpb::{self as pb, WatchRequest};
 use detcd_proto::raftpb::request::Op;
 use detcd_proto::{Channel, Error};
 use detcd_server::Caller;
+use detcd_state::apply::operations::NEGATIVE_LEASE_IDS;
 use futures::StreamExt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -214,6 +215,9 @@ impl Client {
     }
 
     async fn step(&mut self, until: Instant) {
+        let feature_version = self.sessions[0].cluster.event_log().lock().cluster_feature_version;
+        self.generator.has_negative_leases = feature_version >= Some(NEGATIVE_LEASE_IDS);
+
         let request = self.generator.request();
         let other = self.some_member();
         let (session, short) =

@@ -7,6 +7,7 @@ use crate::output::{Format, json, print};
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;
+use detcd_proto::LeaseId;
 use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::event::EventType;
 use detcd_proto::mvccpb::{Event, KeyValue};
@@ -99,7 +100,8 @@ fn described(event: &Event) -> String {
         return format!("revision {}  deleted\n\n", kv.mod_revision);
     }
     let KeyValue { mod_revision, version, lease, value, .. } = &kv;
-    let lease = if *lease == 0 { String::new() } else { format!("  lease {lease:016x}") };
+    let lease =
+        if *lease == 0 { String::new() } else { format!("  lease {:016x}", LeaseId(*lease)) };
     let bytes = value.len();
     let title = format!("revision {mod_revision}  version {version}  {bytes} bytes{lease}\n");
     let old = before.map(|kv| lines(&kv.value)).unwrap_or_default();

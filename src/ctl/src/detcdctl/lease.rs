@@ -5,6 +5,7 @@ use crate::failure::{BAD_CONNECTION, Failure, Result};
 use crate::options::Options;
 use crate::output::{Format, json, print};
 use clap::Subcommand;
+use detcd_proto::LeaseId;
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, ResponseHeader,
@@ -94,7 +95,8 @@ async fn grant(words: Vec<String>, options: &Options) -> Result<()> {
         print(flat(response.header.as_ref(), &fields).as_bytes());
         return Ok(());
     }
-    let simple = || format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl);
+    let simple =
+        || format!("lease {:016x} granted with TTL({}s)\n", LeaseId(response.id), response.ttl);
     options.output.print("LeaseGrantResponse", &response, simple, |fields| {
         fields.header(response.header.as_ref());
         fields.lease("ID", response.id);
@@ -109,7 +111,7 @@ async fn revoke(words: Vec<String>, options: &Options) -> Result<()> {
     let response = client.call(LeaseRevokeRequest { id }).await;
     let response =
         response.map_err(|error| Failure::from(error).within("failed to revoke lease ({})"))?;
-    let simple = || format!("lease {id:016x} revoked\n");
+    let simple = || format!("lease {:016x} revoked\n", LeaseId(id));
     options
         .output
         .print("LeaseRevokeResponse", &response, simple, |f| f.header(response.header.as_ref()));
@@ -134,11 +136,13 @@ async fn time_to_live(words: Vec<String>, keys: bool, options: &Options) -> Resu
     }
     let simple = || {
         if response.granted_ttl == 0 && response.ttl == -1 {
-            return format!("lease {:016x} already expired\n", response.id).into_bytes();
+            return format!("lease {:016x} already expired\n", LeaseId(response.id)).into_bytes();
         }
         let mut text = format!(
             "lease {:016x} granted with TTL({}s), remaining({}s)",
-            response.id, response.granted_ttl, response.ttl
+            LeaseId(response.id),
+            response.granted_ttl,
+            response.ttl
         )
         .into_bytes();
         if keys {
@@ -170,7 +174,10 @@ async fn list(options: &Options) -> Result<()> {
     }
     let simple = || {
         let mut text = format!("found {} leases\n", response.leases.len());
-        response.leases.iter().for_each(|lease| text.push_str(&format!("{:016x}\n", lease.id)));
+        response
+            .leases
+            .iter()
+            .for_each(|lease| text.push_str(&format!("{:016x}\n", LeaseId(lease.id))));
         text
     };
     options.output.print("LeaseLeasesResponse", &response, simple, |fields| {
@@ -189,8 +196,9 @@ async fn keep_alive(words: Vec<String>, once: bool, options: &Options) -> Result
             let fields = [("ID", response.id.to_string()), ("TTL", response.ttl.to_string())];
             return print(flat(response.header.as_ref(), &fields).as_bytes());
         }
-        let simple =
-            || format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl);
+        let simple = || {
+            format!("lease {:016x} keepalived with TTL({})\n", LeaseId(response.id), response.ttl)
+        };
         output.print("LeaseKeepAliveResponse", response, simple, |fields| {
             fields.header(response.header.as_ref());
             fields.lease("ID", response.id);
@@ -204,7 +212,7 @@ async fn keep_alive(words: Vec<String>, once: bool, options: &Options) -> Result
     }
     client.keep_alive(id, show).await;
     if output.format == Format::Simple {
-        println!("lease {id:016x} expired or revoked.");
+        println!("lease {:016x} expired or revoked.", LeaseId(id));
     }
     Ok(())
 }

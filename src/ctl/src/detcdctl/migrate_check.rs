@@ -138,10 +138,6 @@ async fn check_cluster(client: &mut Client, report: &mut Report) -> Result<Vec<M
     };
     let refused = "no snapshot: {}; --user or the certificate must have the role root";
     first.await.map_err(|status| Failure::from(status).within(refused))?;
-    let leases = client.call(api::LeaseLeasesRequest {}).await?.leases;
-    if let Some(lease) = leases.iter().find(|lease| lease.id < 0) {
-        report.obstacles.push(format!("lease {} has a negative id", lease.id));
-    }
     let members = client.call(api::MemberListRequest { linearizable: true }).await?.members;
     for member in members.iter().filter(|one| one.is_learner || one.client_ur_ls.is_empty()) {
         report.obstacles.push(format!("member {:x} is a learner, or has not started", member.id));

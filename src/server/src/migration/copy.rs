@@ -274,7 +274,9 @@ impl Session {
         let leases = {
             let state = self.migrator.state.read();
             let own: BTreeMap<_, _> = state.lessor.grants().map(|(id, ttl, _)| (id, ttl)).collect();
-            let new = ttls.iter().filter(|(id, ttl)| **id > 0 && own.get(id) != Some(ttl));
+            let new = ttls
+                .iter()
+                .filter(|(id, ttl)| state.supports_lease_id(**id) && own.get(id) != Some(ttl));
             let is_exact = state.migration.phase() == MigrationPhase::Closing;
             let may_end = |id: &i64| is_exact || state.lessor.keys(*id).next().is_none();
             CopiedLeases {

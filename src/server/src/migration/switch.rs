@@ -5,9 +5,11 @@ use super::copy::Copier;
 use super::session::Session;
 use crate::transport::source::{Failure, Link, Outcome};
 use detcd_client::Watch;
+use detcd_proto::LeaseId;
 use detcd_proto::etcdserverpb::{self as api, AlarmType, alarm_request::AlarmAction};
 use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Serving};
 use detcd_proto::raftpb::migration_step::Step;
+use detcd_state::apply::operations::NEGATIVE_LEASE_IDS;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -101,9 +103,16 @@ impl Session {
     async fn prepare(&self, copier: &mut Copier) -> Outcome {
         self.copy_users(&mut copier.link).await?;
         self.compare_copy(copier).await?;
-        if let Some(id) = copier.link.leases().await?.into_iter().find(|id| *id < 0) {
-            return Err(format!("detcd can't hold the lease with the negative id {id}").into());
+
+        let has_negative_id = copier.link.leases().await?.iter().any(|id| *id < 0);
+        if has_negative_id
+            && let Err(error) =
+                self.migrator.proposer.await_feature_version(NEGATIVE_LEASE_IDS).await
+        {
+            let advice = "the source has a lease with a negative id, so upgrade all members first";
+            return Err(format!("{advice} ({error})").into());
         }
+
         // The first round may be long; the second shows whether the copy keeps up.
         for limit in [12 * CLOSING_TIMEOUT, CLOSING_TIMEOUT / 2] {
             let revision = copier.link.revision().await?;
@@ -196,8 +205,12 @@ impl Session {
         let new: Vec<i64> = listed.iter().copied().filter(|id| !ttls.contains_key(id)).collect();
         ttls.extend(copier.link.renew(&new).await?);
         ttls.retain(|id, _| listed.contains(id));
-        if let Some(id) = listed.iter().find(|id| **id < 0 || !ttls.contains_key(id)) {
-            return Err(format!("lease {id:x} of the source can't be taken over; try again").into());
+        for id in &listed {
+            if !ttls.contains_key(id) || !self.migrator.state.read().supports_lease_id(*id) {
+                let id = LeaseId(*id);
+                let text = format!("lease {id:x} of the source can't be taken over; try again");
+                return Err(text.into());
+            }
         }
         self.catch_up(copier, revision).await?;
         self.copy_leases(&listed, &ttls).await?;

@@ -14,7 +14,7 @@ use detcd_proto::etcdserverpb::{self as api, alarm_request::AlarmAction};
 use detcd_proto::raftpb::MigrationCommand;
 use detcd_proto::raftpb::MigrationPhase::{Following, Returning};
 use detcd_proto::raftpb::migration_step::Step;
-use detcd_proto::{Error, denies_access};
+use detcd_proto::{Error, LeaseId, denies_access};
 use detcd_state::apply::UNKNOWN_TTL_SECS;
 use detcd_state::mvcc::Change;
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,7 +136,9 @@ impl Session {
         let ids: Vec<i64> = leases.iter().map(|(id, ..)| *id).collect();
         let ttls = self.within(RETURN_TIMEOUT, "no renewal", writer.link.renew(&ids)).await?;
         if let Some((id, ..)) = leases.iter().find(|(id, ttl, _)| ttls.get(id) < Some(ttl)) {
-            return Err(format!("the source lacks lease {id:x}, or has a shorter TTL").into());
+            return Err(
+                format!("the source lacks lease {:x}, or has a shorter TTL", LeaseId(*id)).into()
+            );
         }
         self.expect_revision(writer).await?;
         let ms = (self.migrator.clock.now() - begun).as_millis();

@@ -21,7 +21,7 @@ use detcd_proto::etcdserverpb::{
 };
 use detcd_proto::mvccpb::event::EventType;
 use detcd_proto::mvccpb::{Event, KeyValue};
-use detcd_proto::{Error, Result, etcdserverpb as api, prefix_end};
+use detcd_proto::{Error, LeaseId, Result, etcdserverpb as api, prefix_end};
 use detcd_state::apply::Authorizer;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -130,7 +130,7 @@ impl KeyQueues {
         value: Bytes,
     ) -> Result<Entered> {
         let mut key = BytesMut::from(prefix.as_ref());
-        key.put_slice(format!("{lease:x}").as_bytes());
+        key.put_slice(format!("{:x}", LeaseId(lease)).as_bytes());
         let key = key.freeze();
         let put =
             PutRequest { key: key.clone(), value, lease, prev_kv: true, ..Default::default() };

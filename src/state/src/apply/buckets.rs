@@ -12,6 +12,7 @@ use crate::membership::Members;
 use crate::mvcc::record::{Record, RecordRef, Value, is_bump};
 use crate::mvcc::revision::{Revision, stored_key};
 use bytes::Bytes;
+use detcd_proto::LeaseId;
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_proto::leasepb::Lease;
 use detcd_proto::mvccpb::KeyValue;
@@ -327,7 +328,8 @@ impl Decoded {
             // The index is 0 because no entry of the new log granted these leases.
             let grant = Grant { id: lease.id, index: 0 };
             let granted = lessor.grant(grant, lease.ttl, Duration::ZERO);
-            granted.map_err(|error| format!("lease {:x} can't be held: {error}", lease.id))?;
+            granted
+                .map_err(|error| format!("lease {:x} can't be held: {error}", LeaseId(lease.id)))?;
             lessor.checkpoint(grant, lease.remaining_ttl);
         }
         Ok(lessor)
@@ -337,7 +339,7 @@ impl Decoded {
 fn decode_lease(key: &[u8], value: Bytes) -> Result<Lease, String> {
     let lease = Lease::decode(value).map_err(|error| format!("lease {key:x?}: {error}"))?;
     if key != lease.id.to_be_bytes() {
-        return Err(format!("lease {:x} stands under {key:x?}", lease.id));
+        return Err(format!("lease {:x} stands under {key:x?}", LeaseId(lease.id)));
     }
     Ok(lease)
 }

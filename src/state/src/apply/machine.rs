@@ -170,6 +170,20 @@ impl StateMachine {
             u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 has twenty bytes"));
     }
 
+    /// Whether the feature version of the cluster allows a lease with this id.
+    pub fn supports_lease_id(&self, id: i64) -> bool {
+        operations::feature_version_of_lease(id) <= self.members.feature_version()
+    }
+
+    fn raise_feature_version(&mut self, feature_version: u32, now: Duration) {
+        let had_negative_ids = self.supports_lease_id(-1);
+        self.members.raise_feature_version(feature_version);
+
+        if !had_negative_ids && self.supports_lease_id(-1) {
+            self.attach_keys_of_negative_leases(now);
+        }
+    }
+
     /// The response with the list of all members.
     fn member_list(&self) -> Response {
         Response::Members(self.members.iter().cloned().collect())
@@ -348,6 +362,10 @@ impl StateMachine {
                 outcome.compacted = true;
                 Ok(Response::Compaction(api::CompactionResponse { header: self.header() }))
             }
+            // Earlier versions logged such a grant, and refused it here. A replay must do the same.
+            Op::LeaseGrant(request) if !self.supports_lease_id(request.id) => {
+                Err(Error::LeaseNotFound)
+            }
             Op::LeaseGrant(request) => {
                 let grant = Grant { id: request.id, index: self.applied.index };
                 let ttl = self.lessor.grant(grant, request.ttl, now)?;
@@ -367,7 +385,7 @@ impl StateMachine {
                 if !version.version.is_empty() {
                     self.members.set_cluster_version(&version.version);
                 }
-                self.members.raise_feature_version(version.feature_version);
+                self.raise_feature_version(version.feature_version, now);
                 self.hash_cluster();
                 Ok(Response::Done)
             }
@@ -598,6 +616,22 @@ mod tests {
 
     fn expiry(term: Term, id: i64, granted_at: u64) -> Op {
         Op::LeaseExpire(raftpb::LeaseExpire { term, ids: vec![id], granted_at: vec![granted_at] })
+    }
+
+    #[test]
+    fn a_negative_lease_id_is_granted_only_from_its_feature_version_on() {
+        let mut log = Log::new();
+        let grant = Op::LeaseGrant(api::LeaseGrantRequest { id: -1, ttl: 60 });
+        assert_eq!(log.apply(1, grant.clone()).result.unwrap_err(), Error::LeaseNotFound);
+
+        let feature_version = operations::of(&grant).feature_version;
+        let raise = raftpb::ClusterVersion { feature_version, ..Default::default() };
+        log.apply(1, Op::ClusterVersion(raise)).result.expect("a new feature version");
+        let granted_at = log.grant(-1);
+        log.put("a", -1).result.expect("the lease is there");
+
+        let ended = LeaseFact::Ended { id: -1, keys: 1, revision: 3, expired: true };
+        assert_eq!(log.apply(1, expiry(1, -1, granted_at)).leases, [ended]);
     }
 
     #[test]

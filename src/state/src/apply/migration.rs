@@ -10,6 +10,7 @@ use super::request::Op;
 use crate::auth::stored::StoredAuth;
 use crate::auth::users::AuthStore;
 use crate::lease::{Grant, TTL_SECS_MAX};
+use bytes::Bytes;
 use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Following, Returning, Serving};
 use detcd_proto::raftpb::migration_step::Step;
 use detcd_proto::raftpb::{
@@ -175,9 +176,34 @@ impl StateMachine {
     fn grant_again(&mut self, id: i64, ttl: i64, now: Duration) {
         let keys = self.lessor.revoke(id).unwrap_or_default();
         let grant = Grant { id, index: self.applied().index };
-        // etcd also has leases with negative ids. They can't be held, and prevent a switch.
-        if self.lessor.grant(grant, ttl.min(TTL_SECS_MAX), now).is_ok() {
+        if self.supports_lease_id(id)
+            && self.lessor.grant(grant, ttl.min(TTL_SECS_MAX), now).is_ok()
+        {
             keys.iter().for_each(|key| self.lessor.attach(key, id));
+        }
+    }
+
+    /// Attaches a copied key to its lease, which may not have been copied yet.
+    fn attach_copied(&mut self, key: &Bytes, id: i64, now: Duration) {
+        if id == 0 || !self.supports_lease_id(id) {
+            return;
+        }
+
+        if !self.lessor.exists(id) {
+            self.grant_again(id, UNKNOWN_TTL_SECS, now);
+        }
+        self.lessor.attach(key, id);
+    }
+
+    /// Attaches the keys that were copied while the feature version allowed no negative lease ids.
+    /// Otherwise they would never expire. This visits all keys, but only once in a cluster's life.
+    pub(super) fn attach_keys_of_negative_leases(&mut self, now: Duration) {
+        if self.migration.phase() == Finished {
+            return;
+        }
+
+        for (key, id) in self.store.keys_of_negative_leases() {
+            self.attach_copied(&key, id, now);
         }
     }
 
@@ -229,11 +255,8 @@ impl StateMachine {
             let Some((kv, sub)) = copying.records.next() else { break };
             *budget -= 1;
             let (change, is_expected) = self.store.write_copied(&kv, sub);
-            if kv.lease > 0 && !self.lessor.exists(kv.lease) {
-                self.grant_again(kv.lease, UNKNOWN_TTL_SECS, now);
-            }
             self.lessor.detach(&change.kv.key, change.prev_lease());
-            self.lessor.attach(&change.kv.key, kv.lease.max(0));
+            self.attach_copied(&change.kv.key, kv.lease, now);
             let revision = kv.mod_revision;
             if !copying.is_import {
                 copying.changes.push(change);
@@ -261,7 +284,7 @@ impl StateMachine {
     }
 }
 
-fn decode_users(users: bytes::Bytes) -> Option<AuthStore> {
+fn decode_users(users: Bytes) -> Option<AuthStore> {
     AuthStore::from_stored(&StoredAuth::decode(users).ok()?).ok()
 }
 

@@ -11,13 +11,15 @@ use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 /// The newest feature version that this build knows. It grows when operations are added, when an
 /// old one gets another effect, or when members treat each other's messages or files in a new way.
 /// Nothing of a feature version is used before every member has it.
-pub const FEATURE_VERSION: u32 = 5;
+pub const FEATURE_VERSION: u32 = 6;
 /// The feature version of the operations on users and roles, and of no others.
 const USERS: u32 = 2;
 /// The feature version at which checkpoints may be compressed.
 pub const COMPRESSED_CHECKPOINTS: u32 = 3;
 /// The feature version at which a leader ignores a proposal that was sent to it in an earlier term.
 pub const PROPOSALS_OF_ONE_TERM: u32 = 4;
+/// The feature version at which a lease may have a negative id.
+pub const NEGATIVE_LEASE_IDS: u32 = 6;
 
 /// One row of the table.
 pub struct Operation<'a> {
@@ -86,7 +88,10 @@ pub fn of(op: &Op) -> Operation<'_> {
         Op::DeleteRange(delete) => data("DeleteRange", Cost::Nothing, Needs::Delete(delete)),
         Op::Txn(txn) => data("Txn", Cost::Txn(txn), Needs::Txn(txn)),
         Op::Compaction(_) => data("Compaction", Cost::Nothing, Needs::Admin),
-        Op::LeaseGrant(_) => data("LeaseGrant", Cost::Lease, Needs::User),
+        Op::LeaseGrant(lease) => Operation {
+            feature_version: feature_version_of_lease(lease.id),
+            ..data("LeaseGrant", Cost::Lease, Needs::User)
+        },
         Op::LeaseRevoke(lease) => data("LeaseRevoke", Cost::Nothing, Needs::Lease(lease.id)),
         Op::LeaseExpire(_) => cluster("LeaseExpire", Needs::Server),
         Op::LeaseCheckpoint(_) => cluster("LeaseCheckpoint", Needs::Server),
@@ -113,6 +118,11 @@ pub fn of(op: &Op) -> Operation<'_> {
         Op::AuthToken(_) => auth_op("Authenticate", Needs::Nothing),
         Op::Migration(_) => Operation { feature_version: 5, ..cluster("Migration", Needs::Admin) },
     }
+}
+
+/// The lowest feature version at which a lease may have this id.
+pub fn feature_version_of_lease(id: i64) -> u32 {
+    if id < 0 { NEGATIVE_LEASE_IDS } else { 1 }
 }
 
 /// Whether an operation changes users, roles or permissions.

@@ -3,13 +3,16 @@
 use crate::mvcc::change::Change;
 use crate::mvcc::digest::of_record;
 use crate::mvcc::hash_cursor::CompactionHashes;
+use crate::mvcc::index::Walk;
 use crate::mvcc::key_index::Mark;
 use crate::mvcc::log::Version;
 use crate::mvcc::numbers::Numbers;
 use crate::mvcc::owned::owned;
 use crate::mvcc::queue::Queues;
 use crate::mvcc::record::Value;
+use crate::mvcc::revision::KeyRange;
 use crate::mvcc::store::Store;
+use bytes::Bytes;
 use detcd_proto::mvccpb::KeyValue;
 
 impl Store {
@@ -69,6 +72,23 @@ impl Store {
     pub(crate) fn end_copied(&mut self) {
         assert!(self.unfinished > 0, "revision {} has no record", self.revision + 1);
         (self.revision, self.unfinished) = (self.revision + 1, 0);
+    }
+
+    /// The live keys whose lease has a negative id, each with that id.
+    pub(crate) fn keys_of_negative_leases(&self) -> Vec<(Bytes, i64)> {
+        let zero = Bytes::from_static(b"\0");
+        let all = KeyRange::new(&zero, &zero);
+
+        let mut found = Vec::new();
+        self.index.visit(&self.keys, all.bounds(), Walk::Live, &mut |id| {
+            let newest = self.record(self.keys.entry(id).newest());
+            let lease = self.log.numbers(newest).lease;
+            if lease < 0 {
+                found.push((self.keys.bytes(id), lease));
+            }
+            true
+        });
+        found
     }
 
     /// Raises the revision and the compact revision to those of an imported snapshot.

@@ -1,6 +1,7 @@
 //! The form `fields`: one line for each field, as `"Name" : value`.
 
 use crate::quoting::quote;
+use detcd_proto::LeaseId;
 use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, TxnResponse,
@@ -32,7 +33,11 @@ impl Fields {
     }
 
     pub(crate) fn lease(&mut self, name: &str, id: i64) {
-        if self.hex { self.line(name, format_args!("{id:016x}")) } else { self.line(name, id) }
+        if self.hex {
+            self.line(name, format_args!("{:016x}", LeaseId(id)))
+        } else {
+            self.line(name, id)
+        }
     }
 
     /// An empty line ends an element of a list.

@@ -8,7 +8,9 @@ use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{RequestOp, TxnRequest};
 use detcd_proto::health::HealthCheckRequest;
 use detcd_proto::raftpb::{MigrateRequest, MigrationCommand};
-use detcd_proto::{etcdserverpb as api, prefix_end, v3electionpb as election, v3lockpb as lock};
+use detcd_proto::{
+    LeaseId, etcdserverpb as api, prefix_end, v3electionpb as election, v3lockpb as lock,
+};
 use serde::Serialize;
 
 /// The most keys or ranges that a line names.
@@ -72,7 +74,7 @@ impl Subject {
     /// A request about one lease. `deletes` is set if it touches the keys of the lease.
     fn of_lease(area: Area, id: i64, deletes: Option<bool>) -> Subject {
         let lease = deletes.map(|deletes| (id, deletes));
-        Subject { lease, ..Subject::of(area, [("lease", hex(id as u64))]) }
+        Subject { lease, ..Subject::of(area, [("lease", lease_hex(id))]) }
     }
 
     /// A call of Lock or Election, which grants a lease if it is given none.
@@ -153,6 +155,10 @@ fn permission(kind: i32, key: &Bytes, range_end: &Bytes) -> String {
     format!("{kind} {}", range.expect("a range consists of what JSON has"))
 }
 
+fn lease_hex(id: i64) -> String {
+    format!("{:x}", LeaseId(id))
+}
+
 fn hex(id: u64) -> String {
     format!("{id:x}")
 }
@@ -189,7 +195,7 @@ subjects! {
     election::LeaderRequest: |r| Subject::keys(vec![queue(&r.name)]);
 
     api::LeaseGrantRequest: |r| {
-        Subject::of(Area::Leases, [("lease", hex(r.id as u64)), ("ttl", r.ttl.to_string())])
+        Subject::of(Area::Leases, [("lease", lease_hex(r.id)), ("ttl", r.ttl.to_string())])
     };
     api::LeaseRevokeRequest: |r| Subject::of_lease(Area::Leases, r.id, Some(true));
     api::LeaseTimeToLiveRequest: |r| Subject::of_lease(Area::Looks, r.id, r.keys.then_some(false));

@@ -11,7 +11,7 @@ use crate::migration::IS_A_COPY;
 use crate::mvcc::{Restored, Revision, Store};
 use detcd_proto::etcdserverpb::{CompactionRequest, PutRequest};
 use detcd_proto::mvccpb::KeyValue;
-use detcd_proto::raftpb::{CopiedRecord, ImportEnd, MigrationPhase};
+use detcd_proto::raftpb::{ClusterVersion, CopiedRecord, ImportEnd, MigrationPhase};
 use detcd_raft::{Entry, EntryKind};
 
 struct Log(StateMachine);
@@ -101,4 +101,25 @@ fn the_record_of_a_raised_revision_counts_in_the_hash_as_in_etcd() {
     let expected = crc32c::crc32c(&[b"key", &key[..length]].concat());
     let store = Store::restore([record].into_iter(), restored);
     assert_eq!(store.hash_kv(0), Ok((expected, 1000, 1000)));
+}
+
+#[test]
+fn a_key_that_was_copied_before_an_upgrade_gets_its_negative_lease() {
+    let mut log = Log::following();
+    let kv = KeyValue {
+        key: "k".into(),
+        create_revision: 2,
+        mod_revision: 2,
+        version: 1,
+        lease: -1,
+        ..Default::default()
+    };
+    let records = vec![CopiedRecord { kv: Some(kv), sub: 0 }];
+    log.step(Step::Records(CopiedRecords { after: 1, is_import: false, records })).expect("a step");
+    assert!(!log.0.lessor.exists(-1), "a member of an earlier version would differ");
+
+    let feature_version = operations::NEGATIVE_LEASE_IDS;
+    let raise = ClusterVersion { feature_version, ..Default::default() };
+    log.apply(Op::ClusterVersion(raise)).expect("a new feature version");
+    assert_eq!(Vec::from_iter(log.0.lessor.keys(-1).cloned()), ["k"]);
 }

@@ -1,0 +1,13 @@
+//! Lease ids in texts and keys.
+
+use std::fmt;
+
+/// Formats a lease id in hexadecimal as etcd does: -26 is `-1a`. An `i64` would give its two's
+/// complement, which no tool accepts as an id.
+pub struct LeaseId(pub i64);
+
+impl fmt::LowerHex for LeaseId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad_integral(self.0 >= 0, "0x", &format!("{:x}", self.0.unsigned_abs()))
+    }
+}
