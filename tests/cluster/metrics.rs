@@ -210,3 +210,15 @@ async fn every_declared_metric_moves_or_is_known_not_to() {
     let zero = ALWAYS_ZERO.iter().filter(|name| found.contains(**name));
     assert_eq!(zero.count(), 0, "what is always 0 moved");
 }
+
+#[tokio::test]
+async fn a_watcher_is_counted_as_soon_as_it_is_created() {
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+
+    let mut streams = Vec::new();
+    for count in 1..=5 {
+        streams.push(watch(&url).await);
+        assert_eq!(value(&page(&url), "etcd_debugging_mvcc_watcher_total"), f64::from(count));
+    }
+}

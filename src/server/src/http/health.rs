@@ -4,7 +4,7 @@ use crate::admission::Admission;
 use crate::handle::Internals;
 use crate::member::{Calls, Lifecycle, MemberState, RaftStatus, Settings, State};
 use crate::metrics::Metrics;
-use crate::service::{Caller, KvService};
+use crate::service::{Caller, KvService, WatchService};
 use detcd_env::Clock;
 use detcd_proto::etcdserverpb::{AlarmType, RangeRequest};
 use detcd_proto::to_status;
@@ -21,6 +21,7 @@ pub(crate) struct Pages {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) kv: Arc<KvService>,
+    pub(crate) watch: Arc<WatchService>,
     pub(crate) internals: Arc<Internals>,
     pub(crate) observes_process: bool,
 }

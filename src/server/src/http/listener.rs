@@ -106,7 +106,7 @@ impl HttpListener {
     fn new(handle: &Handle, role: Role, options: Options) -> Arc<HttpListener> {
         let (acceptor, busy) = (TlsAcceptor::new(handle, role.port().name()), Signal::new(0));
         let pages = wire!(Pages from handle: clock, settings, metrics, state, status, lifecycle,
-            admission, kv, internals; observes_process: options.observes_process);
+            admission, kv, watch, internals; observes_process: options.observes_process);
         let files = handle.internals.files.clone();
         Arc::new(wire!(HttpListener from handle: clock, settings, metrics, state, lifecycle,
             admission; files, pages, role, options, acceptor, busy))

@@ -253,6 +253,8 @@ async fn metrics(pages: &Pages) -> Bytes {
 
 /// Updates the metrics that are only set when they are requested.
 fn observe(pages: &Pages) {
+    pages.watch.update_gauges();
+
     let metrics = &pages.metrics;
     metrics.foreign_members.set(pages.internals.peers.foreign_count() as i64);
     {

@@ -10,7 +10,7 @@ use detcd_env::{Clock, Mono, Pace, yield_now};
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::{Error, Result};
 use detcd_state::auth::Identity;
-use detcd_state::watch::{Hub, Owner, StepBudget, StreamId, refusal};
+use detcd_state::watch::{Hub, HubStats, Owner, StepBudget, StreamId, refusal};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -111,14 +111,20 @@ impl WatchService {
 
     /// Updates the metrics of the hub. `events` is the number of events counted so far.
     fn measure(&self, events: &mut u64) {
+        let stats = self.update_gauges();
+        self.metrics.mvcc_events_total.inc_by(stats.events - *events);
+        *events = stats.events;
+    }
+
+    /// Sets the gauges to the present numbers of the hub, and returns those.
+    pub(crate) fn update_gauges(&self) -> HubStats {
         let stats = self.watchers.hub().stats();
         let metrics = &self.metrics;
         metrics.mvcc_watch_stream_total.set(stats.streams as i64);
         metrics.mvcc_watcher_total.set(stats.watchers as i64);
         metrics.mvcc_slow_watcher_total.set(stats.slow_watchers as i64);
         metrics.mvcc_pending_events_total.set(stats.pending as i64);
-        metrics.mvcc_events_total.inc_by(stats.events - *events);
-        *events = stats.events;
+        stats
     }
 
     /// One step. If it needs history from the disk, this waits for it.
