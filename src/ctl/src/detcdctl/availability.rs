@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
 const CORRUPTION: &str = "docs/runbooks/corruption.md";
+const SPACE: &str = "docs/runbooks/space-exceeded.md";
 const STATES: &str = "docs/member-states.md";
 const START_THEM: &str = "Start the members that have stopped, on their own data directories. If \
                           they run, check the network between their peer URLs, and their logs.";
@@ -59,6 +60,15 @@ fn is_listed_voter(one: &&Seen) -> bool {
     one.member.as_ref().is_some_and(|member| !member.is_learner)
 }
 
+/// Whether a member shows that it may not acknowledge new entries, although its process runs.
+///
+/// Some of these members do acknowledge them. But an operator stops members by this count, so a
+/// doubt counts against the member, and so does a state that this program does not know.
+fn is_unreliable(one: &&Seen) -> bool {
+    let replicates = matches!(one.state(), None | Some("serving" | "verifying" | "catching-up"));
+    !replicates || one.has_full_disk() || one.has_leader() == Some(false)
+}
+
 fn reasons<'a>(group: impl Iterator<Item = &'a Seen>) -> String {
     let reason =
         |one: &Seen| Some(format!("{} ({})", one.name(), one.responses.as_ref().err()?.text));
@@ -91,8 +101,24 @@ fn leader(seen: &[Seen], report: &mut Report) -> bool {
     let is_no_learner = |one: &&&Seen| one.member.as_ref().is_none_or(|m| !m.is_learner);
     let silent = || seen.iter().filter(is_listed_voter).filter(is_silent_member);
     let down = silent().count();
-    let (what, remedy) = if voters > 0 && without.iter().filter(is_no_learner).count() > voters / 2
-    {
+
+    let (recovering, voting): (Vec<&Seen>, Vec<&Seen>) = without
+        .iter()
+        .filter(is_no_learner)
+        .copied()
+        .partition(|one| one.state() == Some("recovering"));
+    let majority_responds = voters > 0 && voting.len() + recovering.len() > voters / 2;
+
+    let (what, remedy) = if majority_responds && voting.len() <= voters / 2 {
+        let what = format!(
+            "No leader: a majority responds only with {}, and a recovering member may be unable \
+             to vote.",
+            names(&recovering)
+        );
+        let remedy = "Start the members that have stopped, and keep all data directories. The log \
+                      of a recovering member says what it has lost.";
+        (what, remedy)
+    } else if majority_responds {
         let remedy = "If this lasts, the members do not reach each other, or refuse each other. \
                     Check their logs, the network between their peer URLs, and their certificates.";
         ("No leader, although a majority of the members responds.".to_string(), remedy)
@@ -121,6 +147,14 @@ fn leader(seen: &[Seen], report: &mut Report) -> bool {
 /// Reports why a member serves no clients.
 fn state(one: &Seen, report: &mut Report) {
     let Some(page) = one.page.as_ref().filter(|page| page.refusal().is_some()) else { return };
+    if page.state == "disk-full" {
+        let what = format!("{} serves no clients: its disk is full.", one.name());
+        let remedy = "Free space on the file system of its data directory, and of its --wal-dir if \
+                      it has one. Delete none of its own files. It then returns by itself.";
+        report.add(Broken, SPACE, what, remedy);
+        return;
+    }
+
     let (severity, help, remedy) = match page.state.as_str() {
         "quarantined" => (
             Broken,
@@ -171,15 +205,30 @@ fn silent_members(seen: &[Seen], report: &mut Report) {
     let connected = with_leader().filter_map(|one| Some(one.page.as_ref()?.connected_voters)).max();
     let mut remedy = "See whether it runs, and what its log says. If it has stopped, start it \
                       again on its own data directory.";
-    let outlook = match (connected, responding.checked_sub(voters / 2 + 1)) {
-        (Some(connected), _) if connected > responding => {
+
+    // A spare responds, acknowledges entries, and is in contact with the others.
+    let quorum = voters / 2 + 1;
+    let running = seen.iter().filter(is_listed_voter).filter(|one| !is_silent_member(one));
+    let unreliable: Vec<&Seen> = running.filter(is_unreliable).collect();
+    let reliable = (responding - unreliable.len()).min(connected.unwrap_or(voters));
+    let spare = reliable.saturating_sub(quorum);
+    let left_out = if unreliable.is_empty() {
+        String::new()
+    } else {
+        format!(" That does not count on {}.", names(&unreliable))
+    };
+
+    let outlook = match connected {
+        Some(connected) if connected > responding => {
             remedy = "Check the way from here to its client URL, or name it with --endpoints.";
             format!(" But {connected} of {voters} voting members are in contact with each other.")
         }
         _ if with_leader().next().is_none() => String::new(),
-        (Some(_), Some(spare)) => format!(" {spare} more may fail before writes stop."),
-        (None, Some(spare)) => format!(" If these are down, {spare} more may fail."),
-        (_, None) => " But there is a leader, so they may only be out of reach from here.".into(),
+        _ if responding < quorum => {
+            " But there is a leader, so they may only be out of reach from here.".into()
+        }
+        Some(_) => format!(" {spare} more may fail before writes stop.{left_out}"),
+        None => format!(" If these are down, {spare} more may fail.{left_out}"),
     };
     report.add(
         Warning,

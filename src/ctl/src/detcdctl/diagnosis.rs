@@ -94,12 +94,13 @@ fn errors(seen: &[Seen], report: &mut Report) {
     for one in seen {
         let name = one.name();
         let mut errors = one.responses.iter().flat_map(|responses| &responses.status.errors);
-        if errors.clone().any(|error| error.contains("needs --follow")) {
+        if errors.any(|error| error.contains("needs --follow")) {
             let what = format!("{name}: it has no --follow, but the migration is not finished.");
             report.add(Broken, "docs/switch.md", what, "Give it the flags again.");
         }
-        let is_full = one.metrics.as_ref().and_then(|m| m.value("detcd_disk_full")) == Some(1.0);
-        if is_full || errors.any(|error| error.contains("disk of this member is full")) {
+
+        // The state `disk-full` has a finding of its own.
+        if one.has_full_disk() && one.state() != Some("disk-full") {
             let remedy = "Make space on the file system of its data directory.";
             report.add(Broken, SPACE, format!("{name}: its disk is full."), remedy);
         }
@@ -500,6 +501,64 @@ mod tests {
             hidden(Some(3), 2).ends_with("3 of 3 voting members are in contact with each other.")
         );
         assert!(hidden(None, 2).ends_with("they may only be out of reach from here."));
+    }
+
+    /// The findings for five members, of which m5 is dead and something else was changed.
+    fn with_one_of_five_dead(change: impl Fn(&mut [Seen])) -> String {
+        let mut seen = [1, 2, 3, 4, 5].map(|id| member(id, ""));
+        seen[0].page = page("serving", "1", 4);
+        block(&mut seen[4], ConnectFailure::Refused);
+        change(&mut seen);
+        format!("{:?}", diagnose(&seen, Some(true), 0.0))
+    }
+
+    fn turn_clients_away(seen: &mut Seen, state: &str, leader: &str) {
+        block(seen, ConnectFailure::NotServing);
+        seen.page = page(state, leader, 2);
+    }
+
+    #[test]
+    fn a_voter_that_may_not_acknowledge_entries_is_no_spare() {
+        const NO_SPARE: &str = "0 more may fail before writes stop. That does not count on m4.";
+        for state in ["starting", "joining", "recovering", "quarantined", "disk-full", "stopping"] {
+            let text = with_one_of_five_dead(|seen| turn_clients_away(&mut seen[3], state, "1"));
+            assert!(text.contains(NO_SPARE), "{state}: {text}");
+        }
+
+        let cut_off = with_one_of_five_dead(|seen| status(&mut seen[3]).leader = 0);
+        assert!(cut_off.contains(NO_SPARE), "{cut_off}");
+        let full = with_one_of_five_dead(|seen| seen[3] = member(4, "detcd_disk_full 1"));
+        assert!(full.contains(NO_SPARE), "{full}");
+        let unheard = with_one_of_five_dead(|seen| seen[0].page = page("serving", "1", 3));
+        assert!(unheard.contains("0 more may fail"), "{unheard}");
+
+        for state in ["verifying", "catching-up"] {
+            let text = with_one_of_five_dead(|seen| turn_clients_away(&mut seen[3], state, "1"));
+            assert!(text.contains("1 more may fail"), "{state}: {text}");
+        }
+    }
+
+    #[test]
+    fn the_network_is_not_blamed_for_the_missing_vote_of_a_recovering_member() {
+        let (severity, what) = worst(|seen| {
+            status(&mut seen[0]).leader = 0;
+            turn_clients_away(&mut seen[1], "recovering", "0");
+            block(&mut seen[2], ConnectFailure::Refused);
+        });
+        assert_eq!(severity, Broken);
+        assert!(what.contains("only with m2, and a recovering member"), "{what}");
+    }
+
+    #[test]
+    fn a_member_in_the_state_disk_full_has_one_finding_with_its_cure() {
+        let mut seen = [member(1, ""), member(2, ""), member(3, "")];
+        turn_clients_away(&mut seen[2], "disk-full", "1");
+        seen[2].metrics = Some(Metrics::parse("detcd_disk_full 1"));
+
+        let findings = diagnose(&seen, Some(true), 0.0);
+        assert_eq!(findings.len(), 1, "{findings:?}");
+        assert_eq!(findings[0].what, "m3 serves no clients: its disk is full.");
+        assert!(findings[0].remedy.contains("returns by itself"), "{findings:?}");
     }
 
     type Change<'a> = &'a dyn Fn(&mut [Seen]);

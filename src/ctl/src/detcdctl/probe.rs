@@ -93,6 +93,18 @@ impl Seen {
         self.page.as_ref().is_some_and(|page| page.refusal().is_some())
     }
 
+    /// Its member state, such as `serving`; `None` if it shows no status page.
+    pub(crate) fn state(&self) -> Option<&str> {
+        self.page.as_ref().map(|page| page.state.as_str())
+    }
+
+    /// Whether its metrics or its status say that its disk is full. It may still serve reads.
+    pub(crate) fn has_full_disk(&self) -> bool {
+        let gauge = self.metrics.as_ref().and_then(|metrics| metrics.value("detcd_disk_full"));
+        let mut errors = self.responses.iter().flat_map(|responses| &responses.status.errors);
+        gauge == Some(1.0) || errors.any(|error| error.contains("disk of this member is full"))
+    }
+
     /// What the member itself says; `None` if it says nothing, or is in no position to know.
     pub(crate) fn has_leader(&self) -> Option<bool> {
         match (&self.responses, &self.page) {
