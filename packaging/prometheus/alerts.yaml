@@ -12,13 +12,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no leader, so writes fail."
           runbook: docs/runbooks/no-leader.md
+      # A voter that is up counts as 0 in a state in which a quorum can't rely on it. A learner does
+      # not count on either side; one that is down is remembered for a day.
       - alert: etcdInsufficientMembers
         expr: |
-          sum by (job) (up{job=~".*(etcd|detcd).*"} == bool 1) < ((count by (job) (up{job=~".*(etcd|detcd).*"}) + 1) / 2)
+          sum by (job) (
+            (0 * (detcd_member_state{job=~".*(etcd|detcd).*",state=~"starting|recovering|disk-full"} == 1) or on (job, instance) up{job=~".*(etcd|detcd).*"})
+            unless on (job, instance) last_over_time(etcd_server_is_learner{job=~".*(etcd|detcd).*"}[1d]) == 1
+          ) <= count by (job) (
+            up{job=~".*(etcd|detcd).*"}
+            unless on (job, instance) last_over_time(etcd_server_is_learner{job=~".*(etcd|detcd).*"}[1d]) == 1
+          ) / 2
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} members of {{ $labels.job }} are up, which is no majority."
+          summary: "{{ $value }} voters of {{ $labels.job }} are up and can be relied on, which is no majority."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdMembersDown
         expr: |
