@@ -45,6 +45,7 @@ mod states;
 mod switch;
 mod versions;
 mod wal_dump;
+mod websocket;
 
 use std::path::PathBuf;
 

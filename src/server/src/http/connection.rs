@@ -8,6 +8,7 @@ use crate::http::calls::{CALL_BYTES, Client, ClientCalls};
 use crate::http::gateway::{self, paths::behind_prefix};
 use crate::http::listener::{HttpListener, Role, is_grpc};
 use crate::http::settings;
+use crate::http::websocket::{self, Upgrade};
 use crate::member::Calls;
 use detcd_env::{Clock, Mono, Signal};
 use detcd_net::http2::{Driver, PREFACE, Session, lock};
@@ -15,14 +16,14 @@ use detcd_net::{Accepted, Opened, Socket, SubjectNames};
 use detcd_proto::{Error, to_status};
 use detcd_state::auth::CertificateName;
 use futures::task::AtomicWaker;
-use hyper::Request;
 use hyper::body::Incoming;
 use hyper::http::Extensions;
 use hyper::service::service_fn;
+use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use std::future::pending;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
@@ -123,6 +124,7 @@ async fn serve_http1(
 ) {
     let (asked, page) = (AtomicBool::new(false), &OpenPage::default());
     let socket = tokio::io::join(reading.chain(page), writing);
+    let upgrade = &Mutex::new(None);
     let service = service_fn(|request: Request<Incoming>| {
         asked.store(true, Ordering::Relaxed);
         let is_call = is_grpc(request.headers()) || behind_prefix(request.uri().path()).is_some();
@@ -133,33 +135,57 @@ async fn serve_http1(
                 true => Some(client.listener.admit().await.ok_or("this member serves no clients")?),
                 false => None,
             };
-            let kind = client.listener.kind(request.uri().path().as_bytes());
-            let response = match client.permit.call(kind, CALL_BYTES, true) {
-                Some(permit) => client.respond(request.map(Body::new), &permit).await,
-                None => gateway::refusal_of(&to_status(Error::OverLimit)),
-            };
+            let (response, accepted) = respond_http1(client, request).await;
+            *upgrade.lock().expect("no holder panics") = accepted;
             page.set(false);
             Ok::<_, &str>(response)
         })
     });
     let was_asked = || asked.load(Ordering::Relaxed);
     let builder = settings::http1(&client.listener.clock);
-    let mut serving = pin!(builder.serve_connection(TokioIo::new(socket), service));
+    let mut serving = builder.serve_connection(TokioIo::new(socket), service);
     let ended = tokio::select! {
         biased;
         ended = &mut serving => ended,
         () = ending.is_due(was_asked) => {
-            serving.as_mut().graceful_shutdown();
+            Pin::new(&mut serving).graceful_shutdown();
             tokio::select! {
                 biased;
-                ended = serving => ended,
+                ended = &mut serving => ended,
                 () = ending.stays_silent(was_asked) => return,
             }
         }
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection ended badly");
+        return;
     }
+
+    // After the response to a WebSocket handshake, the library leaves the socket open. The call
+    // stays in this task, so that an eviction of the connection ends it.
+    let upgrade = upgrade.lock().expect("no holder panics").take();
+    if let Some(upgrade) = upgrade {
+        let parts = serving.into_parts();
+        let (reading, writing) = parts.io.into_inner().into_inner();
+        let reading = io::Cursor::new(parts.read_buf).chain(reading);
+        Box::pin(websocket::serve(reading, writing, client, upgrade)).await;
+    }
+}
+
+/// Responds to one request. With an `Upgrade`, the connection is a WebSocket after this response.
+async fn respond_http1(
+    client: &Client,
+    request: Request<Incoming>,
+) -> (Response<Body>, Option<Upgrade>) {
+    let kind = client.listener.kind(request.uri().path().as_bytes());
+    let Some(permit) = client.permit.call(kind, CALL_BYTES, true) else {
+        return (gateway::refusal_of(&to_status(Error::OverLimit)), None);
+    };
+
+    if let Some(handshake) = websocket::handshake(client, &request, &permit) {
+        return (handshake.response, handshake.upgrade);
+    }
+    (client.respond(request.map(Body::new), &permit).await, None)
 }
 
 /// Holds back the end of the input while a page is made. `nc` closes its sending side after a

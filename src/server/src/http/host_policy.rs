@@ -4,8 +4,8 @@
 use detcd_config::url::Url;
 use hyper::Request;
 use hyper::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    HeaderMap, HeaderValue,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST,
+    HeaderMap, HeaderValue, ORIGIN,
 };
 use std::net::IpAddr;
 
@@ -48,9 +48,25 @@ impl HostPolicy {
         self.refusal(request).filter(|_| host != "localhost" && host.parse::<IpAddr>().is_err())
     }
 
+    /// Whether `--cors` is `*`, as by default.
+    pub(crate) fn allows_all_origins(&self) -> bool {
+        self.origins.is_empty()
+    }
+
+    /// Whether a request comes from no page at all, from a page with the host and port of this
+    /// server, or from one that `--cors` lists by name.
+    pub(crate) fn knows_origin(&self, headers: &HeaderMap) -> bool {
+        let Some(origin) = headers.get(ORIGIN) else { return true };
+        let origin = origin.to_str().unwrap_or_default();
+        let Some((_, authority)) = origin.split_once("://") else { return false };
+
+        let is_own = headers.get(HOST).is_some_and(|host| host == authority);
+        is_own || self.origins.iter().any(|known| known == origin)
+    }
+
     /// Adds the CORS headers to a response, if a page of the origin `from` may read it.
     pub(crate) fn allow(&self, from: Option<&HeaderValue>, headers: &mut HeaderMap) {
-        let allowed = if self.origins.is_empty() {
+        let allowed = if self.allows_all_origins() {
             HeaderValue::from_static("*")
         } else {
             let is_known = |from: &&HeaderValue| self.origins.iter().any(|known| known == *from);
@@ -71,7 +87,7 @@ fn origin(url: &Url) -> String {
 
 /// The host name in a request, without the port.
 fn host<B>(request: &Request<B>) -> &str {
-    let named = request.headers().get(hyper::header::HOST).and_then(|host| host.to_str().ok());
+    let named = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let authority = request.uri().authority().map(hyper::http::uri::Authority::as_str);
     let host = named.or(authority).unwrap_or("");
     match host.rsplit_once(':') {

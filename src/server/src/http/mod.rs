@@ -3,7 +3,7 @@
 //! After a TLS handshake, if the port has TLS, the first bytes show the HTTP version. HTTP/1 is
 //! served by a library, HTTP/2 by `http2`. A request of type `application/grpc` goes to the gRPC
 //! services (`grpc`), which the simulator uses too. A request below `/v3/` is a JSON call
-//! (`gateway`). Any other request is plain HTTP (`plain`): health, metrics or version.
+//! (`gateway`), also over a `websocket`. Any other is plain HTTP (`plain`), such as `/health`.
 //! There is no router and no middleware, because every request would pay for them.
 
 mod calls;
@@ -28,6 +28,7 @@ mod settings;
 pub(crate) mod starting;
 mod threads;
 mod unary;
+mod websocket;
 
 pub use gateway::paths::PATHS as GATEWAY_PATHS;
 pub use grpc::{Services, respond};

@@ -74,9 +74,19 @@ impl Gateway {
         }
     }
 
+    /// The most bytes of one request in JSON.
+    pub(crate) fn request_bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
+    /// The call that has this path.
+    pub(crate) fn method_at(&self, path: &str) -> Option<&MethodDescriptor> {
+        self.methods.get(paths::behind_prefix(path)?)
+    }
+
     /// The name in gRPC of the call that has this path, such as `etcdserverpb.KV/Put`.
     pub(crate) fn call_at(&self, path: &str) -> Option<String> {
-        let method = self.methods.get(paths::behind_prefix(path)?)?;
+        let method = self.method_at(path)?;
         Some(format!("{}/{}", method.parent_service().full_name(), method.name()))
     }
 
@@ -215,7 +225,11 @@ async fn lines(mut responses: Responses, kind: Kind, permit: Permit) -> Response
         })
     });
     let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(Bytes::from(line))));
-    respond(code, Body::new(StreamBody::new(frames)))
+    let mut response = respond(code, Body::new(StreamBody::new(frames)));
+
+    // Without this header, nginx holds back the lines until they fill a buffer.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
 }
 
 /// The request headers that are passed on to the call.
