@@ -1,14 +1,12 @@
 //! Foreign implementations of HTTP/2 against ours: a conformance suite, two clients and a proxy.
 //! Each of them checks the responses itself.
 
+use crate::nginx::Nginx;
 use crate::settings::{self, tool};
 use crate::{Outcome, text};
+use process::Cluster;
 use process::certificates::Certificates;
-use process::{Cluster, free_ports, scratch_dir};
-use std::fs;
-use std::net::TcpStream;
 use std::process::Command;
-use std::time::Duration;
 
 /// All but `http2/3.5/2`: after an invalid preface, a port that also speaks HTTP/1 responds in it.
 const SECTIONS: &str = "generic hpack http2/3.5/1 http2/4 http2/5 http2/6 http2/7 http2/8";
@@ -47,29 +45,15 @@ pub(crate) fn node() -> Outcome {
 
 /// Runs the same client through nginx, which reuses its connections to the member.
 pub(crate) fn nginx() -> Outcome {
-    let (nginx, cluster) = (tool("DETCD_NGINX")?, member()?);
-    let (dir, port) = (scratch_dir("nginx").map_err(text)?, free_ports(1).map_err(text)?[0]);
-    let (front, back) = (format!("127.0.0.1:{port}"), address(&cluster));
-    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-    let paths = paths.map(|name| format!("{name}_temp_path {name};")).concat();
-    let config = format!(
-        "daemon off; master_process off; pid nginx.pid; events {{ worker_connections 2048; }}
-         http {{
-           {paths} access_log off; client_max_body_size 0;
-           upstream member {{ server {back}; keepalive 16; }}
-           server {{ listen {front} http2; location / {{ grpc_pass grpc://member; }} }}
-         }}"
+    let cluster = member()?;
+    let member = address(&cluster);
+    let directives = format!(
+        "client_max_body_size 0;
+         upstream member {{ server {member}; keepalive 16; }}
+         server {{ listen ADDRESS http2; location / {{ grpc_pass grpc://member; }} }}"
     );
-    fs::write(dir.join("nginx.conf"), config).map_err(text)?;
-    let mut command = Command::new(nginx);
-    command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(&dir);
-    let mut proxy = command.spawn().map_err(text)?;
-    for _ in (0..500).take_while(|_| TcpStream::connect(&front).is_err()) {
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    let outcome = node_client(&front);
-    proxy.kill().and_then(|()| proxy.wait()).and_then(|_| fs::remove_dir_all(dir)).map_err(text)?;
-    outcome
+    let nginx = Nginx::start(&tool("DETCD_NGINX")?, &directives).map_err(text)?;
+    node_client(&nginx.address)
 }
 
 fn node_client(address: &str) -> Outcome {

@@ -31,6 +31,7 @@ mod held;
 mod http2;
 mod migration;
 mod monitoring;
+mod nginx;
 mod pages;
 mod partitions;
 mod pictures;
@@ -72,6 +73,7 @@ fn main() -> ExitCode {
         trial("http2::node", http2::node),
         trial("migration::both_ways", || runtime().block_on(migration::run())),
         trial("monitoring", || monitoring::run(&settings::tool("DETCD_PROMETHEUS")?)),
+        Trial::test("nginx::gateway_streams", nginx::gateway_streams).with_ignored_flag(true),
         trial("pictures::real", pictures::real),
         trial("pictures::simulated", pictures::simulated),
         trial("upgrade::rolling", || upgrade::run(&settings::tool("DETCD_OLD")?)),

@@ -123,6 +123,7 @@ pub(crate) const NIGHTLY: &[Stage] = &[
         let nginx = tools::debian(sh, "nginx", "nginx")?;
         require(cmd!(sh, "{nginx} -v"));
         sh.set_var("DETCD_NGINX", nginx);
+        compat(sh, "nginx::")?;
         with_node(sh, "http2::nginx")
     }),
     stage("h2spec", 20, |sh| {
