@@ -42,7 +42,7 @@ jobs:
           go-version: stable
       - run: >-
           apt-get update && apt-get install -y
-          buildah default-jdk-headless iproute2 maven musl-tools npm python3-venv systemd
+          buildah default-jdk-headless iproute2 maven musl-tools npm python3-venv strace systemd
       - run: cargo xtask nightly
   # Each machine begins at a random seed, so they need not agree on anything.
   search:

@@ -15,7 +15,7 @@
 //! | `DETCD_SEED`, `DETCD_REQUESTS` | the random requests |
 //! | `DETCD_VERBOSE=true` | print each fuzzed request, and the outputs of clients |
 //!
-//! `differential`, `fuzzed` and `partitions` have more variables of their own.
+//! `differential`, `fuzzed`, `partitions` and `sick_member` have more variables of their own.
 
 mod cases;
 mod clients;
@@ -38,6 +38,7 @@ mod pictures;
 mod raw;
 mod script;
 mod settings;
+mod sick_member;
 mod side;
 mod three_members;
 mod upgrade;
@@ -53,6 +54,9 @@ type Outcome<T = ()> = Result<T, String>;
 fn main() -> ExitCode {
     if let Ok(name) = std::env::var(partitions::INSIDE) {
         return partitions::run_inside(&name);
+    }
+    if let Ok(case) = std::env::var(sick_member::INSIDE) {
+        return sick_member::run_inside(&case);
     }
     let mut trials = vec![
         trial("clients::binary", clients::binary),
@@ -76,6 +80,7 @@ fn main() -> ExitCode {
         Trial::test("nginx::gateway_streams", nginx::gateway_streams).with_ignored_flag(true),
         trial("pictures::real", pictures::real),
         trial("pictures::simulated", pictures::simulated),
+        Trial::test("sick_member", sick_member::run).with_ignored_flag(true),
         trial("upgrade::rolling", || upgrade::run(&settings::tool("DETCD_OLD")?)),
     ];
     trials.extend(cases::FILES.map(|file| trial(&format!("cases::{file}"), || cases::check(file))));

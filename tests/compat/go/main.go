@@ -20,7 +20,7 @@ const limit = 60 * time.Second
 func main() {
 	parts := map[string]func(context.Context, *clientv3.Client) error{
 		"kv": kv, "lease": leases, "watch": watches, "lock": locks, "election": election,
-		"held": held,
+		"held": held, "observe": observe,
 	}
 	part, ok := parts[os.Args[1]]
 	if !ok {

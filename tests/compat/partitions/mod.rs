@@ -11,7 +11,7 @@
 
 pub(crate) mod clients;
 mod members;
-mod network;
+pub(crate) mod network;
 mod partition;
 pub(crate) mod round;
 pub(crate) mod watchers;

@@ -1,6 +1,7 @@
 //! Builds a network for the members and clients of one test: a network namespace for each member, a
 //! bridge between them, and packet filters that drop packets in one direction.
 
+use std::io;
 use std::net::Ipv4Addr;
 use std::process::Command;
 
@@ -83,14 +84,36 @@ pub(crate) fn cut(cuts: &[Cut]) -> Result<(), String> {
     for receiver in 0..=CLIENTS {
         let lost = cuts.iter().filter(|(_, to)| *to == receiver);
         let lost: Vec<u32> = lost.map(|(from, _)| address(*from).into()).collect();
-        let device = match receiver {
-            CLIENTS => "tc filter replace dev bridge".to_string(),
-            member => format!("tc -n m{member} filter replace dev eth0"),
-        };
-        let command = format!("{device} ingress protocol ip pref 1 handle 1 bpf direct-action");
-        run(&command, &["bytecode", &filter(&lost)])?;
+        set_filter(receiver, &filter(&lost)).map_err(crate::text)?;
     }
     Ok(())
+}
+
+/// One of the two ports of a TCP packet.
+pub(crate) enum Port {
+    Source(u16),
+    Destination(u16),
+}
+
+/// Makes a member lose all incoming packets with this port, until the next `cut`.
+pub(crate) fn block(member: usize, port: Port) -> io::Result<()> {
+    // The ports come after 14 bytes of the Ethernet header and 20 of the IP header.
+    let (offset, number) = match port {
+        Port::Source(number) => (34, number),
+        Port::Destination(number) => (36, number),
+    };
+
+    // Load two bytes, compare them, and keep or drop the packet, in the format of `filter`.
+    set_filter(member, &format!("4,40 0 0 {offset},21 1 0 {number},6 0 0 0,6 0 0 2"))
+}
+
+fn set_filter(receiver: usize, bytecode: &str) -> io::Result<()> {
+    let device = match receiver {
+        CLIENTS => "tc filter replace dev bridge".to_string(),
+        member => format!("tc -n m{member} filter replace dev eth0"),
+    };
+    let command = format!("{device} ingress protocol ip pref 1 handle 1 bpf direct-action");
+    run(&command, &["bytecode", bytecode]).map_err(io::Error::other)
 }
 
 /// A packet filter that drops packets from these addresses, in tc's format: the number of
@@ -106,7 +129,8 @@ fn filter(lost: &[u32]) -> String {
     format!("{},{}", binary.len(), binary.join(","))
 }
 
-fn run(line: &str, more: &[&str]) -> Result<(), String> {
+/// Runs the words of this line as a command, with more arguments that may contain spaces.
+pub(crate) fn run(line: &str, more: &[&str]) -> Result<(), String> {
     let mut words = line.split(' ');
     let binary = words.next().expect("a line has a word");
     let output = Command::new(binary).args(words).args(more).output();

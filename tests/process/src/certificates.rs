@@ -34,6 +34,11 @@ impl Certificates {
         Certificates::make(hosts, None)
     }
 
+    /// Like `for_hosts`, with a certificate that ends now.
+    pub fn expired_for_hosts(hosts: &[&str]) -> Result<Certificates, Box<dyn Error>> {
+        Certificates::make(hosts, Some(Duration::ZERO))
+    }
+
     fn make(hosts: &[&str], time: Option<Duration>) -> Result<Certificates, Box<dyn Error>> {
         let certificates = Certificates(scratch_dir("certificates")?);
         let mut ca = CertificateParams::default();

@@ -140,6 +140,7 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     // Ten switches each way between a real etcd and detcd, under Kubernetes and under Patroni.
     stage("switch", 90, switch),
     stage("partitions", 25, partitions),
+    stage("sick-member", 45, sick_member),
     stage("file-systems", 40, |sh| {
         require_binaries(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs", "debugfs"]);
         require(cmd!(sh, "losetup --find"));
@@ -255,14 +256,31 @@ fn rust_client(sh: &Shell) -> Result {
     against_etcd(sh, "clients::binary")
 }
 
-fn partitions(sh: &Shell) -> Result {
-    /// Everything that the test needs of the kernel.
+fn require_network_namespaces(sh: &Shell) {
+    /// Everything that the tests need of the kernel.
     const PROBE: &str = "mount -t tmpfs tmpfs /run; ip netns add m0; \
         ip link add bridge type bridge; ip link add port0 type veth peer name eth0 netns m0; \
         tc qdisc add dev bridge clsact; tc filter add dev bridge ingress protocol ip pref 1 \
         handle 1 bpf direct-action bytecode '1,6 0 0 0'; \
         nsenter --net=/run/netns/m0 setpriv --pdeathsig KILL true";
     require(cmd!(sh, "unshare --mount --net sh -ec {PROBE}"));
+}
+
+fn sick_member(sh: &Shell) -> Result {
+    require_network_namespaces(sh);
+    require(cmd!(sh, "strace --quiet=all --trace=none true"));
+
+    sh.set_var("DETCD_ETCD", tools::etcd_release(sh, "v3.7.5")?.join("etcd"));
+    sh.set_var("DETCD_CLIENT", tools::go(sh, "go")?);
+
+    // etcd is optimised too. On a busy machine, a debug build would show its own slowness.
+    cmd!(sh, "cargo build --release --bin detcd").run()?;
+    sh.set_var("DETCD_PROGRAM", sh.current_dir().join("target/release/detcd"));
+    compat(sh, "sick_member")
+}
+
+fn partitions(sh: &Shell) -> Result {
+    require_network_namespaces(sh);
     let dir = work("partitions");
     sh.set_var("ETCD_CONNECTION_THREADS", "2");
     sh.set_var("DETCD_HISTORIES", &dir);
