@@ -52,6 +52,31 @@ fn the_refusal_of_a_directory_of_etcd_is_not_fatal() {
     assert!(log.contains("the member ends") && !log.contains("fatal"), "{log}");
 }
 
+/// etcd creates its database before it finds that it can't read the log.
+#[tokio::test]
+async fn a_database_of_etcd_in_our_directory_is_ignored_unless_it_has_keys() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let url = cluster.members[0].client_url.clone();
+    let database = cluster.members[0].dir.join("member/snap/db");
+    start(&mut cluster).await;
+    put(&url, "key", "ours").await.expect("a put");
+    cluster.kill(0).expect("it dies");
+
+    fs::write(&database, "").expect("a file");
+    start(&mut cluster).await;
+    let read = bounded(kv(&url).range(get_request("key", false))).await.expect("a read");
+    assert_eq!(read.kvs[0].value, "ours");
+    assert!(!database.exists() && database.with_extension("ignored-1").exists());
+
+    let mut save = Command::new(process::binary("detcdctl"));
+    let saved = save.args(["--endpoints", &url, "snapshot", "save"]).arg(&database).output();
+    assert!(saved.expect("the client starts").status.success());
+    cluster.kill(0).expect("it dies");
+    cluster.spawn(0).expect("the process starts");
+    let log = failure(&mut cluster);
+    assert!(log.contains("also has files of etcd") && database.exists(), "{log}");
+}
+
 /// Like ramfs, a tmpfs without a limit reports no blocks at all. Docker's `/dev/shm` has 64 MiB.
 #[tokio::test]
 async fn a_file_system_of_no_or_little_size_takes_writes() {

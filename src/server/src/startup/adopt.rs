@@ -10,6 +10,7 @@
 //! (`--wal-dir`), the new log is made in a subdirectory of it and moved after the two renames.
 //! etcd's log files are kept there as `*.wal.etcd`.
 
+use super::etcd_leftovers::{self, Owner};
 use super::import_advice::import_advice;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
@@ -47,7 +48,14 @@ pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result
     let is_begun = disk.exists(&before).map_err(failed)?;
     if is_etcds || is_begun {
         let _lock = lock(&**disk, root)?;
-        if is_etcds {
+        let is_left_over = is_etcds
+            && is_ours()
+            && etcd_leftovers::resolve(&**disk, config, &database)? == Owner::Detcd;
+        if is_left_over && !is_begun {
+            return Ok(());
+        }
+
+        if is_etcds && !is_left_over {
             let log = fresh_log(&**disk, config, &member, &database)?;
             if is_begun {
                 return Err(refuse(format!(

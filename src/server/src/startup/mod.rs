@@ -4,6 +4,7 @@
 pub(crate) mod adopt;
 pub(crate) mod auto_join;
 mod damaged_log;
+mod etcd_leftovers;
 pub(crate) mod first_state;
 pub(crate) mod identity;
 pub(crate) mod import_advice;

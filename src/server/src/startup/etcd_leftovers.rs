@@ -1,0 +1,81 @@
+//! Handles the files that etcd leaves if it is started on a data directory of detcd by mistake.
+//!
+//! That happens, for example, at a `kubeadm upgrade` without the patch. Usually etcd creates an
+//! empty `member/snap/db`, fails to read our log, and exits. But if our log is in a `--wal-dir`
+//! that etcd was not given, it begins a cluster of its own, and may take writes.
+
+use super::server_config::ServerConfig;
+use super::start_error::StartError;
+use detcd_env::Disk;
+use detcd_storage::{BackupFile, StorageError, etcd_wal};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Whose data counts in a directory that has files of both programs.
+#[derive(PartialEq, Eq)]
+pub(super) enum Owner {
+    Detcd,
+    /// etcd's tools have restored a backup over the member.
+    Etcd,
+}
+
+/// Decides on a locked directory of detcd that has etcd's `database`.
+///
+/// # Errors
+/// When both may have data. Only the operator can choose then.
+pub(super) fn resolve(
+    disk: &dyn Disk,
+    config: &ServerConfig,
+    database: &Path,
+) -> Result<Owner, StartError> {
+    let member = config.data_dir.join("member");
+    let failed = |error| StorageError::io(&member, "looking into", error);
+    let file = BackupFile::open(disk, database, true);
+    let has_keys = file.is_ok_and(|file| file.records().next().is_some());
+
+    let inside = member.join("wal");
+    let mut segments = Vec::new();
+    for dir in config.wal_dir.iter().chain([&inside]) {
+        let names = etcd_wal::segments(disk, dir).map_err(failed)?;
+        let is_fresh =
+            !names.is_empty() && etcd_wal::read_fresh(disk, dir).map_err(failed)?.is_some();
+        if has_keys && is_fresh {
+            return Ok(Owner::Etcd);
+        }
+        segments.extend(names.iter().map(|name| format!(" {}", dir.join(name).display())));
+    }
+
+    if has_keys || !segments.is_empty() {
+        return Err(StartError::OfEtcd(format!(
+            "{} is a data directory of detcd, but it also has files of etcd, which may hold other \
+             writes. To go on with detcd's data, move these to another directory: {}{}. To use \
+             etcd's data instead, do the same, and then restore that db with --skip-hash-check \
+             (docs/backups.md)",
+            config.data_dir.display(),
+            database.display(),
+            segments.concat()
+        )));
+    }
+
+    // Recovery scripts for etcd would take a file of this name for the member's data.
+    match rename_to_unused(disk, database) {
+        Ok(path) => tracing::warn!(
+            moved_to = %path.display(),
+            "etcd was started on this data directory; its database has no keys, and is ignored"
+        ),
+        Err(error) => tracing::warn!(%error, "cannot rename the empty database that etcd has left"),
+    }
+    Ok(Owner::Detcd)
+}
+
+fn rename_to_unused(disk: &dyn Disk, database: &Path) -> io::Result<PathBuf> {
+    let mut number = 1;
+    loop {
+        let target = database.with_extension(format!("ignored-{number}"));
+        if !disk.exists(&target)? {
+            disk.rename(database, &target)?;
+            return Ok(target);
+        }
+        number += 1;
+    }
+}
