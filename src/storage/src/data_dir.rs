@@ -9,7 +9,6 @@ use crate::vote::VoteFiles;
 use crate::wal::Wal;
 use crate::wal_location::{self, WalDir};
 use detcd_env::Disk;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -50,16 +49,19 @@ impl DataDir {
     ) -> Result<DataDir, StorageError> {
         let failed = |error| StorageError::io(root, "making the data directory", error);
         disk.create_dir_all(root).map_err(failed)?;
-        let lock_path = directory::usable_path(&*disk, root, "lock");
-        let lock = disk.lock(&lock_path).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => StorageError::Locked { path: root.to_path_buf() },
-            _ => StorageError::io(&lock_path, "locking", error),
-        })?;
+        let lock = directory::lock(&*disk, root)?;
         let wal = wal_location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
         let data_dir = DataDir { disk, root: root.to_path_buf(), wal, _lock: lock };
         directory::make_durable(&*data_dir.disk, &data_dir.checkpoint_dir()).await?;
         data_dir.check_writable().await?;
         Ok(data_dir)
+    }
+
+    /// Locks `root` for a tool that only reads. `disk` need not be writable.
+    pub fn open_to_read(disk: Arc<dyn Disk>, root: &Path) -> Result<DataDir, StorageError> {
+        let lock = directory::lock(&*disk, root)?;
+        let wal = wal_location::locate_to_read(&*disk, &root.join(MEMBER))?;
+        Ok(DataDir { disk, root: root.to_path_buf(), wal, _lock: lock })
     }
 
     /// Checks that files can be created here, before consensus has to write for the first time.

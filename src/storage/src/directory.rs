@@ -44,6 +44,15 @@ pub async fn remove_unneeded(disk: &dyn Disk, path: &Path) -> Result<(), Storage
     }
 }
 
+/// Locks a data directory, or the directory of a log, until the result is dropped.
+pub(crate) fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
+    let path = usable_path(disk, dir, "lock");
+    disk.lock(&path).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.to_path_buf() },
+        _ => StorageError::io(&path, "locking", error),
+    })
+}
+
 /// The path of a file in `dir` whose name matters only by its end. That is `name`, unless it has a
 /// bad inode: such a name can't be used or removed until `fsck`.
 pub(crate) fn usable_path(disk: &dyn Disk, dir: &Path, name: &str) -> PathBuf {

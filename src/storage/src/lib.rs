@@ -54,7 +54,7 @@ pub use restore::{
     BackupFile, BackupStatus, FIRST_TERM, RestoreOptions, RestoredMember, initial_cluster, restore,
     restore_as, to_stored,
 };
-pub use salvage::{Salvage, SalvagedBackup};
+pub use salvage::{ReadableLog, Salvage, SalvagedBackup};
 pub use segment::{Extent, SegmentHeader, SegmentName, WalMetadata};
 pub use set_aside::{SavedCopy, SetAside};
 pub use varint::Reader;

@@ -5,8 +5,10 @@
 //! its `Loss`, which becomes durable before any file is changed.
 
 mod backup;
+mod readable_log;
 
 pub use backup::SalvagedBackup;
+pub use readable_log::ReadableLog;
 
 use crate::checkpoint::Checkpoint;
 use crate::data_dir::DataDir;
@@ -141,6 +143,11 @@ impl Salvage {
             end: end.max(had),
             replaced,
         })
+    }
+
+    /// The highest index that is left and known to be committed.
+    pub fn commit(&self) -> Index {
+        self.hard_state.commit
     }
 
     /// The term and the index of the last entry that is left.

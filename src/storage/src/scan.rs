@@ -37,12 +37,23 @@ impl<F: FnMut(Part)> Scan<F> {
         metadata: WalMetadata,
         each: F,
     ) -> Result<(Vec<String>, (u64, u64)), StorageError> {
+        let files: Vec<_> = names.iter().map(|name| (*name, dir.join(name.file_name()))).collect();
+        Scan::run_on_files(disk, &files, metadata, each)
+    }
+
+    /// Like `run`, for segments that may have been moved or renamed.
+    pub(crate) fn run_on_files(
+        disk: &dyn Disk,
+        files: &[(SegmentName, PathBuf)],
+        metadata: WalMetadata,
+        each: F,
+    ) -> Result<(Vec<String>, (u64, u64)), StorageError> {
         let mut scan = Scan { metadata, each, expected: None, end: None, damage: Vec::new() };
         let mut end = (0, 0);
-        for name in names {
-            let path = dir.join(name.file_name());
-            let bytes = segment::read_damaged(disk, &path)?;
-            end = (name.sequence, scan.segment(&path, *name, &bytes, Some(name) == names.last()));
+        for (position, (name, path)) in files.iter().enumerate() {
+            let bytes = segment::read_damaged(disk, path)?;
+            let is_last = position + 1 == files.len();
+            end = (name.sequence, scan.segment(path, *name, &bytes, is_last));
         }
         Ok((scan.damage, end))
     }

@@ -78,14 +78,25 @@ pub(crate) async fn locate(
     if !disk.exists(&lock_path).map_err(failed)? {
         disk.create(&lock_path).map_err(failed)?;
     }
-    let lock = disk.lock(&lock_path).map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.clone() },
-        _ => failed(error),
-    })?;
+    let lock = directory::lock(disk, &dir)?;
     disk.sync_dir(&dir).await.map_err(|error| StorageError::io(&dir, "syncing", error))?;
     if recorded.as_deref() != Some(&dir) {
         write(disk, member_dir, &dir).await?;
     }
+    Ok(WalDir { dir, lock: Some(lock) })
+}
+
+/// Like `locate`, but creates and records nothing.
+pub(crate) fn locate_to_read(disk: &dyn Disk, member_dir: &Path) -> Result<WalDir, StorageError> {
+    let Some(dir) = read(disk, member_dir)? else {
+        return Ok(WalDir { dir: member_dir.join("wal"), lock: None });
+    };
+
+    let has_lock_file = disk.exists(&dir.join(LOCK_NAME)).unwrap_or(true);
+    if !has_lock_file && !Wal::exists(disk, &dir)? {
+        return Err(StorageError::WalGone { path: dir });
+    }
+    let lock = directory::lock(disk, &dir)?;
     Ok(WalDir { dir, lock: Some(lock) })
 }
 
@@ -113,7 +124,12 @@ fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<PathBuf>, StorageEr
     Ok(Some(location.wal_dir))
 }
 
-async fn write(disk: &dyn Disk, member_dir: &Path, dir: &Path) -> Result<(), StorageError> {
+/// Records that the log of the member in `member_dir` is in `dir`.
+pub(crate) async fn write(
+    disk: &dyn Disk,
+    member_dir: &Path,
+    dir: &Path,
+) -> Result<(), StorageError> {
     let path = member_dir.join(FILE_NAME);
     let temporary = directory::temporary_path(disk, member_dir, FILE_NAME);
     let failed = |error| StorageError::io(&path, "writing", error);

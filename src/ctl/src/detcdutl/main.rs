@@ -13,9 +13,11 @@ mod check;
 mod command_line;
 #[path = "../local_hint.rs"]
 mod local_hint;
+mod read_only_disk;
 mod salvage;
 mod set_aside;
 mod shown;
+mod stopped_member;
 mod timeline;
 mod wal_dump;
 

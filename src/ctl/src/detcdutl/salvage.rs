@@ -1,13 +1,13 @@
 //! `detcdutl salvage`: what is left in a damaged data directory that no other member can repair.
 
-use detcd_env::{Disk, RealDisk};
+use crate::stopped_member::{Access, StoppedMember};
+use detcd_env::RealDisk;
 use detcd_raft::Loss;
 use detcd_storage::{
-    DataDir, FIRST_SEGMENT_BYTES, SalvagedBackup, StorageError, VoteFiles, WalOptions,
+    DataDir, FIRST_SEGMENT_BYTES, ReadableLog, SalvagedBackup, StorageError, WalOptions,
 };
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::PathBuf;
-use std::sync::Arc;
 
 /// Says what is lost in the data directory of a stopped member, and keeps what is intact.
 #[derive(clap::Args)]
@@ -15,45 +15,54 @@ pub(crate) struct Salvage {
     /// The member's data directory.
     #[arg(long)]
     data_dir: PathBuf,
-    /// Gives up what is lost, and replaces the log. Without it, nothing is changed.
+    /// Replaces the log by its part before the damage. Without it, nothing is changed.
     #[arg(long)]
     write: bool,
-    /// Saves the keys that can be read, also in corrupt data files, as a backup. The directory is
-    /// not changed.
+    /// Saves the keys that can be read, also behind a hole in the log and in corrupt data files, as
+    /// a backup. The directory is not changed.
     #[arg(long, value_name = "FILE", conflicts_with = "write")]
     backup: Option<PathBuf>,
 }
 
-const MORE: &str = "To save what is left in the corrupt data files, run this with --backup FILE.";
+const MORE: &str = "To save all that is readable, run this with --backup FILE.";
 
 pub(crate) async fn salvage(args: &Salvage) -> Result<(), String> {
-    let (disk, root) = (Arc::new(RealDisk::default()), args.data_dir.display());
     let text = |error: StorageError| error.to_string();
-    if !disk.exists(&args.data_dir.join("member/runs")).unwrap_or(true) {
-        return Err(format!("{root} is not the data directory of a member of detcd"));
-    }
-    let dir = DataDir::open(disk.clone(), &args.data_dir).await.map_err(text)?;
-    let mut votes = VoteFiles::open(disk, &dir.beside_wal()).await.map_err(text)?;
-    let found = detcd_storage::Salvage::read(&dir, &votes).await.map_err(text)?;
-    let found = found.ok_or_else(|| {
-        format!("{root} has no readable file, or files of several members; restore a backup")
-    })?;
+    let access = if args.write { Access::Write } else { Access::Read };
+    let member = StoppedMember::open(&args.data_dir, access).await;
+    let StoppedMember { dir, mut votes, found } = member.map_err(|error| error.to_string())?;
     let found = match args.backup {
         Some(_) => found.with_corrupt_files(&dir, &votes).map_err(text)?,
         None => found,
     };
+    let log = ReadableLog::read(&dir, &found).map_err(text)?;
     let loss = found.loss.max(found.earlier_loss);
+
     println!("log      {}", dir.wal_dir().display());
-    report(&found, loss, args.backup.is_some());
-    let has_more = loss != Loss::None && !found.corrupt_checkpoints.is_empty();
+    println!("member   {:x}", found.metadata.member_id);
+    found.damage.iter().for_each(|damage| println!("damage   {damage}"));
+
+    if let Some(path) = &args.backup
+        && log.entry_count() > 0
+    {
+        let backup = found.write_backup(&dir, &log, &RealDisk::default(), path).await?;
+        report_readable(&log, loss);
+        report_backup(&backup, &log);
+        return Ok(());
+    }
+
+    report(&found, loss);
+    let behind_count = log.entry_count().saturating_sub(found.kept().1);
+    if behind_count > 0 {
+        println!("readable {behind_count} of the lost entries, behind the damage");
+    }
+
+    let has_more =
+        behind_count > 0 || (loss != Loss::None && !found.corrupt_checkpoints.is_empty());
     let is_damaged = !found.damage.is_empty() || loss != Loss::None;
-    if is_damaged && found.kept().1 == 0 {
+    if (is_damaged || args.backup.is_some()) && found.kept().1 == 0 {
         let cure = if has_more { MORE } else { "Use another member, or restore a backup." };
         return Err(format!("no intact checkpoint or log is left to start from. {cure}"));
-    }
-    if let Some(path) = &args.backup {
-        report_backup(&found.write_backup(&dir, path).await?);
-        return Ok(());
     }
     if !is_damaged {
         return Ok(());
@@ -62,7 +71,7 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<(), String> {
         if has_more {
             println!("{MORE}");
         }
-        println!("Nothing was changed. To keep what is left, run this again with --write.");
+        println!("Nothing was changed. To go on with only what is kept, run this with --write.");
         return Ok(());
     }
     let members = &found.members;
@@ -79,8 +88,8 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<(), String> {
     match recorded {
         Loss::None => println!("Start the member as usual."),
         _ => println!(
-            "Start it as usual if the others have a leader. Otherwise start one member with \
-             --force-new-cluster."
+            "Start it as usual if the others have a leader. Otherwise start the member that \
+             `detcdutl triage` has chosen with --force-new-cluster."
         ),
     }
     Ok(())
@@ -99,10 +108,8 @@ fn keep_owner(dir: &DataDir) -> std::io::Result<()> {
     Ok(())
 }
 
-fn report(found: &detcd_storage::Salvage, loss: Loss, is_backup: bool) {
-    println!("member   {:x}", found.metadata.member_id);
-    found.damage.iter().for_each(|damage| println!("damage   {damage}"));
-
+/// Says what the member itself can go on with.
+fn report(found: &detcd_storage::Salvage, loss: Loss) {
     if let Some(manifest) = &found.checkpoint {
         let (index, revision) = (manifest.applied_index, manifest.revision);
         println!("kept     the checkpoint with entries 1 to {index}, at revision {revision}");
@@ -114,8 +121,7 @@ fn report(found: &detcd_storage::Salvage, loss: Loss, is_backup: bool) {
     let (next, last) = (index + 1, found.last_index);
     println!("last     entry {index} of term {term}");
     match loss {
-        Loss::None if !is_backup => println!("lost     nothing"),
-        Loss::None => println!("lost     no entry"),
+        Loss::None => println!("lost     nothing"),
         Loss::Entries { index, .. } => println!("lost     entries {next} to {index}"),
         Loss::Unknown if last >= next => println!(
             "lost     entries {next} to {last}, and any later ones: the end of the log is gone"
@@ -126,7 +132,33 @@ fn report(found: &detcd_storage::Salvage, loss: Loss, is_backup: bool) {
     }
 }
 
-fn report_backup(backup: &SalvagedBackup) {
+/// Says which entries a backup has.
+fn report_readable(log: &ReadableLog, loss: Loss) {
+    let (term, last) = log.last();
+    println!("last     entry {last} of term {term}");
+
+    let mut holes = log.holes();
+    if let Loss::Entries { index, .. } = loss
+        && index > last
+    {
+        holes.push(last + 1..=index);
+    }
+    for hole in &holes {
+        println!("lost     entries {} to {}", hole.start(), hole.end());
+    }
+
+    if loss == Loss::Unknown {
+        println!("lost     any entries after {last}: the end of the log or the vote is gone");
+    } else if holes.is_empty() {
+        println!("lost     no entry");
+    }
+}
+
+fn report_backup(backup: &SalvagedBackup, log: &ReadableLog) {
+    if !log.holes().is_empty() {
+        println!("What the lost entries changed is not known: keys, leases, users or permissions.");
+        println!("Such a key is missing, old, or back after its deletion.");
+    }
     for key in &backup.lost_keys {
         println!("lost     the key \"{}\"", key.escape_ascii());
     }
@@ -140,7 +172,7 @@ fn report_backup(backup: &SalvagedBackup) {
         println!("doubtful the key \"{}\"", key.escape_ascii());
     }
     if !backup.doubtful_keys.is_empty() {
-        println!("Because of the loss, a transaction on such a key may have had another result.");
+        println!("Because of the loss, a write to such a key may have had another result.");
     }
     let SalvagedBackup { keys, revision, .. } = backup;
     println!("saved    {keys} keys at revision {revision}, without their history");

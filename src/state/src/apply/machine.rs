@@ -197,6 +197,20 @@ impl StateMachine {
         outcome.expect("there is no bound")
     }
 
+    /// Passes over `count` entries that can't be read. Only for salvaging a backup: the result is a
+    /// state that the cluster never had.
+    ///
+    /// Most entries take one revision, so that is assumed. If it is right, later transactions that
+    /// compare the revisions of other keys have their original outcomes.
+    pub fn skip_lost_entries(&mut self, count: u64) {
+        self.applied.index += count;
+
+        // The entries of a migration bring their own revisions.
+        if self.migration.get().is_none() {
+            self.store.skip_revisions(count);
+        }
+    }
+
     /// Begins to apply the next entry; `go_on` does the work.
     ///
     /// `now` is this member's monotonic time. It sets lease deadlines and decides nothing else.

@@ -117,6 +117,11 @@ impl Store {
         }
     }
 
+    /// Raises the revision without writing a record.
+    pub(crate) fn skip_revisions(&mut self, count: u64) {
+        self.revision = self.revision.saturating_add_unsigned(count);
+    }
+
     /// The revision of the last transaction that changed something.
     pub fn revision(&self) -> i64 {
         self.revision

@@ -3,7 +3,7 @@
 //! Such a state is none that the cluster ever had. So it does not go back into the directory: a
 //! restore makes a new cluster of it.
 
-use super::{Checkpoints, Salvage};
+use super::{Checkpoints, ReadableLog, Salvage};
 use crate::bbolt::{Payload, Writer};
 use crate::data_dir::DataDir;
 use crate::data_file::readable::Readable;
@@ -18,11 +18,11 @@ use detcd_env::Disk;
 use detcd_proto::etcdserverpb::compare::CompareTarget;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{Compare, TxnRequest};
-use detcd_raft::EntryKind;
+use detcd_raft::{Entry, EntryKind};
 use detcd_state::alarm::Alarms;
 use detcd_state::apply::buckets::{self, put_record_head, put_record_tail, record_key};
 use detcd_state::apply::request::{self, Op};
-use detcd_state::apply::{Position, StateMachine};
+use detcd_state::apply::{Outcome, Position, StateMachine};
 use detcd_state::lease::Lessor;
 use detcd_state::membership::Members;
 use detcd_state::mvcc::{BorrowedRecord, RecordRef, Restore, Restored, Revision, Store, Value};
@@ -48,7 +48,8 @@ pub struct SalvagedBackup {
     /// Revisions with lost records whose keys are not known.
     pub gaps: Vec<RangeInclusive<i64>>,
     /// The keys of transactions in the log that may have taken another branch because of the loss.
-    /// After a gap any may: an entry that finds no key to delete takes no revision.
+    /// After a gap any may: an entry that finds no key to delete takes no revision. Behind a
+    /// hole in the log, also the keys of refused writes: the hole may have granted their lease.
     pub doubtful_keys: BTreeSet<Bytes>,
 }
 
@@ -74,12 +75,18 @@ impl Salvage {
         Ok(Salvage { damage: self.damage, older, ..other })
     }
 
-    /// Applies the entries to what is left of the checkpoint, and writes the last value of each key
-    /// to a new file in etcd's format. The whole state is in memory meanwhile.
+    /// Applies `log` to what is left of the checkpoint, and writes the last value of each key to a
+    /// new file on `target`, in etcd's format. The whole state is in memory meanwhile.
     ///
     /// # Errors
     /// When the file exists or can't be written, or the state can't be built.
-    pub async fn write_backup(&self, dir: &DataDir, path: &Path) -> Result<SalvagedBackup, String> {
+    pub async fn write_backup(
+        &self,
+        dir: &DataDir,
+        log: &ReadableLog,
+        target: &dyn Disk,
+        path: &Path,
+    ) -> Result<SalvagedBackup, String> {
         let mut backup = SalvagedBackup::default();
         let mut lacks_values = false;
         let mut state = match &self.checkpoint {
@@ -97,27 +104,30 @@ impl Salvage {
                 Alarms::default(),
             ),
         };
-        for entry in &self.entries {
+
+        let mut is_behind_hole = false;
+        for entry in &log.entries {
+            let lost_count = entry.index - state.applied().index - 1;
+            state.skip_lost_entries(lost_count);
+            is_behind_hole |= lost_count > 0;
+
             let refused = |what| format!("entry {} can't be applied: {what}", entry.index);
             let mut applying = state.begin(entry, Duration::ZERO).map_err(refused)?;
             let applied = state.go_on(&mut applying, &mut usize::MAX.clone());
             let outcome = applied.expect("all values are in memory").expect("there is no bound");
-            let is_doubtful = |compare: &Compare| {
-                !backup.gaps.is_empty()
-                    || (lacks_values && compare.target() == CompareTarget::Value)
-            };
-            let changes = outcome.revisions.iter().flat_map(|revision| revision.changes.iter());
-            let changed = changes.map(|change| change.kv.key.clone());
-            let mut keys = Vec::new();
-            if entry.kind == EntryKind::Normal
-                && let Ok(Some(Op::Txn(txn))) = request::try_decode(&entry.data).map(|it| it.op)
-                && inspect(&txn, &is_doubtful, &mut keys)
-            {
-                backup.doubtful_keys.extend(changed.chain(keys));
+
+            let doubt = if is_behind_hole {
+                Doubt::LostEntries
+            } else if !backup.gaps.is_empty() {
+                Doubt::LostRevisions
+            } else if lacks_values {
+                Doubt::LostValues
             } else {
-                changed.for_each(|key| _ = backup.doubtful_keys.remove(&key));
-            }
+                Doubt::None
+            };
+            track_doubt(&mut backup.doubtful_keys, entry, &outcome, doubt);
         }
+
         state.migration.check_imported().map_err(|error| error.to_string())?;
         backup.revision = state.store.revision();
         let _compacted_already = state.store.compact(backup.revision);
@@ -136,24 +146,68 @@ impl Salvage {
         });
         backup.keys = kept.len() as u64;
         backup.lost_keys.sort();
-        let written = write(&**dir.disk(), path, &state, &kept).await;
+        let written = write(target, path, &state, &kept).await;
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         Ok(backup)
     }
 }
 
+/// Why an entry may have another outcome now than it had in the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Doubt {
+    None,
+    LostValues,
+    LostRevisions,
+    LostEntries,
+}
+
+impl Doubt {
+    fn affects(self, compare: &Compare) -> bool {
+        match self {
+            Doubt::None => false,
+            Doubt::LostValues => compare.target() == CompareTarget::Value,
+            Doubt::LostRevisions | Doubt::LostEntries => true,
+        }
+    }
+}
+
+/// Adds the keys that an entry may have written otherwise, or removes those that it has settled.
+fn track_doubt(doubtful: &mut BTreeSet<Bytes>, entry: &Entry, outcome: &Outcome, doubt: Doubt) {
+    if entry.kind != EntryKind::Normal {
+        return;
+    }
+
+    let mut is_doubtful = doubt == Doubt::LostEntries && outcome.result.is_err();
+    let mut named = Vec::new();
+    match request::try_decode(&entry.data).ok().and_then(|request| request.op) {
+        Some(Op::Txn(txn)) => is_doubtful |= inspect(&txn, doubt, &mut named),
+        Some(Op::Put(put)) => {
+            is_doubtful |= put.ignore_value && doubt != Doubt::None;
+            named.push(put.key);
+        }
+        Some(Op::DeleteRange(delete)) => named.push(delete.key),
+        Some(_) | None => {}
+    }
+
+    let changes = outcome.revisions.iter().flat_map(|revision| revision.changes.iter());
+    let changed = changes.map(|change| change.kv.key.clone());
+    if is_doubtful {
+        doubtful.extend(changed.chain(named));
+    } else {
+        for key in changed {
+            doubtful.remove(&key);
+        }
+    }
+}
+
 /// Whether a transaction has a doubtful compare. Adds the keys that any of its branches writes.
-fn inspect(
-    txn: &TxnRequest,
-    is_doubtful: &dyn Fn(&Compare) -> bool,
-    keys: &mut Vec<Bytes>,
-) -> bool {
-    let mut has_doubt = txn.compare.iter().any(is_doubtful);
+fn inspect(txn: &TxnRequest, doubt: Doubt, keys: &mut Vec<Bytes>) -> bool {
+    let mut has_doubt = txn.compare.iter().any(|compare| doubt.affects(compare));
     for request in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
         match request {
             Request::RequestPut(put) => keys.push(put.key.clone()),
             Request::RequestDeleteRange(delete) => keys.push(delete.key.clone()),
-            Request::RequestTxn(inner) => has_doubt |= inspect(inner, is_doubtful, keys),
+            Request::RequestTxn(inner) => has_doubt |= inspect(inner, doubt, keys),
             Request::RequestRange(_) => {}
         }
     }

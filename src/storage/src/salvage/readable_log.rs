@@ -1,0 +1,171 @@
+//! `ReadableLog`: all entries after a checkpoint that can be read, also behind holes in the log.
+//!
+//! Raft can't use a log with holes, so a member goes on only from the entries before the first one.
+//! But if entry 11 of 3,000 is corrupt, the operator wants the other 2,999, as a backup.
+
+use super::Salvage;
+use crate::data_dir::DataDir;
+use crate::directory::DAMAGED;
+use crate::error::StorageError;
+use crate::frame::Record;
+use crate::scan::{Part, Scan};
+use crate::segment::{self, SegmentName};
+use detcd_raft::{Entry, Index, Loss, Term};
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+/// A log that may have holes.
+///
+/// Invariant: the indexes of the entries rise, and their terms do not fall.
+pub struct ReadableLog {
+    /// The term and the index of the checkpoint.
+    base: (Term, Index),
+    pub(super) entries: Vec<Entry>,
+}
+
+impl ReadableLog {
+    /// Reads the entries after the checkpoint of `salvage`, and changes nothing.
+    ///
+    /// # Errors
+    /// When a file can't be read for another reason than damage.
+    pub fn read(dir: &DataDir, salvage: &Salvage) -> Result<ReadableLog, StorageError> {
+        let checkpoint = salvage.checkpoint.as_ref();
+        let base = checkpoint.map_or((0, 0), |it| (it.applied_term, it.applied_index));
+        let disk = &**dir.disk();
+        let mut log = ReadableLog { base, entries: Vec::new() };
+
+        if salvage.loss == Loss::None {
+            log.entries.clone_from(&salvage.entries);
+        } else {
+            let names = segment::names(disk, &dir.wal_dir())?;
+            Scan::run(disk, &dir.wal_dir(), &names, salvage.metadata, |part| log.add(part))?;
+        }
+
+        // A recovering member has already replaced its log by the part before the first hole.
+        if salvage.earlier_loss != Loss::None {
+            let mut parts = Vec::new();
+            let segments = replaced_segments(dir)?;
+            Scan::run_on_files(disk, &segments, salvage.metadata, |part| parts.push(part))?;
+            log.continue_with_replaced(parts);
+        }
+        Ok(log)
+    }
+
+    /// The term and the index of the last entry, or else of the checkpoint.
+    pub fn last(&self) -> (Term, Index) {
+        self.entries.last().map_or(self.base, |entry| (entry.term, entry.index))
+    }
+
+    /// The number of entries, including those that the checkpoint covers.
+    pub fn entry_count(&self) -> u64 {
+        self.base.1 + self.entries.len() as u64
+    }
+
+    /// The indexes that are missing before the last entry.
+    pub fn holes(&self) -> Vec<RangeInclusive<Index>> {
+        let mut holes = Vec::new();
+        let mut next = self.base.1 + 1;
+        for entry in &self.entries {
+            if entry.index > next {
+                holes.push(next..=entry.index - 1);
+            }
+            next = entry.index + 1;
+        }
+        holes
+    }
+
+    fn add(&mut self, part: Part) {
+        match part {
+            Part::Gap | Part::Record(Record::HardState(_)) => {}
+            Part::Record(Record::Reset { index, term }) => self.truncate(term, index + 1),
+            Part::Record(Record::Entry(entry)) => {
+                self.truncate(entry.term, entry.index);
+                self.append_if_later(entry);
+            }
+        }
+    }
+
+    /// Drops the entries that can't come before one of this term and index: a leader replaced them.
+    fn truncate(&mut self, term: Term, index: Index) {
+        let kept = self.entries.partition_point(|entry| entry.index < index && entry.term <= term);
+        self.entries.truncate(kept);
+    }
+
+    /// Appends the later entries of replaced logs, beginning with the newest log.
+    fn continue_with_replaced(&mut self, mut parts: Vec<Part>) {
+        while !parts.is_empty() {
+            // There may have been several repairs. Each began its log with a reset.
+            let reset =
+                parts.iter().rposition(|it| matches!(it, Part::Record(Record::Reset { .. })));
+            let mut replaced = ReadableLog { base: self.base, entries: Vec::new() };
+            for part in parts.split_off(reset.unwrap_or(0)) {
+                replaced.add(part);
+            }
+
+            for entry in replaced.entries {
+                self.append_if_later(entry);
+            }
+        }
+    }
+
+    fn append_if_later(&mut self, entry: Entry) {
+        let (term, index) = self.last();
+        if entry.index > index && entry.term >= term {
+            self.entries.push(entry);
+        }
+    }
+}
+
+/// The segments that `Salvage::write` has replaced, oldest first.
+fn replaced_segments(dir: &DataDir) -> Result<Vec<(SegmentName, PathBuf)>, StorageError> {
+    let wal_dir = dir.wal_dir();
+    let files = dir.disk().list(&wal_dir);
+    let files = files.map_err(|error| StorageError::io(&wal_dir, "listing", error))?;
+
+    let mut segments = Vec::new();
+    for file in files {
+        if let Some(name) = file.strip_suffix(DAMAGED).and_then(SegmentName::parse) {
+            segments.push((name, wal_dir.join(&file)));
+        }
+    }
+    Ok(segments)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use detcd_raft::EntryKind;
+
+    fn entry(term: Term, index: Index) -> Part {
+        let entry = Entry { term, index, kind: EntryKind::Normal, data: Bytes::new() };
+        Part::Record(Record::Entry(entry))
+    }
+
+    /// The log after a checkpoint at entry 2 of term 1, from terms and indexes in written order.
+    fn log(written: &[(Term, Index)]) -> ReadableLog {
+        let mut log = ReadableLog { base: (1, 2), entries: Vec::new() };
+        for &(term, index) in written {
+            log.add(entry(term, index));
+        }
+        log
+    }
+
+    #[test]
+    fn holes_are_found_and_overwritten_entries_are_dropped() {
+        let log = log(&[(1, 1), (1, 4), (1, 7), (1, 8), (1, 9), (2, 8)]);
+        assert_eq!(log.holes(), [3..=3, 5..=6]);
+        assert_eq!(log.last(), (2, 8));
+        assert_eq!(log.entry_count(), 5);
+    }
+
+    #[test]
+    fn replaced_logs_add_their_entries_unless_a_later_leader_has_written() {
+        for (term, last) in [(1, (1, 5)), (2, (2, 3))] {
+            let mut current = log(&[(term, 3)]);
+            let repair = Part::Record(Record::Reset { index: 2, term: 1 });
+            current.continue_with_replaced(vec![entry(1, 3), entry(1, 5), repair, entry(1, 3)]);
+            assert_eq!(current.last(), last);
+        }
+    }
+}
