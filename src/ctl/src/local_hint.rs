@@ -14,7 +14,10 @@ const CURES: [(&str, &str); 15] = [
     ("Not a directory", "Name a directory, not a file."),
     ("no database of etcd", "Name a backup, as `detcdctl snapshot save FILE` writes it."),
     ("(SHA-256) does not match", "Copy the backup again, or use an older one."),
-    ("not empty or could not", "Move the old directory away, or name a new one."),
+    (
+        "not empty or could not",
+        "Move the old data away (`detcdutl move-aside`), or name a new directory.",
+    ),
     ("of them are corrupt", "Keep the directory, and see docs/runbooks/corruption.md"),
     ("couldn't find local name", "List all members with --initial-cluster NAME=PEER_URL,..."),
     ("open to unauthenticated clients", "Each line above names its fix. See docs/secure.md"),

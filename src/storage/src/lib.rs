@@ -25,6 +25,7 @@ mod error;
 pub mod etcd_wal;
 mod frame;
 pub mod manifest;
+mod move_aside;
 pub mod record;
 mod replay;
 mod reserve;
@@ -48,6 +49,7 @@ pub use directory::has_damaged;
 pub use directory::remove_unneeded;
 pub use error::{StorageError, is_bad_inode};
 pub use frame::Record;
+pub use move_aside::{MovedAside, move_aside};
 pub use replay::{Base, Replayed, replay, replay_rest};
 pub use reserve::Reserve;
 pub use restore::{

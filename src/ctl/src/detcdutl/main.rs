@@ -13,6 +13,7 @@ mod check;
 mod command_line;
 #[path = "../local_hint.rs"]
 mod local_hint;
+mod move_aside;
 mod read_only_disk;
 mod salvage;
 mod set_aside;
@@ -58,6 +59,7 @@ enum Command {
     Snapshot(Snapshot),
     Hashkv(Hashkv),
     Defrag(Defrag),
+    MoveAside(move_aside::MoveAside),
     /// Checks all files of a stopped member for corruption.
     Verify {
         /// The member's data directory.
@@ -108,6 +110,9 @@ async fn run() -> Result<(), String> {
         Command::Snapshot(args) => backups::snapshot(args, format).await?,
         Command::Hashkv(args) => backups::print_hash(&args, format)?,
         Command::Defrag(args) => backups::defrag(&args)?,
+        Command::MoveAside(args) => {
+            move_aside::move_aside(&args).await.map_err(|error| error.to_string())?;
+        }
         Command::Verify { data_dir } => verify_member(&data_dir).await?,
         Command::ForceNewCluster { data_dir } => force_new_cluster(&data_dir)?,
         Command::Salvage(args) => salvage::salvage(&args).await?,

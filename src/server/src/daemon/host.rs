@@ -83,11 +83,6 @@ pub trait Host: Send + Sync {
         Some(false)
     }
 
-    /// Deletes the data of the stopped member, all or nothing.
-    fn erase_data(&self, _config: &Config) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
     /// Gives the outputs of `logs` a moment for their last lines.
     fn flush(&self, logs: &Logs);
 

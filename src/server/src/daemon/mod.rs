@@ -325,9 +325,8 @@ async fn run_until_signal(
     if let (Some(StopReason::Removed), Some(scaling)) = (&reason, &scaling)
         && scaling.is_wanted().await
     {
-        let erased = host.erase_data(config);
-        erased.map_err(|error| format!("cannot delete the data of the removed member: {error}"))?;
-        tracing::warn!("deleted the data of the removed member: its pod joins anew at its restart");
+        let moved = scaling.move_data_aside().await;
+        moved.map_err(|error| format!("cannot move the data of the removed member: {error}"))?;
     }
     reason.map_or(Ok(()), text)
 }

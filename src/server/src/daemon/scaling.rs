@@ -12,7 +12,7 @@ use crate::startup::neighbors::Neighbors;
 use crate::startup::server_config::ServerConfig;
 use crate::startup::statefulset::StatefulSet;
 use detcd_env::{Env, RateLimiter};
-use detcd_storage::FORCE_FILE;
+use detcd_storage::{FORCE_FILE, StorageError, move_aside};
 use std::time::Duration;
 
 /// The time between two requests to Kubernetes.
@@ -92,8 +92,9 @@ impl Scaling {
         // Its data may be the last copy, so only the operator deletes it.
         let Some(other) = foreign.iter().find(|info| info.leader != 0) else { return Ok(()) };
         Err(format!(
-            "this pod has data of cluster {:x}, but others run cluster {:x}. If its data is not \
-             wanted, delete the claim data-{} and this pod",
+            "this pod has data of cluster {:x}, but others run cluster {:x}. To join them, retain \
+             its volume (docs/helm.md#set-a-volume-aside), and \
+             delete the claim data-{} and this pod",
             handle.settings.cluster_id, other.cluster_id, self.config.name
         ))
     }
@@ -109,6 +110,17 @@ impl Scaling {
         while self.set.replicas().await.map_or(true, is_away) {
             self.env.clock.sleep(INTERVAL).await;
         }
+    }
+
+    /// Makes room for a new member after this one was removed and has stopped. Its data is kept: if
+    /// the removal was forced, no other member may have its last writes.
+    pub(super) async fn move_data_aside(&self) -> Result<(), StorageError> {
+        let moved = move_aside(&*self.env.disk, &self.config.data_dir, None).await?;
+        tracing::warn!(
+            to = %moved.data_dir.display(),
+            "moved the data of the removed member aside: its pod joins anew at its restart"
+        );
+        Ok(())
     }
 
     /// Whether the StatefulSet certainly wants this pod.

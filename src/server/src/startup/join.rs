@@ -202,8 +202,7 @@ fn bootstrapped(config: &ServerConfig, id: u64) -> StartError {
 pub(crate) fn removed(id: u64) -> StartError {
     StartError::Config(format!(
         "the member has been permanently removed from the cluster: {id:x} can't come back; \
-         remove its data directory, and its --wal-dir if it has one, and add it again, which gives \
-         it another id"
+         move its data aside (detcdutl move-aside), and add it again, which gives it another id"
     ))
 }
 

@@ -8,7 +8,6 @@ use crate::member::{Event, StopReason};
 use crate::startup::server_config::ServerConfig;
 use detcd_env::{Disk, HeldDirectory, RealDisk};
 use detcd_storage::{DataDir, Wal};
-use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,17 +29,6 @@ pub(super) fn fit_to_volume(mut config: ServerConfig) -> ServerConfig {
     checkpoints.log_bytes = checkpoints.log_bytes.min(part);
     checkpoints.keep_bytes = checkpoints.keep_bytes.min(part / 2);
     config
-}
-
-/// Deletes the log and the checkpoints in a data directory. A crash leaves all of them or none.
-pub(super) fn erase(root: &Path) -> io::Result<()> {
-    let aside = root.join("member.removed");
-    if aside.exists() {
-        fs::remove_dir_all(&aside)?;
-    }
-    fs::rename(root.join("member"), &aside)?;
-    File::open(root)?.sync_all()?;
-    fs::remove_dir_all(aside)
 }
 
 /// The directories of a running member.

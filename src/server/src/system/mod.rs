@@ -193,10 +193,6 @@ impl Host for System {
         tls::shares_ca(&config.tls, self.clock.wall()).unwrap_or(Some(false))
     }
 
-    fn erase_data(&self, config: &Config) -> io::Result<()> {
-        directories::erase(Path::new(&config.data_dir))
-    }
-
     fn flush(&self, logs: &Logs) {
         Lines::flush(&logs.queues(), FLUSH);
     }

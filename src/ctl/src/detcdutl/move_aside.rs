@@ -1,0 +1,78 @@
+//! `detcdutl move-aside`: gives a member an empty data directory without deleting its data.
+
+use crate::read_only_disk::ReadOnlyDisk;
+use detcd_env::{Disk, RealDisk};
+use detcd_storage::{StorageError, Wal, wal_location};
+use std::io;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+
+/// Moves the data of a stopped member into set-aside/, so that it can join or be restored again.
+#[derive(clap::Args)]
+pub(crate) struct MoveAside {
+    /// The member's data directory.
+    #[arg(long)]
+    data_dir: PathBuf,
+    /// Its --wal-dir. Needed only if the data directory, which names it, is lost.
+    #[arg(long)]
+    wal_dir: Option<PathBuf>,
+}
+
+pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
+    let disk = RealDisk::default();
+    let root = &args.data_dir;
+    let member = absolute(&root.join("member"))?;
+    let wal_dir = match &args.wal_dir {
+        Some(dir) => absolute(dir)?,
+        None => absolute(&wal_location::find(&disk, &member)?)?,
+    };
+
+    // Runbooks have this step for every member, also for one with a new disk.
+    if !Wal::exists(&disk, &wal_dir)? && !member.exists() {
+        println!("{} has no data. Nothing was moved.", root.display());
+        return Ok(());
+    }
+
+    let _locks = [lock(root)?, lock(&wal_dir)?];
+    let is_outside = wal_dir.exists() && !wal_dir.starts_with(&member);
+    let outside = is_outside.then_some(wal_dir.as_path());
+    let moved = detcd_storage::move_aside(&disk, root, outside).await?;
+
+    println!("The data is now in {}.", moved.data_dir.display());
+    if let Some(dir) = &moved.wal_dir {
+        println!("Its log is in {}.", dir.display());
+    }
+
+    let mut owned = keep_owner(root, &moved.data_dir);
+    if let Some(dir) = &moved.wal_dir {
+        let location = moved.data_dir.join("member/wal.location");
+        owned = owned.and(keep_owner(&wal_dir, dir)).and(keep_owner(root, &location));
+    }
+    if let Err(error) = owned {
+        eprintln!("Warning: the new directories do not belong to the member's user: {error}");
+    }
+    Ok(())
+}
+
+fn absolute(path: &Path) -> Result<PathBuf, StorageError> {
+    std::path::absolute(path).map_err(|error| StorageError::io(path, "looking for", error))
+}
+
+/// Keeps a member out of `dir`. Creates no lock file, because one of root's would do so for good.
+fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
+    ReadOnlyDisk::default().lock(&dir.join("lock")).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.to_path_buf() },
+        _ => StorageError::io(dir, "locking", error),
+    })
+}
+
+/// Gives `path` and its parents below `top` to the owner of `top`, because this may run as root.
+fn keep_owner(top: &Path, path: &Path) -> io::Result<()> {
+    let owner = top.metadata()?;
+    for path in path.ancestors().take_while(|path| *path != top) {
+        if owner.uid() != 0 && path.symlink_metadata()?.uid() == 0 {
+            lchown(path, Some(owner.uid()), Some(owner.gid()))?;
+        }
+    }
+    Ok(())
+}

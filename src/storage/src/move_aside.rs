@@ -1,0 +1,107 @@
+//! Moves a whole member out of the way, so that it can join or be restored again.
+//!
+//! The data directory and `--wal-dir` may be mount points, which can't be renamed. So the files
+//! move into a subdirectory of each, which takes no space:
+//!
+//! ```text
+//! <data-dir>/member    ->  <data-dir>/set-aside/member-1/member
+//! <wal-dir>/*          ->  <wal-dir>/set-aside/member-1/*
+//! ```
+//!
+//! `<data-dir>/set-aside/member-1` is then a data directory of its own, which all tools can read.
+
+use crate::directory::{make_durable, remove_unneeded};
+use crate::error::StorageError;
+use crate::{reserve, wal_location};
+use detcd_env::Disk;
+use std::path::{Path, PathBuf};
+
+/// Where the files of a member are now.
+pub struct MovedAside {
+    /// The new data directory.
+    pub data_dir: PathBuf,
+    /// The new directory of the log, if that is outside of it.
+    pub wal_dir: Option<PathBuf>,
+}
+
+/// Moves the stopped member in `root` aside. `wal_dir` is its log, if that is outside of `root`'s
+/// directory `member`. Only the space reserves are deleted.
+///
+/// # Errors
+/// When the disk fails. Each file is then in its old or in its new place.
+pub async fn move_aside(
+    disk: &dyn Disk,
+    root: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<MovedAside, StorageError> {
+    // This comes first, because a full disk may have no room for the new directories.
+    let member = root.join("member");
+    for dir in wal_dir.into_iter().chain([member.as_path()]) {
+        remove_unneeded(disk, &dir.join(reserve::FILE_NAME)).await?;
+    }
+
+    let target = unused_target(disk, root, wal_dir)?;
+    if let Some(from) = wal_dir
+        && let Some(to) = &target.wal_dir
+    {
+        let mut names =
+            disk.list(from).map_err(|error| StorageError::io(from, "listing", error))?;
+        // Directories, such as `lost+found`, stay. Only they can be listed.
+        names.retain(|name| name != "lock" && disk.list(&from.join(name)).is_err());
+        move_all(disk, from, to, &names).await?;
+    }
+
+    // Without `member`, etcd's old files would look like an import that was interrupted.
+    move_all(disk, root, &target.data_dir, &["member.etcd", "member"]).await?;
+
+    // The old location will hold the log of the next member.
+    if let Some(moved) = &target.wal_dir {
+        wal_location::write(disk, &target.data_dir.join("member"), moved).await?;
+    }
+    Ok(target)
+}
+
+/// The first directories that no earlier move has used.
+fn unused_target(
+    disk: &dyn Disk,
+    root: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<MovedAside, StorageError> {
+    let mut number = 1;
+    loop {
+        let name = format!("set-aside/member-{number}");
+        let data_dir = root.join(&name);
+        let wal_dir = wal_dir.map(|dir| dir.join(&name));
+        if !exists(disk, &data_dir)? && !exists(disk, wal_dir.as_ref().unwrap_or(&data_dir))? {
+            return Ok(MovedAside { data_dir, wal_dir });
+        }
+        number += 1;
+    }
+}
+
+/// Moves those of `names` that exist into the new directory `to`, durably.
+async fn move_all(
+    disk: &dyn Disk,
+    from: &Path,
+    to: &Path,
+    names: &[impl AsRef<Path>],
+) -> Result<(), StorageError> {
+    make_durable(disk, to).await?;
+
+    for name in names {
+        let path = from.join(name);
+        if exists(disk, &path)? {
+            let renamed = disk.rename(&path, &to.join(name));
+            renamed.map_err(|error| StorageError::io(&path, "moving", error))?;
+        }
+    }
+
+    for dir in [to, from] {
+        disk.sync_dir(dir).await.map_err(|error| StorageError::io(dir, "syncing", error))?;
+    }
+    Ok(())
+}
+
+fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
+    disk.exists(path).map_err(|error| StorageError::io(path, "looking for", error))
+}
