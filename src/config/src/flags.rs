@@ -338,7 +338,8 @@ pub const FLAGS: &[Flag] = &[
         "force-new-cluster",
         Bool,
         "false",
-        "Make a new cluster of this member alone, with its data.",
+        "Go on with this member alone. Gives up all other members, and the writes that only they \
+         have: run detcdutl triage first.",
     ),
     later("unsafe-no-fsync", Bool, "false"),
     on("discovery-token", Text, "", "Not supported: use --initial-cluster."),

@@ -136,8 +136,9 @@ pub(crate) fn is_gone(error: &io::Error) -> bool {
 }
 
 /// The advice to an operator if the data of a member is lost.
-const REPLACE: &str = "this copy can't be trusted: keep the directory for inspection, remove the \
-    member from the cluster and add it again with an empty data directory, or restore a backup";
+const REPLACE: &str = "this copy can't be trusted, but do not delete it: replace the member if the \
+    others have a leader; otherwise run `detcdutl triage`, or restore a backup \
+    (docs/runbooks/corruption.md)";
 
 /// The advice to an operator if an operation has failed.
 fn advice(error: &io::Error) -> &'static str {

@@ -42,8 +42,9 @@ const LENGTH_UNIT: u64 = 512;
 /// of a full disk must hold its rewrite.
 const FILE_BYTES: u64 = 64 << 20;
 /// What may be in a directory to restore into: a volume has the first, and the others stay when
-/// `member` is removed.
-const NO_DATA: [&str; 4] = ["lost+found", "lock", "flight", "from-etcd"];
+/// `member` is moved aside. A restore touches none of them.
+const NO_DATA: [&str; 8] =
+    ["lost+found", "lock", "flight", "fixtures", "set-aside", "from-etcd", "import", "import.db"];
 /// The term of a cluster that has had no election yet.
 pub const FIRST_TERM: u64 = 1;
 
@@ -101,8 +102,8 @@ impl BackupFile {
         let is_ours = || runs.is_some_and(|runs| disk.exists(&runs).unwrap_or(false));
         let file = disk.open_to_read(path).map_err(|error| match is_ours() {
             true if path.ends_with("snap/db") => format!(
-                "{}; detcd has no such file. To go on from its data directory alone, start the \
-                 member with --force-new-cluster (docs/members.md)",
+                "{}; detcd has no such file. `detcdutl salvage --backup` makes a backup of its \
+                 data. Before you use --force-new-cluster, see docs/runbooks/disaster.md",
                 failed(error)
             ),
             _ => failed(error),

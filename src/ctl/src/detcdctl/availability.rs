@@ -14,7 +14,8 @@ const CORRUPTION: &str = "docs/runbooks/corruption.md";
 const SPACE: &str = "docs/runbooks/space-exceeded.md";
 const STATES: &str = "docs/member-states.md";
 const START_THEM: &str = "Start the members that have stopped, on their own data directories. If \
-                          they run, check the network between their peer URLs, and their logs.";
+                          they run, check the network between their peer URLs, and their logs. If \
+                          they can't start, delete nothing, and run `detcdutl triage`.";
 
 /// Reports on the leader, on members that serve no clients, and on those that can't be reached.
 pub(crate) fn diagnose(seen: &[Seen], report: &mut Report) {
@@ -173,13 +174,14 @@ fn state(one: &Seen, report: &mut Report) {
         "recovering" => (
             Warning,
             CORRUPTION,
-            "It repairs itself, but needs all other voters. Start those that are down.",
+            "It repairs itself, but needs all other voters. Start those that are down. If one is \
+             lost and there is no leader, run `detcdutl triage`.",
         ),
         "joining" if page.member_id.is_empty() => (
             Warning,
             "docs/members.md",
             "It needs a leader that admits it. If a majority has lost its data, waiting does not \
-             help: go on from a member that has data, or from a backup.",
+             help: go on from a member that has data (`detcdutl triage`), or from a backup.",
         ),
         "joining" | "catching-up" => (Warning, STATES, "It needs a leader, and some time."),
         "starting" => (Warning, STATES, "Wait for it. The time grows with the number of keys."),

@@ -20,6 +20,7 @@ mod set_aside;
 mod shown;
 mod stopped_member;
 mod timeline;
+mod triage;
 mod wal_dump;
 
 use backups::{Defrag, FileOptions, Hashkv, Snapshot};
@@ -59,6 +60,7 @@ enum Command {
     Snapshot(Snapshot),
     Hashkv(Hashkv),
     Defrag(Defrag),
+    Triage(triage::Triage),
     MoveAside(move_aside::MoveAside),
     /// Checks all files of a stopped member for corruption.
     Verify {
@@ -110,6 +112,7 @@ async fn run() -> Result<(), String> {
         Command::Snapshot(args) => backups::snapshot(args, format).await?,
         Command::Hashkv(args) => backups::print_hash(&args, format)?,
         Command::Defrag(args) => backups::defrag(&args)?,
+        Command::Triage(args) => triage::triage(&args).await.map_err(|error| error.to_string())?,
         Command::MoveAside(args) => {
             move_aside::move_aside(&args).await.map_err(|error| error.to_string())?;
         }
@@ -139,6 +142,7 @@ fn force_new_cluster(data_dir: &Path) -> Result<(), String> {
     let path = data_dir.join(FORCE_FILE);
     std::fs::write(&path, "").map_err(|error| format!("{}: {error}", path.display()))?;
     println!("The member restarts, and goes on alone if no other has data. Its log tells.");
+    println!("It gives up all other members, and the writes that only they had.");
     Ok(())
 }
 

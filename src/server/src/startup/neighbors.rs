@@ -199,7 +199,7 @@ pub(crate) async fn check_restored(
             "{} was restored from the backup from which the cluster of {url} has run since, with \
              the same token. To go back to that backup, stop all members, and restore it on each \
              with a new --initial-cluster-token. To keep the cluster, remove this member from it, \
-             add it again, and start with an empty data directory",
+             move its data aside (detcdutl move-aside), and add it again",
             config.data_dir.display()
         )));
     }
@@ -214,7 +214,8 @@ pub(crate) async fn check_restored(
         "{} was restored from a backup as a member of the new cluster {:x}, but {url} is a member \
          of cluster {:x}, which has a leader and expects a member at this peer URL. To replace \
          that cluster, stop all its members, restore the same backup on each, and start them. To \
-         keep it, remove this member from it, add it again, and start with an empty data directory",
+         keep it, remove this member from it, move its data aside (detcdutl move-aside), and add \
+         it again",
         config.data_dir.display(),
         me.cluster_id,
         info.cluster_id
@@ -248,7 +249,8 @@ pub(crate) async fn check_forced(
     let urls: Vec<&str> = running.iter().map(|(url, _)| url.as_str()).collect();
     Err(StartError::Config(format!(
         "--force-new-cluster would destroy a running cluster: {} responded, and {}. Start without \
-         the flag. If you do want this member to go on alone, stop the others first",
+         the flag. If you do want this member to go on alone, stop the others first, and see what \
+         that loses with `detcdutl triage`",
         urls.join(", "),
         if has_leader { "there is a leader" } else { "with this member that is a quorum" }
     )))

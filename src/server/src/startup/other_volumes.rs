@@ -38,8 +38,8 @@ pub(crate) async fn check_empty(
         return Ok(());
     }
     Err(format!(
-        "these claims may hold the data of a cluster: {}. Let their pods run, or delete the claims \
-         if their data is not wanted (docs/helm.md)",
+        "these claims may hold the data of a cluster: {}. Let their pods run, or retain their \
+         volumes and delete the claims (docs/helm.md#set-a-volume-aside)",
         unknown.join(", ")
     ))
 }

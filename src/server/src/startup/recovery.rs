@@ -112,8 +112,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let mut vote = damaged_log::reconcile(&mut votes, (&mut wal, &mut log)).await?;
     if config.force_new_cluster {
         let batch = go_on_alone(&state, &log, member_id);
-        let removed = batch.entries.len();
-        tracing::warn!(removed, "--force-new-cluster: all other members are removed");
+        warn_of_force(&state, &log, vote.loss);
         wal.append(std::slice::from_ref(&batch)).await?;
         log.hard_state = batch.hard_state.unwrap_or(log.hard_state);
         log.entries.extend(batch.entries);
@@ -310,7 +309,8 @@ async fn check_neighbors(
             let refusal = |why| {
                 format!(
                     "this restored member would begin a new cluster. To join one that runs, unset \
-                     backup.restore, and delete this pod and its own claim. Otherwise: {why}"
+                     backup.restore, retain this volume (docs/helm.md#set-a-volume-aside), and \
+                     delete this pod and its own claim. Otherwise: {why}"
                 )
             };
             checked.map_err(|why| StartError::Config(refusal(why)))?;
@@ -491,6 +491,32 @@ fn last_members(state: &StateMachine, log: &WalState) -> Members {
         }
     }
     members
+}
+
+/// Says what `--force-new-cluster` gives up.
+fn warn_of_force(state: &StateMachine, log: &WalState, loss: Loss) {
+    let last = log.entries.last().map_or(state.applied().index, |entry| entry.index);
+    let mut others = Vec::new();
+    for member in last_members(state, log).iter() {
+        if member.id != log.metadata.member_id {
+            others.push(format!("{:x} ({})", member.id, member.peer_urls.join(",")));
+        }
+    }
+
+    if others.is_empty() {
+        tracing::warn!("--force-new-cluster: there is no other member; remove the flag");
+    } else {
+        tracing::warn!(
+            removed = others.join(", "),
+            "--force-new-cluster gives up all other members, and every write that is not in this \
+             log, which ends at entry {last}. Their data directories may have such writes: do not \
+             delete them. Remove the flag before the next start (docs/runbooks/disaster.md)"
+        );
+    }
+
+    if loss != Loss::None {
+        tracing::warn!("--force-new-cluster gives up what this member has lost after entry {last}");
+    }
 }
 
 /// The log records that make this member the only one of its cluster: committed entries that remove

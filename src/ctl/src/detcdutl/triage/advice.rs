@@ -1,0 +1,123 @@
+//! The texts of `detcdutl triage`.
+
+use super::report::{Condition, Report};
+use super::verdict::{Verdict, newest_intact};
+
+pub(super) fn print_report(report: &Report) {
+    println!("member   {report}");
+    println!("id       {:x} of cluster {:x}", report.member_id, report.cluster_id);
+
+    for damage in &report.damage {
+        println!("damage   {damage}");
+    }
+    if report.condition == Condition::Recovering {
+        println!("damage   it has lost a part of its log, and has not recovered yet");
+    }
+    if report.has_halted {
+        println!("halted   it has seen another history of its cluster");
+    }
+
+    println!("intact   up to {}", report.intact);
+    if report.readable > report.intact {
+        let missing = report.readable.index - report.readable_count;
+        println!("readable up to {}, with {missing} missing", report.readable);
+    }
+    print!("\n");
+}
+
+pub(super) fn print_verdict(reports: &[Report]) {
+    match Verdict::of(reports) {
+        Verdict::NothingLeft => {
+            println!("best     none: no directory has data");
+            println!("next     Examine the other members, or restore a backup.");
+        }
+        Verdict::SeveralHistories => {
+            println!("best     unknown: these directories have different histories");
+            println!("lost     the writes of each history that you do not choose");
+            println!("next     Save the keys of each, on its machine:");
+            reports.iter().for_each(print_backup_command);
+            println!("         Then run this again with the directories of one history.");
+        }
+        Verdict::Restart(best) => {
+            print_best(best, reports);
+            println!("lost     nothing: a quorum of the voters is complete");
+            println!("next     Start the members as usual. Do not force a new cluster.");
+        }
+        Verdict::GoOnAlone(best) => {
+            print_best(best, reports);
+            print_losses(best, best.intact.index, reports);
+            print_go_on_alone("next", best);
+
+            for other in reports.iter().filter(|other| other.readable > best.intact) {
+                println!("or       {other} has later entries, but lacks earlier data. See what:");
+                print_backup_command(other);
+            }
+        }
+        Verdict::Salvage(best) => {
+            print_best(best, reports);
+            if best.readable_count < best.readable.index || best.has_corrupt_data_files {
+                println!("lost     what its damage has destroyed: the salvage lists that");
+            }
+            print_losses(best, best.readable.index, reports);
+            println!("next     Save its keys, and restore that file on all members:");
+            print_backup_command(best);
+
+            if let Some(other) = newest_intact(reports) {
+                print_go_on_alone("or", other);
+            }
+        }
+    }
+}
+
+fn print_best(best: &Report, reports: &[Report]) {
+    println!("best     {best}");
+
+    // Logs do not show whether a removal was forced.
+    for other in reports {
+        if other.member_id != best.member_id && !best.lists(other.member_id) {
+            println!("warning  It does not list {other} as a member. If a new cluster was");
+            println!("         forced, that directory may have writes that this one lacks.");
+        }
+    }
+}
+
+/// Says what is lost if the cluster goes on from entry `kept` of `best`.
+fn print_losses(best: &Report, kept: u64, reports: &[Report]) {
+    let last = reports.iter().map(|report| report.last_index).fold(kept, u64::max);
+    if last > kept {
+        println!("lost     entries {} to {last}, and any later ones", kept + 1);
+    } else {
+        println!("lost     any entries after {kept}; none is readable here");
+    }
+
+    let mut unseen = Vec::new();
+    for voter in &best.voters {
+        if !reports.iter().any(|report| report.member_id == *voter) {
+            unseen.push(best.name_of(*voter));
+        }
+    }
+    if !unseen.is_empty() {
+        unseen.sort();
+        println!("warning  Not examined: {}. Later writes may be there.", unseen.join(", "));
+        println!("         Take the next step only if that data is lost for good.");
+    }
+}
+
+fn print_go_on_alone(label: &str, report: &Report) {
+    println!("{label:8} Go on from entry {} with {report} alone:", report.intact.index);
+    if report.condition == Condition::Damaged {
+        println!("           detcdutl salvage --data-dir {} --write", quoted(&report.data_dir));
+    }
+    println!("           detcd ITS_USUAL_FLAGS --force-new-cluster");
+}
+
+fn print_backup_command(report: &Report) {
+    let file = quoted(&format!("{}.db", report.name_of(report.member_id)));
+    println!("           detcdutl salvage --data-dir {} --backup {file}", quoted(&report.data_dir));
+}
+
+/// A word as a shell needs it.
+fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
+    if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}

@@ -1,0 +1,79 @@
+//! `detcdutl triage`: compares the data directories that are left after a disaster.
+//!
+//! Each directory is reduced to a small `Report`, which can travel between machines as a file. The
+//! `Verdict` is a function of the reports alone.
+
+mod advice;
+mod report;
+mod verdict;
+
+use crate::stopped_member::OpenError;
+use report::Report;
+use std::path::{Path, PathBuf};
+use std::{fmt, fs, io};
+
+/// After a disaster: says which data directory is most complete, what would be lost, and what to
+/// run next. Changes nothing.
+#[derive(clap::Args)]
+#[command(after_help = "On each machine:  detcdutl triage DATA_DIR --save m1.json\n\
+                        Then on any:      detcdutl triage m1.json m2.json")]
+pub(crate) struct Triage {
+    /// Data directories of stopped members, and files that --save has written.
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Writes what was found to this file, to compare it on another machine. It holds no keys.
+    #[arg(long)]
+    save: Option<PathBuf>,
+}
+
+pub(crate) async fn triage(args: &Triage) -> Result<(), TriageError> {
+    let mut reports = Vec::new();
+    for path in &args.paths {
+        if path.is_dir() {
+            reports.push(Report::read(path).await.map_err(TriageError::Directory)?);
+        } else {
+            reports.extend(load(path).map_err(|error| TriageError::Load(path.clone(), error))?);
+        }
+    }
+    reports.iter().for_each(advice::print_report);
+
+    // A verdict on the directory of one machine would mislead.
+    if let Some(path) = &args.save {
+        let json = serde_json::to_vec_pretty(&reports).expect("reports are numbers and texts");
+        fs::write(path, json).map_err(|error| TriageError::Save(path.clone(), error))?;
+        println!("next     Do the same on the other machines. Copy the files to one, and run:");
+        println!("           detcdutl triage {} OTHER_FILES", path.display());
+        return Ok(());
+    }
+
+    advice::print_verdict(&reports);
+    println!("\nNothing was changed. docs/runbooks/disaster.md has all steps.");
+    Ok(())
+}
+
+fn load(path: &Path) -> io::Result<Vec<Report>> {
+    let file = io::BufReader::new(fs::File::open(path)?);
+    Ok(serde_json::from_reader(file)?)
+}
+
+/// Why there is no verdict. No path is skipped, because it might have the most data.
+#[derive(Debug)]
+pub(crate) enum TriageError {
+    Directory(OpenError),
+    Load(PathBuf, io::Error),
+    Save(PathBuf, io::Error),
+}
+
+impl fmt::Display for TriageError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            TriageError::Directory(error) => error.fmt(out),
+            TriageError::Load(path, error) => {
+                write!(out, "{} is neither a directory nor from --save: {error}", path.display())
+            }
+            TriageError::Save(path, error) => {
+                write!(out, "cannot write {}: {error}", path.display())
+            }
+        }
+    }
+}

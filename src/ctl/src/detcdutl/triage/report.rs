@@ -1,0 +1,146 @@
+//! `Report`: what triage needs to know about one data directory.
+
+use crate::stopped_member::{Access, OpenError, StoppedMember};
+use detcd_raft::{EntryKind, Index, Loss, Term};
+use detcd_state::apply::recorded_members;
+use detcd_state::apply::request::{self, Op};
+use detcd_storage::{ReadableLog, Salvage};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::Path;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// The absolute path on the member's machine.
+    pub(super) data_dir: String,
+    pub(super) cluster_id: u64,
+    pub(super) member_id: u64,
+    /// The names of members, as far as they are known.
+    pub(super) names: BTreeMap<u64, String>,
+    pub(super) voters: BTreeSet<u64>,
+    pub(super) learners: BTreeSet<u64>,
+    /// The last entry before any damage. The member can go on from here.
+    pub(super) intact: Position,
+    /// The last entry that a salvaged backup would have.
+    pub(super) readable: Position,
+    /// The number of entries up to `readable`, without the holes.
+    pub(super) readable_count: u64,
+    /// The highest index that is known to be committed, up to `intact`.
+    pub(super) commit: Index,
+    /// The highest index that the member is known to have had.
+    pub(super) last_index: Index,
+    pub(super) condition: Condition,
+    /// `readable` depends on a checkpoint that has lost some keys.
+    pub(super) has_corrupt_data_files: bool,
+    /// The member has stopped because it saw another history.
+    pub(super) has_halted: bool,
+    pub(super) damage: Vec<String>,
+}
+
+/// A log entry. The order is that of Raft's elections: the greater one ends the newer log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub(super) term: Term,
+    pub(super) index: Index,
+}
+
+/// Whether a member still has all that it has acknowledged. Greater is better.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Condition {
+    /// It has lost entries, and needs `detcdutl salvage --write` to start alone.
+    Damaged,
+    /// It has lost entries, and has already replaced its log.
+    Recovering,
+    #[default]
+    Complete,
+}
+
+impl Report {
+    pub(super) async fn read(root: &Path) -> Result<Report, OpenError> {
+        let StoppedMember { dir, votes, found } = StoppedMember::open(root, Access::Read).await?;
+        let intact = found.kept();
+        let commit = found.commit();
+        let condition = match (found.loss, found.earlier_loss) {
+            (Loss::None, Loss::None) => Condition::Complete,
+            (Loss::None, Loss::Entries { .. } | Loss::Unknown) => Condition::Recovering,
+            (Loss::Entries { .. } | Loss::Unknown, _) => Condition::Damaged,
+        };
+
+        let found = found.with_corrupt_files(&dir, &votes)?;
+        let log = ReadableLog::read(&dir, &found)?;
+        let mut last_index = found.last_index.max(log.last().1);
+        if let Loss::Entries { index, .. } = found.earlier_loss {
+            last_index = last_index.max(index);
+        }
+
+        Ok(Report {
+            data_dir: std::path::absolute(root).as_deref().unwrap_or(root).display().to_string(),
+            cluster_id: found.metadata.cluster_id,
+            member_id: found.metadata.member_id,
+            names: names(&found),
+            intact: intact.into(),
+            readable: log.last().into(),
+            readable_count: log.entry_count(),
+            commit,
+            last_index,
+            condition,
+            has_corrupt_data_files: found.kept() > intact,
+            has_halted: dir.beside_wal().join("halted").exists(),
+            voters: found.members.voters,
+            learners: found.members.learners,
+            damage: found.damage,
+        })
+    }
+
+    /// Whether `member` belongs to the cluster, as this directory knows it.
+    pub(super) fn lists(&self, member: u64) -> bool {
+        self.voters.contains(&member) || self.learners.contains(&member)
+    }
+
+    /// The name of a member, or else its id.
+    pub(super) fn name_of(&self, member: u64) -> String {
+        match self.names.get(&member) {
+            Some(name) if !name.is_empty() => name.clone(),
+            Some(_) | None => format!("{member:x}"),
+        }
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} in {}", self.name_of(self.member_id), self.data_dir)
+    }
+}
+
+impl From<(Term, Index)> for Position {
+    fn from((term, index): (Term, Index)) -> Position {
+        Position { term, index }
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "entry {} of term {}", self.index, self.term)
+    }
+}
+
+/// The names that members have published, in the checkpoint or in the log after it.
+fn names(found: &Salvage) -> BTreeMap<u64, String> {
+    let mut names = BTreeMap::new();
+    if let Some(manifest) = &found.checkpoint
+        && let Some(members) = recorded_members(&manifest.sections)
+    {
+        names.extend(members.iter().map(|member| (member.id, member.name.clone())));
+    }
+
+    for entry in &found.entries {
+        if entry.kind == EntryKind::Normal
+            && let Ok(request) = request::try_decode(&entry.data)
+            && let Some(Op::MemberAttributes(attributes)) = request.op
+        {
+            names.insert(attributes.id, attributes.name);
+        }
+    }
+    names
+}

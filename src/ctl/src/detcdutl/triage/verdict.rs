@@ -1,0 +1,141 @@
+//! `Verdict`: the way out of a disaster that keeps the most writes.
+
+use super::report::{Condition, Report};
+use std::collections::BTreeSet;
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Verdict<'a> {
+    /// No directory has an entry.
+    NothingLeft,
+    /// Each directory may have writes that the others lack. Only the operator can choose.
+    SeveralHistories,
+    /// A quorum is complete, so it has every acknowledged write. This one has the newest log.
+    Restart(&'a Report),
+    /// This member goes on alone, with the intact part of its log.
+    GoOnAlone(&'a Report),
+    /// This directory has the most entries, but only a salvaged backup can hold them.
+    Salvage(&'a Report),
+}
+
+impl Verdict<'_> {
+    pub(super) fn of(reports: &[Report]) -> Verdict<'_> {
+        let with_entries = reports.iter().filter(|report| report.readable_count > 0);
+        let Some(fullest) = with_entries.max_by_key(|report| report.readable_count) else {
+            return Verdict::NothingLeft;
+        };
+
+        for one in reports {
+            if reports.iter().any(|other| one != other && contradicts(one, other)) {
+                return Verdict::SeveralHistories;
+            }
+        }
+
+        let Some(newest) = newest_intact(reports) else { return Verdict::Salvage(fullest) };
+        if has_complete_quorum(reports, newest) {
+            return Verdict::Restart(newest);
+        }
+
+        // Corrupt data files lack an unknown number of keys, so their entries can't be counted.
+        let fuller = reports.iter().filter(|report| {
+            !report.has_corrupt_data_files
+                && report.readable > newest.intact
+                && report.readable_count > newest.intact.index
+        });
+        match fuller.max_by_key(|report| report.readable_count) {
+            Some(report) => Verdict::Salvage(report),
+            None => Verdict::GoOnAlone(newest),
+        }
+    }
+}
+
+/// The member with the newest intact log, among those that can start. A removed member can't.
+pub(super) fn newest_intact(reports: &[Report]) -> Option<&Report> {
+    let able = reports.iter().filter(|it| it.intact.index > 0 && it.lists(it.member_id));
+    able.max_by_key(|report| (report.intact, report.condition))
+}
+
+/// Whether there is evidence that two directories do not share one history.
+fn contradicts(one: &Report, other: &Report) -> bool {
+    // A leader has all entries that were committed before its term, and appends after them.
+    let lacks_committed = one.intact.term > other.intact.term && one.intact.index <= other.commit;
+    one.cluster_id != other.cluster_id || one.has_halted || lacks_committed
+}
+
+fn has_complete_quorum(reports: &[Report], newest: &Report) -> bool {
+    // Two copies of one directory are one voter.
+    let complete: BTreeSet<u64> = reports
+        .iter()
+        .filter(|report| report.condition == Condition::Complete && !report.has_halted)
+        .map(|report| report.member_id)
+        .collect();
+    complete.intersection(&newest.voters).count() > newest.voters.len() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A complete member of three, whose whole log is committed.
+    fn member(member_id: u64, term: u64, index: u64) -> Report {
+        Report {
+            member_id,
+            voters: [1, 2, 3].into(),
+            intact: (term, index).into(),
+            readable: (term, index).into(),
+            readable_count: index,
+            commit: index,
+            ..Report::default()
+        }
+    }
+
+    /// Member 2, which has lost entry 11 of 200.
+    fn with_hole() -> Report {
+        Report {
+            readable: (2, 200).into(),
+            readable_count: 199,
+            condition: Condition::Damaged,
+            ..member(2, 2, 10)
+        }
+    }
+
+    #[test]
+    fn two_of_three_restart_but_two_copies_of_one_do_not() {
+        let quorum = [member(1, 2, 9), member(2, 2, 200)];
+        assert_eq!(Verdict::of(&quorum), Verdict::Restart(&quorum[1]));
+
+        let copies = [member(1, 2, 9), member(1, 2, 200)];
+        assert_eq!(Verdict::of(&copies), Verdict::GoOnAlone(&copies[1]));
+    }
+
+    #[test]
+    fn a_later_term_beats_a_longer_log_that_is_not_committed() {
+        let deposed = Report { commit: 50, condition: Condition::Recovering, ..member(1, 2, 200) };
+        let reports = [member(2, 3, 60), deposed];
+        assert_eq!(Verdict::of(&reports), Verdict::GoOnAlone(&reports[0]));
+    }
+
+    #[test]
+    fn a_log_with_a_hole_is_salvaged_only_if_it_has_more_entries() {
+        let lagging = [member(1, 2, 50), with_hole()];
+        assert_eq!(Verdict::of(&lagging), Verdict::Salvage(&lagging[1]));
+
+        let current = [member(1, 2, 199), with_hole()];
+        assert_eq!(Verdict::of(&current), Verdict::GoOnAlone(&current[0]));
+    }
+
+    #[test]
+    fn a_removed_member_is_salvaged_because_it_cannot_be_forced() {
+        let reports = [member(1, 2, 50), member(4, 2, 200)];
+        assert_eq!(Verdict::of(&reports), Verdict::Salvage(&reports[1]));
+    }
+
+    #[test]
+    fn different_histories_are_not_ranked() {
+        let forced_while_lagging = member(2, 3, 12);
+        let restored = Report { cluster_id: 7, ..member(2, 2, 300) };
+        let halted = Report { has_halted: true, ..member(2, 2, 100) };
+        for other in [forced_while_lagging, restored, halted] {
+            assert_eq!(Verdict::of(&[member(1, 2, 200), other]), Verdict::SeveralHistories);
+        }
+    }
+}
