@@ -36,6 +36,7 @@ mod pages;
 mod partitions;
 mod pictures;
 mod raw;
+mod runbooks;
 mod script;
 mod settings;
 mod sick_member;
@@ -85,6 +86,9 @@ fn main() -> ExitCode {
     ];
     trials.extend(cases::FILES.map(|file| trial(&format!("cases::{file}"), || cases::check(file))));
     trials.extend(pages::PAGES.map(|page| trial(&format!("pages::{page}"), || pages::check(page))));
+    for name in runbooks::SCENARIOS {
+        trials.push(trial(&format!("pages::runbooks::{name}"), || runbooks::check(name)));
+    }
     for (name, steps) in deployments::ALL {
         let named = |server| format!("deployments::{server}::{name}");
         trials.push(trial(&named("detcd"), move || deployments::on_detcd(steps)));

@@ -26,9 +26,9 @@ const MARK: &str = "=== next block ===";
 const PAGE_SECONDS_MAX: &str = "120";
 
 /// Some commands, and the lines that they must print.
-struct Step {
-    commands: String,
-    expected: Vec<String>,
+pub(crate) struct Step {
+    pub(crate) commands: String,
+    pub(crate) expected: Vec<String>,
 }
 
 pub(crate) fn check(page: &str) -> Result<(), String> {
@@ -45,7 +45,7 @@ pub(crate) fn check(page: &str) -> Result<(), String> {
     outcome
 }
 
-fn steps(page: &str) -> Vec<Step> {
+pub(crate) fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut block = None;
     for line in page.lines() {
@@ -73,7 +73,7 @@ fn steps(page: &str) -> Vec<Step> {
 }
 
 /// Runs all steps in one shell. An error contains what was printed.
-fn run(steps: &[Step], dir: &Path, binaries: &[PathBuf]) -> Result<(), String> {
+pub(crate) fn run(steps: &[Step], dir: &Path, binaries: &[PathBuf]) -> Result<(), String> {
     let commands = steps.iter().map(|step| format!("{}echo '{MARK}'\n", step.commands));
     let script = format!("set -e\n{}", commands.collect::<String>());
     let own = Path::new(env!("CARGO_BIN_EXE_detcd"));

@@ -1,0 +1,16 @@
+# m1 is lost, and m2 is recovering from the loss of its last put. The intact m3 has far less.
+crash_with_m3_lagging
+rm -r m1/var
+on 2 corrupt_put 30
+for n in 2 3; do on $n systemctl start --no-block detcd; done
+on 2 await_log 'has lost'
+
+for n in 2 3; do on $n follow 'disaster: Examine each member'; done
+on 3 follow 'disaster: Compare them' | expect '^best     m2' '^next     Go on from entry .* with m2'
+on 2 follow 'disaster: Go on alone'
+on 2 await_log 'gives up all other members.*127.0.0.3:2380'
+
+RUNNING=127.0.0.2:2379
+for n in 1 3; do on $n follow 'disaster: Join the cluster again'; done
+for n in 1 2 3; do on $n expect_keys 29; done
+detcdutl salvage --data-dir m3/$DATA/set-aside/member-1 --backup old.db | expect '^saved    5 keys'

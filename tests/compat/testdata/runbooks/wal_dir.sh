@@ -1,0 +1,17 @@
+# Both directories of a member are mount points. Each move keeps the log with its data directory.
+for dir in m1/$DATA m1/var/wal; do mkdir -p $dir; mount -t tmpfs volume $dir; done
+MORE_SETTINGS='wal-dir: /var/wal'
+
+for count in 1 2; do
+  start_cluster 1
+  on 1 expect_keys 0
+  on 1 put_keys 1 $count
+  (detcdutl move-aside --data-dir m1/$DATA 2>&1 || true) | expect 'is locked'
+  on 1 systemctl kill detcd
+  detcdutl move-aside --data-dir m1/$DATA
+done
+
+for dir in m1/$DATA m1/var/wal; do mount -o remount,bind,ro $dir; done
+for count in 1 2; do
+  detcdutl salvage --data-dir m1/$DATA/set-aside/member-$count --backup $count.db | expect "^saved    $count keys"
+done
