@@ -6,9 +6,8 @@ use crate::client::{bounded, channel, kv, leader, page, put, status, wait_writab
 use crate::garbage::{VALUE_BYTES, bytes_in, check_values, compact, defragment, put_values};
 use crate::lost_files::{VALUES, files, fill, is_intact};
 use crate::restore::logged;
-use crate::space::{
-    LIMIT, alarms, assert_refused, await_state, delete_all, free, move_leader, until,
-};
+use crate::space::{LIMIT, alarms, assert_refused, delete_all, free, move_leader, until};
+use crate::states::wait_state;
 use detcd_env::RealDisk;
 use detcd_proto::etcdserverpb as pb;
 use detcd_storage::manifest::{self, Manifest};
@@ -175,7 +174,7 @@ async fn a_full_member_does_not_stay_leader() {
         move_leader(&urls, 1).await;
         let target_id = status(&url).await.expect("it runs").header.expect("one").member_id;
         volume.fill(MIB);
-        await_state(&url, "disk-full").await;
+        wait_state(&url, "disk-full").await;
         let mut client = MaintenanceClient::new(channel(&urls[1]));
         let moved = bounded(client.move_leader(pb::MoveLeaderRequest { target_id })).await;
         moved.expect("the leader hands over");
@@ -350,12 +349,12 @@ async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
         defragment(&urls[1]).await;
 
         cluster.spawn(0).expect("it starts");
-        await_state(&url, "disk-full").await;
+        wait_state(&url, "disk-full").await;
         logged(&cluster, 0, &["does not fit beside the old one", "needed_bytes"]);
         assert!(bytes_in(&cluster.members[0].dir.join("member/runs")) > 60 * MIB);
 
         fs::remove_file(volume.dir().join("filler")).expect("it is there");
-        await_state(&url, "serving").await;
+        wait_state(&url, "serving").await;
         check_values(&url, [0, count + 9].into_iter()).await;
     }
 }

@@ -6,6 +6,7 @@ use crate::client::{
     bounded, channel, get_request, kv, leader, page, put, put_request, status, wait_writable,
 };
 use crate::garbage::{VALUE_BYTES, check_values, put_values};
+use crate::states::wait_state;
 use detcd_proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use pb::lease_client::LeaseClient;
@@ -200,10 +201,6 @@ async fn status_page(url: &str) -> serde_json::Value {
     serde_json::from_str(&body).unwrap_or_default()
 }
 
-pub(crate) async fn await_state(url: &str, state: &str) {
-    until(state, || async { status_page(url).await["state"] == state }).await;
-}
-
 /// Starts three members. The first has its data directory on `disk`, and these flags.
 fn start_on(disk: &SmallDisk, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
@@ -233,7 +230,7 @@ async fn a_full_member_steps_aside_unless_the_cluster_needs_it() {
         true
     })
     .await;
-    await_state(&urls[0], "disk-full").await;
+    wait_state(&urls[0], "disk-full").await;
     assert_eq!(page(&urls[0], "GET", "/readyz").await.expect("a page").0, 503);
     leader(&urls[1..], LIMIT).await.expect("another member leads");
     for url in &urls[1..] {
@@ -241,7 +238,7 @@ async fn a_full_member_steps_aside_unless_the_cluster_needs_it() {
     }
 
     cluster.kill(2).expect("it ends");
-    await_state(&urls[0], "serving").await;
+    wait_state(&urls[0], "serving").await;
     assert_refused("a put on a full disk", put(&urls[0], "a", "b").await);
     assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty(), "that is no alarm");
     let read = bounded(kv(&urls[0]).range(get_request("kept", false))).await;
@@ -268,16 +265,22 @@ async fn a_follower_without_checkpoints_raises_no_alarm_and_bounds_its_entries()
     move_leader(&urls, 1).await;
 
     let filler = disk.fill(0);
-    await_state(&urls[0], "disk-full").await;
+    wait_state(&urls[0], "disk-full").await;
     // On this volume, the bound is 32 MiB.
     let count = (48 << 20) / VALUE_BYTES;
     put_values(&urls[1], 0..count).await.expect("the others have space");
     assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty());
+    // Without the third member, the quorum would depend on one that takes no entries.
+    let id = status(&urls[2]).await.expect("it serves").header.expect("a header").member_id;
+    let mut client = pb::cluster_client::ClusterClient::new(channel(&urls[1]));
+    let removed = bounded(client.member_remove(pb::MemberRemoveRequest { id })).await;
+    assert_eq!(removed.expect_err("it is refused").message(), "etcdserver: unhealthy cluster");
+
     let applied = status_page(&urls[0]).await["applied"].as_u64().expect("a number");
     assert!(applied < count * 9 / 10, "it has taken {applied} of {count} entries");
 
     std::fs::remove_file(filler).expect("it is there");
-    await_state(&urls[0], "serving").await;
+    wait_state(&urls[0], "serving").await;
     check_values(&urls[0], [0, count - 1].into_iter()).await;
     drop(cluster);
     std::fs::remove_dir_all(wal_dir).expect("it was made here");

@@ -193,6 +193,7 @@ impl Peer for PeerService {
         let is_state_in_doubt = self.lifecycle.member_state() == MemberState::Recovering
             || self.lifecycle.is_quarantined()
             || self.files.corruption.files() > 0;
+        let has_stepped_aside = self.lifecycle.member_state() == MemberState::DiskFull;
         let state = self.state.read();
         if state.is_lost() {
             return Err(Status::unavailable(NO_STATE));
@@ -209,6 +210,7 @@ impl Peer for PeerService {
             leader,
             is_state_in_doubt,
             is_disk_full,
+            has_stepped_aside,
         }))
     }
 

@@ -13,7 +13,7 @@ use crate::service::{Caller, Proposer, Version};
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
 use detcd_proto::ETCD_VERSION;
-use detcd_proto::raftpb::ClusterVersion;
+use detcd_proto::raftpb::{ClusterVersion, InfoResponse};
 use detcd_state::apply::request::Op;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +68,7 @@ impl VersionMonitor {
                 let version = |id| match id == self.settings.member_id {
                     true => Version::parse(ETCD_VERSION),
                     false => {
-                        self.peers.version(id).and_then(|(version, _)| Version::parse(&version))
+                        self.peers.last_info(id).and_then(|info| Version::parse(&info.version))
                     }
                 };
                 let versions: Vec<_> =
@@ -97,7 +97,7 @@ impl VersionMonitor {
     fn is_upgraded(&self) -> bool {
         let state = self.state.read();
         let knows = |id| {
-            self.peers.version(id).is_some_and(|(_, feature_version)| {
+            self.peers.last_info(id).is_some_and(|InfoResponse { feature_version, .. }| {
                 feature_version >= self.settings.feature_version
             })
         };

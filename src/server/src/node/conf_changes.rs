@@ -69,12 +69,16 @@ fn propose(
     let known = handles.state.known().filter(|_| !handles.lifecycle.is_quarantined());
     known.ok_or(Error::NotLeader)?.authorizer(who).check(&Needs::Admin)?;
     let progress = core.progress();
-    let health = |id| Health {
-        // A member that counts for no quorum is as good as down.
-        connected: peers
-            .connected_for(id)
-            .filter(|_| progress.get(&id).is_none_or(|it| !it.is_recovering)),
-        matched: progress.get(&id).map(|it| if it.is_recovering { 0 } else { it.matched }),
+    let health = |id| {
+        // A member that counts for no quorum, or may stop taking entries, is as good as down.
+        let is_recovering = progress.get(&id).is_some_and(|it| it.is_recovering);
+        if is_recovering || peers.last_info(id).is_some_and(|info| info.has_stepped_aside) {
+            return Health { connected: None, matched: Some(0) };
+        }
+        Health {
+            connected: peers.connected_for(id),
+            matched: progress.get(&id).map(|it| it.matched),
+        }
     };
     let me = (core.id(), core.last_index());
     let Some(core_change) = request::core_change(change) else {

@@ -53,7 +53,7 @@ impl Prober {
             return false;
         }
 
-        self.peers.set_version(id, info.version, info.feature_version);
+        self.peers.record_info(info);
         // The first request may also open the connection, so its time does not count.
         if was_connected {
             let took = (self.clock.now() - started).as_secs_f64();

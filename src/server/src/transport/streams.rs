@@ -31,9 +31,8 @@ impl Drop for LinkedPeer {
 pub(crate) struct Peers {
     handles: Arc<PeerHandles>,
     peers: Mutex<BTreeMap<NodeId, LinkedPeer>>,
-    /// The versions of the other members, as far as they are known, and the feature version that
-    /// each knows (`apply/operations.rs`).
-    versions: Mutex<BTreeMap<NodeId, (String, u32)>>,
+    /// The last response of each member to the `prober`.
+    probed: Mutex<BTreeMap<NodeId, InfoResponse>>,
     /// Checkpoints that are being sent to other members.
     pub(crate) transfers: Transfers,
 }
@@ -43,7 +42,7 @@ impl Peers {
         Peers {
             handles: Arc::new(handles),
             peers: Mutex::default(),
-            versions: Mutex::default(),
+            probed: Mutex::default(),
             transfers: Transfers::default(),
         }
     }
@@ -158,14 +157,13 @@ impl Peers {
         self.get(id).is_some_and(|peer| peer.is_in_contact())
     }
 
-    /// The version of a member and the feature version that it knows, once it has told them.
-    pub(crate) fn version(&self, id: NodeId) -> Option<(String, u32)> {
-        self.versions.lock().expect("no holder of the versions panics").get(&id).cloned()
+    /// What a member has last told the `prober`, such as its version.
+    pub(crate) fn last_info(&self, id: NodeId) -> Option<InfoResponse> {
+        self.probed.lock().expect("no holder of the responses panics").get(&id).cloned()
     }
 
-    pub(crate) fn set_version(&self, id: NodeId, version: String, feature_version: u32) {
-        let mut versions = self.versions.lock().expect("no holder of the versions panics");
-        versions.insert(id, (version, feature_version));
+    pub(super) fn record_info(&self, info: InfoResponse) {
+        self.probed.lock().expect("no holder of the responses panics").insert(info.member_id, info);
     }
 
     /// What opens the connections to other servers.
