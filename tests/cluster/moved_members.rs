@@ -7,6 +7,7 @@ use crate::restore::logged;
 use crate::space::{LIMIT, move_leader, until};
 use detcd_proto::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
+use pb::lease_client::LeaseClient;
 use process::certificates::Certificates;
 use process::{Cluster, free_ports};
 use std::time::Duration;
@@ -78,6 +79,13 @@ async fn a_member_at_a_new_address_serves_and_leads_before_its_url_is_updated() 
         restart(&mut cluster, index, &["--feature-gates=InitialCorruptCheck=true"]);
         move_leader(&urls, index).await;
         put(&urls[index], "long", &"v".repeat(1 << 20)).await.expect("a follower pulls it");
+
+        // A follower can't forward a renewal. It says so instead of waiting for another leader.
+        let mut follower = LeaseClient::new(channel(&urls[(index + 1) % 3]));
+        let renewals = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
+        let mut responses = bounded(follower.lease_keep_alive(renewals)).await.expect("a stream");
+        let error = responses.message().await.expect_err("the leader is out of reach");
+        assert!(error.message().ends_with("possibly due to connection lost"), "{error}");
 
         update(&cluster, index, &cluster.members[index].peer_url).await;
         all_work(&cluster).await;

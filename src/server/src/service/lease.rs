@@ -92,9 +92,12 @@ impl LeaseService {
     ///
     /// # Errors
     /// `NoLeader` or `Timeout` when no leader has responded within the request timeout.
+    /// `TimeoutConnectionLost`, much sooner, when this member hears its leader but can't call it.
     pub async fn renew(&self, caller: &Caller, id: i64) -> Result<i64> {
         self.permissions.check(caller, |authorizer| authorizer.check(&Needs::Lease(id))).await?;
-        let deadline = self.clock.now() + self.settings.request_timeout();
+        let started = self.clock.now();
+        let first_leader = self.status.view().leader;
+        let deadline = started + self.settings.request_timeout();
         loop {
             self.lifecycle.check_running()?;
             self.lifecycle.check_trusted()?;
@@ -108,11 +111,23 @@ impl LeaseService {
                     Ok(()) | Err(_) => {}
                 },
                 Ok(ttl) => return Ok(ttl),
+                Err(Error::LeaderChanged) if self.is_out_of_reach(first_leader, started) => {
+                    return Err(Error::TimeoutConnectionLost);
+                }
                 Err(error) if !may_pass(&error) => return Err(error),
                 Err(_) => {}
             }
             self.pause_for_leader(deadline).await?;
         }
+    }
+
+    /// Whether `leader` still leads and is heard, although calls to it have failed since `started`.
+    /// Then only the leader can dial this member. No election will change that, so the client must
+    /// move to another member before its lease expires.
+    fn is_out_of_reach(&self, leader: NodeId, started: Mono) -> bool {
+        self.clock.now() - started >= self.settings.election_timeout
+            && self.status.view().leader == leader
+            && self.peers.is_in_contact(leader)
     }
 
     /// The remaining time of a lease and, if requested, the keys attached to it.
