@@ -7,7 +7,7 @@ use detcd_storage::{
     DataDir, FIRST_SEGMENT_BYTES, ReadableLog, SalvagedBackup, StorageError, WalOptions,
 };
 use std::os::unix::fs::{MetadataExt, lchown};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Says what is lost in the data directory of a stopped member, and keeps what is intact.
 #[derive(clap::Args)]
@@ -80,11 +80,11 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<(), String> {
     let options = WalOptions { first_segment_bytes: FIRST_SEGMENT_BYTES, ..WalOptions::default() };
     // Among other members it must not vote, as long as the operator has not made it the only one.
     let recorded = if is_alone { Loss::None } else { loss };
-    found.write(&dir, &mut votes, recorded, options).await.map_err(text)?;
-    if let Err(error) = keep_owner(&dir) {
+    let copy = found.write(&dir, &mut votes, recorded, options).await.map_err(text)?;
+    if let Err(error) = keep_owner(&dir, &copy) {
         eprintln!("Warning: some files belong to root, and not to the member's user: {error}");
     }
-    println!("The old files are now named *.damaged. The member deletes them once it runs.");
+    println!("The old files are kept in {}.", copy.display());
     match recorded {
         Loss::None => println!("Start the member as usual."),
         _ => println!(
@@ -95,13 +95,28 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<(), String> {
     Ok(())
 }
 
-/// Gives the new files to the owner of the directory, because this may run as root.
-fn keep_owner(dir: &DataDir) -> std::io::Result<()> {
+/// Gives the new files and the `copy` of the old ones to the owner of the directory, because this
+/// may run as root. The member's next repair must be able to make its copy beside that one.
+fn keep_owner(dir: &DataDir, copy: &Path) -> std::io::Result<()> {
     let owner = dir.checkpoint_dir().metadata()?;
+    if owner.uid() == 0 {
+        return Ok(());
+    }
+
+    let mut paths: Vec<PathBuf> = copy.parent().into_iter().map(Path::to_path_buf).collect();
     for entry in dir.wal_dir().read_dir()?.chain(dir.beside_wal().read_dir()?) {
-        let path = entry?.path();
-        let is_roots = path.symlink_metadata().is_ok_and(|it| it.is_file() && it.uid() == 0);
-        if is_roots && owner.uid() != 0 {
+        let entry = entry?;
+        if entry.file_type().is_ok_and(|kind| kind.is_file()) {
+            paths.push(entry.path());
+        }
+    }
+
+    while let Some(path) = paths.pop() {
+        let Ok(metadata) = path.symlink_metadata() else { continue };
+        if metadata.is_dir() {
+            paths.extend(path.read_dir()?.flatten().map(|entry| entry.path()));
+        }
+        if metadata.uid() == 0 {
             lchown(path, Some(owner.uid()), Some(owner.gid()))?;
         }
     }
