@@ -242,6 +242,8 @@ impl Node {
         }
         match message.payload {
             Payload::Propose { .. } => self.forwarded.push(message),
+            // With this member's vote, the stranger could become the leader of another history.
+            Payload::PreVote { .. } | Payload::Vote { .. } if self.was_always_alone() => {}
             // To Raft this is a lost message. The member still follows heartbeats, and votes.
             Payload::Append { .. }
                 if !self.handles.space.admits_entries(self.log_memory_bytes()) => {}
@@ -249,22 +251,24 @@ impl Node {
         }
     }
 
+    /// Whether, by its own log, this member's cluster has never had another member.
+    fn was_always_alone(&self) -> bool {
+        let members = &self.handles.state.read().members;
+        self.core.is_only_voter() && members.iter().count() == 1 && members.removed().count() == 0
+    }
+
     /// Whether a message proves that this member's cluster has voters which it has forgotten. A
     /// first member that starts on an empty disk bootstraps its cluster again, with the same ids.
     fn proves_lost_members(&self, message: &Message) -> bool {
-        if !self.core.is_only_voter() {
-            return false;
-        }
-
-        let members = &self.handles.state.read().members;
         match message.payload {
-            Payload::Heartbeat { .. } | Payload::Append { .. } => !members.is_removed(message.from),
+            Payload::Heartbeat { .. } | Payload::Append { .. } => {
+                self.core.is_only_voter()
+                    && !self.handles.state.read().members.is_removed(message.from)
+            }
             // After a restore or a forced start, former members may still campaign. That must not
             // stop the history that the operator has chosen.
             Payload::PreVote { .. } | Payload::Vote { .. } => {
-                let was_always_alone =
-                    members.iter().count() == 1 && members.removed().count() == 0;
-                self.handles.settings.is_sole_founder && was_always_alone
+                self.handles.settings.is_sole_founder && self.was_always_alone()
             }
             _ => false,
         }
