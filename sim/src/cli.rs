@@ -321,7 +321,7 @@ fn fuzz_raft(seeds: &Seeds) -> Result<(), String> {
 fn test(args: &SweepArgs) -> Result<(), String> {
     let plans = Plans::default();
     hashes(TRACE_HASHES)?;
-    for seed in [1, 2] {
+    for seed in [1, 2, 3] {
         twice(&plans.draw(seed))?;
     }
 

@@ -188,7 +188,7 @@ impl Generator {
             3 => {
                 let key = format!("k{:02}", self.invalid_rng.below(self.workload.keys));
                 let put = Put::of(key.clone(), format!("o{}-{}", self.client, self.writes));
-                let span = Span { key, end: "\0".into() };
+                let span = Span { key, end: "z".into() };
                 let delete = Delete { span, prev_kv: false };
                 txn.success = vec![Request::Put(put), Request::Delete(delete)];
             }

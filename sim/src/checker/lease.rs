@@ -104,7 +104,7 @@ fn check_call(leases: &Leases, call: &LeaseCall) -> Result<(), Violation> {
             let text = format!("{call:?}: more time is left than it ever had");
             Err(Violation::new(Guarantee::LeaseUpper, Some(call.returned), text))
         }
-        LeaseResponse::Alive(_) if call.id <= 0 => {
+        LeaseResponse::Alive(_) if call.id == 0 => {
             fail(format!("{call:?}, which is no id of a lease"))
         }
         LeaseResponse::Alive(_) | LeaseResponse::Keys(..) => {

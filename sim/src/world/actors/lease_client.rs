@@ -249,7 +249,7 @@ impl Client {
         let (id, ttl) = match granted {
             Some(granted) => granted,
             // Another client may hold this lease already. Then both use it.
-            None if asked_id > 0 => (asked_id, ttl),
+            None if asked_id != 0 => (asked_id, ttl),
             None => return,
         };
         let rounds = rng.between(1, 12);

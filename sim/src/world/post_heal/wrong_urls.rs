@@ -5,6 +5,7 @@
 
 use super::progress::is_whole;
 use crate::checker::{Guarantee, Violation};
+use crate::world::harness::addresses::peer_address;
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::host_names::peer_urls;
 use crate::world::harness::waiting::{call, limit, wait_for_leader};
@@ -39,7 +40,7 @@ async fn update_and_undo(cluster: &Cluster, all: &[usize]) -> Result<(), Violati
 
     // With all URLs wrong, only the connections that exist keep the cluster together.
     for member in all {
-        set_urls(cluster, *member, vec![format!("http://10.0.9.{}:2380", member + 1)]).await?;
+        set_urls(cluster, *member, vec![closed_url(*member)]).await?;
     }
     for member in &all[1..] {
         set_urls(cluster, *member, peer_urls(options, *member)).await?;
@@ -51,6 +52,11 @@ async fn update_and_undo(cluster: &Cluster, all: &[usize]) -> Result<(), Violati
     cluster.release(restarted);
     make_leader(cluster, restarted).await?;
     set_urls(cluster, moved, peer_urls(options, moved)).await
+}
+
+/// A URL on the host of `member`, with a port at which it does not listen.
+fn closed_url(member: usize) -> String {
+    format!("http://{}:2399", peer_address(member).ip())
 }
 
 /// Changes the peer URLs of a member through that member itself.
