@@ -33,6 +33,7 @@ const NOT_HERE: [&str; 50] = [
     "detcd_foreign_members",
     "detcd_limited_total",
     "detcd_log_lost_lines_total",
+    "detcd_misaddressed_members",
     "detcd_quarantined",
     "detcd_quarantines_total",
     "detcd_raft_violations_total",

@@ -4,6 +4,7 @@ use crate::binary;
 use crate::client::{bounded, channel, put, status};
 use crate::peers::all_work;
 use crate::restore::logged;
+use crate::second_faults::doctor;
 use crate::space::{LIMIT, move_leader, until};
 use detcd_proto::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
@@ -78,18 +79,60 @@ async fn a_member_at_a_new_address_serves_and_leads_before_its_url_is_updated() 
         cluster.members[index].peer_url = unused_url();
         restart(&mut cluster, index, &["--feature-gates=InitialCorruptCheck=true"]);
         move_leader(&urls, index).await;
-        put(&urls[index], "long", &"v".repeat(1 << 20)).await.expect("a follower pulls it");
 
-        // A follower can't forward a renewal. It says so instead of waiting for another leader.
-        let mut follower = LeaseClient::new(channel(&urls[(index + 1) % 3]));
-        let renewals = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
-        let mut responses = bounded(follower.lease_keep_alive(renewals)).await.expect("a stream");
-        let error = responses.message().await.expect_err("the leader is out of reach");
-        assert!(error.message().ends_with("possibly due to connection lost"), "{error}");
+        let follower = &urls[(index + 1) % 3];
+        until("a renewal is forwarded", || async { renew(follower).await.is_ok() }).await;
+        until("doctor warns", || async { doctor(follower).contains("can't dial") }).await;
 
         update(&cluster, index, &cluster.members[index].peer_url).await;
         all_work(&cluster).await;
+        until("doctor is content", || async { !doctor(follower).contains("can't dial") }).await;
     }
+}
+
+async fn renew(url: &str) -> Result<(), tonic::Status> {
+    let renewals = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
+    let mut responses = bounded(LeaseClient::new(channel(url)).lease_keep_alive(renewals)).await?;
+    responses.message().await.map(drop)
+}
+
+/// Restarts a member so that it can dial the others, but they can't dial it.
+pub(crate) fn hide(cluster: &mut Cluster, index: usize) {
+    restart(cluster, index, &[&format!("--listen-peer-urls={}", unused_url())]);
+}
+
+#[tokio::test]
+async fn a_leader_that_nobody_can_dial_replicates() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let urls = cluster.endpoints();
+    hide(&mut cluster, 0);
+    move_leader(&urls, 0).await;
+    put(&urls[1], "long", &"v".repeat(1 << 20)).await.expect("the leader pulls it");
+
+    // A follower can't forward a renewal. It says so instead of waiting for another leader.
+    let error = renew(&urls[1]).await.expect_err("the leader is out of reach");
+    assert!(error.message().ends_with("possibly due to connection lost"), "{error}");
+}
+
+#[tokio::test]
+async fn a_member_that_has_missed_the_move_of_its_leader_fetches_a_snapshot() {
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("it starts");
+    let urls = cluster.endpoints();
+    move_leader(&urls, 0).await;
+    cluster.kill(2).expect("it dies");
+
+    cluster.members[0].peer_url = unused_url();
+    update(&cluster, 0, &cluster.members[0].peer_url).await;
+    restart(&mut cluster, 0, &[]);
+    move_leader(&urls[..2], 0).await;
+    for number in 0..200 {
+        put(&urls[0], "key", &number.to_string()).await.expect("there is a leader");
+    }
+
+    cluster.spawn(2).expect("it starts");
+    cluster.wait_ready(2, LIMIT).expect("it serves");
+    logged(&cluster, 2, &["snapshot installed"]);
 }
 
 /// Puts a proxy in front of a member's peer port that stalls each new connection. Returns the flag

@@ -37,7 +37,7 @@ fn output_of(tool: &'static str, words: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-fn doctor(url: &str) -> String {
+pub(crate) fn doctor(url: &str) -> String {
     let words = output_of("detcdctl", &["--endpoints", url, "doctor"]);
     words.split_whitespace().collect::<Vec<_>>().join(" ")
 }

@@ -285,3 +285,18 @@ async fn a_follower_without_checkpoints_raises_no_alarm_and_bounds_its_entries()
     drop(cluster);
     std::fs::remove_dir_all(wal_dir).expect("it was made here");
 }
+
+#[tokio::test]
+async fn a_full_member_steps_aside_for_a_voter_that_it_cannot_dial() {
+    let Some(disk) = SmallDisk::mount("hidden-voter", 100) else {
+        println!("skipped: this process may not mount a file system");
+        return;
+    };
+    let mut cluster = start_on(&disk, &[]);
+    let urls = cluster.endpoints();
+    move_leader(&urls, 1).await;
+    crate::moved_members::hide(&mut cluster, 2);
+
+    disk.fill(0);
+    wait_state(&urls[0], "disk-full").await;
+}

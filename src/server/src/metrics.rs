@@ -230,6 +230,7 @@ family! {
         disk_full: gauge("1 while the disk of this member has no space."),
         set_aside_bytes: gauge("Bytes of old data that repairs have kept for the operator."),
         foreign_members: gauge("Members of this cluster last seen with another cluster id."),
+        misaddressed_members: gauge("Live members that can't be dialed at their peer URLs."),
         /// By port: clients, members, probes.
         connections: gauges("Open connections, by port.", &["port"]),
         refused_connections_total: counters(

@@ -144,7 +144,7 @@ impl Peer for PeerService {
         let Some(peer) = self.peers.introduce(&header) else {
             return Err(Status::failed_precondition("the caller is not a member"));
         };
-        Ok(Response::new(peer.accept_pull().map(Ok).boxed()))
+        Ok(Response::new(peer.accept_pull(header.peer_urls).map(Ok).boxed()))
     }
 
     async fn lease_renew(

@@ -46,6 +46,7 @@ pub(crate) fn diagnose(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Ve
             corrupt_files(one, metrics, &mut report);
             violations(one, metrics, &mut report);
             set_aside(one.name(), metrics, &mut report);
+            misaddressed_members(one.name(), metrics, &mut report);
             speed(one.name(), metrics, now, &mut report);
             resources(one.name(), metrics, now, &mut report);
         }
@@ -151,6 +152,15 @@ fn set_aside(name: &str, metrics: &Metrics, report: &mut Report) {
         );
         let remedy = "See why, before you remove it: detcdutl set-aside list --data-dir DIR";
         report.add(Warning, "docs/set-aside.md", what, remedy);
+    }
+}
+
+fn misaddressed_members(name: &str, metrics: &Metrics, report: &mut Report) {
+    if metrics.value("detcd_misaddressed_members").unwrap_or(0.0) > 0.0 {
+        let what = format!("{name} hears from a member that it can't dial at its peer URL.");
+        let remedy = "Its log names that member. Correct the URL with member update, or open the \
+                      firewall.";
+        report.add(Warning, "docs/members.md", what, remedy);
     }
 }
 

@@ -257,6 +257,7 @@ fn observe(pages: &Pages) {
 
     let metrics = &pages.metrics;
     metrics.foreign_members.set(pages.internals.peers.foreign_count() as i64);
+    metrics.misaddressed_members.set(pages.internals.peers.misaddressed_count() as i64);
     {
         let state = pages.state.read();
         let size = db_size(state.store.live_bytes());

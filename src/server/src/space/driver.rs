@@ -76,7 +76,14 @@ impl SpaceDriver {
     }
 
     async fn ask(&self, id: NodeId, index: Index) -> Voter {
-        let Some(Ok(info)) = self.peers.info(id).await else { return Voter::Unknown };
+        let Some(Ok(info)) = self.peers.info(id).await else {
+            // A voter behind a firewall can't be asked, but it can ask this member. So if both are
+            // full, that one stays.
+            let is_only_heard = self.peers.get(id).is_some_and(|peer| peer.is_only_heard());
+            let is_live = is_only_heard && self.status.has_leader();
+            return if is_live { Voter::Lagging } else { Voter::Unknown };
+        };
+
         if info.member_id != id {
             Voter::Unknown
         } else if info.is_disk_full || info.is_state_in_doubt {

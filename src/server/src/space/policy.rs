@@ -58,7 +58,7 @@ pub(super) struct Survey {
 pub(super) enum Voter {
     /// It has space, intact data and a leader, and has applied what this member has.
     Current,
-    /// The same, but it has applied less.
+    /// The same, but it has applied less. Also one that is alive, and can't be dialed.
     Lagging,
     /// Its disk is full too, or it has lost data.
     Unable,

@@ -5,7 +5,8 @@
 //! first connection on which it gets a response.
 //!
 //! `member update` may list a URL on which the member does not listen yet. So the route that worked
-//! last is tried too, until one of the listed URLs has worked.
+//! last is tried too, until one of the listed URLs has worked. And a member may have moved without
+//! an update. While it pulls its messages, the URLs that it advertises are tried as well.
 
 use super::dialer::{Dialer, cause, first_ok};
 use super::timeout::AdaptiveTimeout;
@@ -36,6 +37,8 @@ pub(super) struct Contact {
     timeout: AdaptiveTimeout,
     /// The peer URLs in the list of members.
     pub(super) urls: Signal<Vec<String>>,
+    /// The peer URLs that the member names itself, while it has to pull its messages.
+    pub(super) advertised_urls: Signal<Vec<String>>,
     /// The route on which the member has responded last.
     last_route: Signal<Option<Route>>,
 }
@@ -45,8 +48,8 @@ pub(super) struct Contact {
 pub(super) enum Candidates {
     /// Those of the URLs in the list of members.
     Listed,
-    /// Also the route that worked last, whatever its URL is.
-    ListedAndLast,
+    /// Also the route that worked last, whatever its URL is, and those of the advertised URLs.
+    All,
 }
 
 /// A connection on which the member has responded.
@@ -91,6 +94,7 @@ impl Contact {
             header,
             timeout: AdaptiveTimeout::new(election_timeout),
             urls: Signal::default(),
+            advertised_urls: Signal::default(),
             last_route: Signal::default(),
         }
     }
@@ -159,11 +163,18 @@ impl Contact {
         // The route that worked last needs no lookup, which may be slow.
         let mut attempts = Vec::new();
         if let Some(route) = &search.preferred
-            && (candidates == Candidates::ListedAndLast || self.is_listed(route))
+            && (candidates == Candidates::All || self.is_listed(route))
         {
             attempts.push(search.try_preferred(route.clone()).boxed());
         }
-        for url in self.urls.get() {
+
+        let mut urls = self.urls.get();
+        if candidates == Candidates::All {
+            let mut advertised = self.advertised_urls.get();
+            advertised.retain(|url| !urls.contains(url));
+            urls.extend(advertised);
+        }
+        for url in urls {
             attempts.push(search.try_url(url).boxed());
         }
         first_ok(attempts).await

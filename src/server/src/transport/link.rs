@@ -7,7 +7,8 @@
 //!   the peer has a connection of its own.
 //!
 //! So two members talk as long as one of them can dial the other. For example, B restarts at a new
-//! address. A dials the old one in vain, and meanwhile sends its messages through B's pull.
+//! address. A dials the old one in vain, and meanwhile sends its messages through B's pull. The
+//! pull names the new address, so A tries that too: it needs a connection for its other calls.
 //!
 //! Messages arrive in order within one stream, and may be lost when it breaks; Raft needs no more.
 
@@ -63,7 +64,7 @@ impl Link {
                 connection = self.dial_until_connected(dial_at) => connection,
                 never = self.serve_pulls() => match never {},
             };
-            self.is_serving_pull.set(false);
+            self.pull_ended();
             dial_at = self.clock.now() + self.retry_pause;
 
             while let Some(better) = self.use_connection(connection).await {
@@ -74,6 +75,7 @@ impl Link {
         }
     }
 
+    /// Runs beside `serve_pulls`, which tells it through `is_serving_pull` that the peer is alive.
     async fn dial_until_connected(&self, dial_at: Mono) -> Connection {
         if self.clock.now() < dial_at {
             self.clock.sleep_until(dial_at).await;
@@ -81,7 +83,7 @@ impl Link {
 
         let mut is_first_attempt = true;
         loop {
-            let failures = match self.connect(Candidates::ListedAndLast).await {
+            let failures = match self.connect(Candidates::All).await {
                 Ok(connection) => return connection,
                 Err(failures) => failures,
             };
@@ -139,6 +141,7 @@ impl Link {
         }
 
         self.is_serving_pull.set(true);
+        self.peer.contact.advertised_urls.set(pull.peer_urls);
         tokio::select! {
             biased;
             () = stream.closed() => {}
@@ -146,7 +149,12 @@ impl Link {
             () = self.peer.pull_waiting() => {}
             never = self.ping(&stream) => match never {},
         }
+        self.pull_ended();
+    }
+
+    fn pull_ended(&self) {
         self.is_serving_pull.set(false);
+        self.peer.contact.advertised_urls.set(Vec::new());
     }
 
     /// Pushes and pulls on a connection. Returns a better one, or `None` if this one has failed.
@@ -251,8 +259,11 @@ impl Link {
             let is_pulling = self.peer.connection.get().is_some()
                 && activity.heard_on == StreamKind::Pull
                 && activity.heard_at >= opened;
-            if !is_pulling || self.exceeds_read_timeout(silence, opened) {
+            if !is_pulling {
                 return;
+            }
+            if silence >= self.read_timeout.get() {
+                return self.adapt_read_timeout(opened);
             }
             self.clock.sleep(self.retry_pause).await;
         }
@@ -264,26 +275,20 @@ impl Link {
             self.peer.silence_reported.notified().await;
             let activity = self.peer.activity();
             let silence = activity.reported_silence.min(activity.reported_at - opened);
-            if self.exceeds_read_timeout(silence, opened) {
-                return;
+            if silence >= self.read_timeout.get() {
+                return self.adapt_read_timeout(opened);
             }
         }
     }
 
-    /// Whether a silence ends the connection that was opened at `opened`. If connections end that
+    /// The read timeout ends the connection that was opened at `opened`. If connections end that
     /// way one soon after the other, a long message may need more time, so the timeout doubles.
-    fn exceeds_read_timeout(&self, silence: Duration, opened: Mono) -> bool {
-        let timeout = self.read_timeout.get();
-        if silence < timeout {
-            return false;
-        }
-
-        if self.clock.now() - opened < timeout.saturating_mul(10) {
+    fn adapt_read_timeout(&self, opened: Mono) {
+        if self.clock.now() - opened < self.read_timeout.get().saturating_mul(10) {
             self.read_timeout.double();
         } else {
             self.read_timeout.reset();
         }
-        true
     }
 
     fn push_ended(&self, response: Result<PeerClosed, Status>) {

@@ -50,6 +50,8 @@ pub(crate) enum StreamKind {
 /// A call with which the peer offers to take its messages over a connection that it has opened.
 pub(super) struct Pull {
     pub(super) arrived: Mono,
+    /// Where the peer says that it listens.
+    pub(super) peer_urls: Vec<String>,
     /// Takes the stream with which the call responds.
     pub(super) response: oneshot::Sender<Batches>,
 }
@@ -260,13 +262,19 @@ impl Peer {
     }
 
     /// Accepts a pull, and returns its response. That stays empty until the link needs it.
-    pub(crate) fn accept_pull(&self) -> BoxStream<'static, PeerBatch> {
+    pub(crate) fn accept_pull(&self, peer_urls: Vec<String>) -> BoxStream<'static, PeerBatch> {
         let (response, batches) = oneshot::channel();
-        *self.lock_pull() = Some(Pull { arrived: self.handles.clock.now(), response });
+        *self.lock_pull() = Some(Pull { arrived: self.handles.clock.now(), peer_urls, response });
         self.pull_arrived.notify_one();
 
-        // If a newer pull replaces this one, no batches come, and the response ends.
-        stream::once(batches).flat_map(stream::iter).flatten().boxed()
+        let response = async {
+            match batches.await {
+                Ok(batches) => batches.boxed(),
+                // A newer pull has replaced this one.
+                Err(_) => stream::empty().boxed(),
+            }
+        };
+        stream::once(response).flatten().boxed()
     }
 
     /// Completes when there is a pull that is not in use.
@@ -315,6 +323,19 @@ impl Peer {
     /// Whether the peer was heard from lately, and has not refused a connection since.
     pub(super) fn is_in_contact(&self) -> bool {
         self.connected_for().is_some() && !self.activity().is_gone
+    }
+
+    /// Whether the peer is alive, but only its own connection works.
+    pub(crate) fn is_only_heard(&self) -> bool {
+        self.is_in_contact() && self.connection.get().is_none()
+    }
+
+    /// Whether the peer has been alive for a while, but not at a URL in the list of members.
+    pub(super) fn is_misaddressed(&self) -> bool {
+        let had_time_to_dial =
+            self.connected_for() > Some(2 * self.handles.settings.election_timeout);
+        let is_unlisted = self.contact.route().is_some_and(|route| !self.contact.is_listed(&route));
+        had_time_to_dial && (self.is_only_heard() || is_unlisted)
     }
 
     /// Drops the queued messages because no stream takes them, and reports the loss. They would be

@@ -115,6 +115,11 @@ impl Peers {
         self.lock().values().filter(|linked| linked.peer.activity().is_foreign).count()
     }
 
+    /// The number of peers that are alive, but can't be dialed at their listed URLs.
+    pub(crate) fn misaddressed_count(&self) -> usize {
+        self.lock().values().filter(|linked| linked.peer.is_misaddressed()).count()
+    }
+
     /// Removes a member and ends its task.
     pub(crate) fn remove(&self, id: NodeId) {
         let removed = self.lock().remove(&id);
