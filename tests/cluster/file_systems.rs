@@ -361,7 +361,7 @@ async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn a_full_data_disk_of_a_needed_member_stops_writes_though_the_log_has_space() {
+async fn a_needed_member_with_a_full_data_disk_refuses_writes_though_the_log_has_space() {
     for (volume, members) in Volume::each().zip([2, 1, 2]) {
         let mut cluster = Cluster::prepare(&binary(), members, &[]).expect("ports are free");
         let wal_dir = format!("--wal-dir={}", volume.scratch.join("wal").display());
@@ -375,9 +375,9 @@ async fn a_full_data_disk_of_a_needed_member_stops_writes_though_the_log_has_spa
         defragment(&url).await;
 
         volume.fill(0);
-        assert_refused("more puts", put_values(&other, count..4 * count).await);
-        until("an alarm", || async { !alarms(&other, AlarmAction::Get, 0).await.is_empty() }).await;
+        assert_refused("more puts", put_values(&url, count..4 * count).await);
         await_refusal(&url).await;
+        assert!(alarms(&other, AlarmAction::Get, 0).await.is_empty());
 
         compact(&other, delete_all(&other).await).await;
         assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));

@@ -293,7 +293,7 @@ impl Handles {
         let space_driver = wire!(SpaceDriver from self: clock, recorder, settings, metrics, state,
             status, lifecycle, inbox, space, peers);
         let space_alarm = wire!(SpaceAlarm from self: clock, recorder, settings, state, status,
-            lifecycle, space, consensus, proposer);
+            lifecycle, space, proposer);
         let publisher = wire!(Publisher from self: clock, settings, state, status, lifecycle,
             consensus, proposer; client_urls: config.advertise_client_urls);
         let versions = wire!(VersionMonitor from self: clock, settings, state, status, lifecycle,

@@ -1,7 +1,7 @@
 //! Raises and disarms this member's NOSPACE alarm, and disarms the alarms of removed members.
 
 use crate::member::{Lifecycle, RaftStatus, Settings, State};
-use crate::service::{Caller, Consensus, Proposer};
+use crate::service::{Caller, Proposer};
 use crate::space::Space;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, recorder};
@@ -23,7 +23,6 @@ pub(crate) struct SpaceAlarm {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) space: Arc<Space>,
-    pub(crate) consensus: Arc<Consensus>,
     pub(crate) proposer: Arc<Proposer>,
 }
 
@@ -46,22 +45,14 @@ impl SpaceAlarm {
     }
 
     /// Whether this member may stop the writes of the whole cluster.
-    async fn may_raise(&self) -> bool {
-        // A full member that is cut off only believes that it is needed, and one whose log is stuck
-        // could not disarm the alarm.
-        if self.space.is_disk_full() && self.consensus.linearizable_barrier().await.is_err() {
-            return false;
-        }
-        self.due_action() == Some(AlarmAction::Activate)
-            && self.lifecycle.member_state().rules().raises_alarms
-            && !self.status.view().is_learner
+    fn may_raise(&self) -> bool {
+        self.lifecycle.member_state().rules().raises_alarms && !self.status.view().is_learner
     }
 
     /// Raises this member's alarm if it is due, and disarms it once there is space again.
     async fn keep_alarm(&self) {
         let Some(action) = self.due_action() else { return };
-        if !self.status.has_leader() || (action == AlarmAction::Activate && !self.may_raise().await)
-        {
+        if !self.status.has_leader() || (action == AlarmAction::Activate && !self.may_raise()) {
             return;
         }
 
@@ -74,16 +65,10 @@ impl SpaceAlarm {
             Ok(_) => {
                 self.space.alarm_changed();
                 let raised = action == AlarmAction::Activate;
-                match raised {
-                    true if self.space.is_disk_full() => {
-                        tracing::warn!(
-                            "there is no space for checkpoints: raised the alarm NOSPACE"
-                        )
-                    }
-                    true => tracing::warn!("the quota is exceeded: raised the alarm NOSPACE"),
-                    false => {
-                        tracing::warn!("there is space below the quota: cleared the alarm NOSPACE")
-                    }
+                if raised {
+                    tracing::warn!("the quota is exceeded: raised the alarm NOSPACE");
+                } else {
+                    tracing::warn!("there is space below the quota: cleared the alarm NOSPACE");
                 }
                 self.recorder.record(&recorder::Event::OwnAlarm { raised });
             }

@@ -241,12 +241,12 @@ impl Node {
             );
         }
         match message.payload {
-            Payload::Propose { .. } => self.forwarded.push(message),
             // With this member's vote, the stranger could become the leader of another history.
             Payload::PreVote { .. } | Payload::Vote { .. } if self.was_always_alone() => {}
             // To Raft this is a lost message. The member still follows heartbeats, and votes.
-            Payload::Append { .. }
+            Payload::Append { .. } | Payload::Propose { .. }
                 if !self.handles.space.admits_entries(self.log_memory_bytes()) => {}
+            Payload::Propose { .. } => self.forwarded.push(message),
             _ => self.core.step(message),
         }
     }

@@ -3,9 +3,9 @@
 //! An exceeded quota raises the alarm NOSPACE (`background/space_alarm`). The alarm is replicated,
 //! so all members refuse writes from the same entry on.
 //!
-//! A full disk concerns only its own member. The tasks that write report each `Shortage` to
-//! `Space`, and `policy` decides what the member does about its clients. Nothing that it does
-//! deletes data: a disk that is too small needs an operator.
+//! A full disk concerns only its own member, and raises no alarm. The tasks that write report each
+//! `Shortage` to `Space`, and `policy` decides what the member does about its clients. Nothing that
+//! it does deletes data: a disk that is too small needs an operator.
 
 pub(crate) mod driver;
 mod policy;
@@ -81,8 +81,6 @@ struct Usage {
     live_bytes: u64,
     /// The size of the next segment of the log.
     next_segment_bytes: u64,
-    /// The memory that the log took when a leader last sent entries.
-    log_memory_bytes: u64,
 }
 
 impl Usage {
@@ -104,7 +102,6 @@ impl Space {
             is_alarm_due: false,
             live_bytes: 0,
             next_segment_bytes,
-            log_memory_bytes: 0,
         };
         Space {
             options,
@@ -164,10 +161,9 @@ impl Space {
         Ok(())
     }
 
-    /// Whether this member takes more entries from a leader, if its log uses so much memory. Only a
+    /// Whether this member takes more entries from others, if its log uses so much memory. Only a
     /// checkpoint frees that memory, so there is a bound while none can be written.
     pub(crate) fn admits_entries(&self, log_memory_bytes: u64) -> bool {
-        self.lock().log_memory_bytes = log_memory_bytes;
         if log_memory_bytes < self.log_memory_bytes_max() {
             return true;
         }
@@ -193,16 +189,15 @@ impl Space {
     /// How to change this member's alarm, given whether it is raised and the size of the live data.
     pub(crate) fn alarm_action(&self, live_bytes: u64, is_raised: bool) -> Option<AlarmAction> {
         let is_below_quota = self.quota().may_disarm(live_bytes);
-        let must_stop_log = self.must_stop_log();
         let mut usage = self.lock();
         if is_raised || is_below_quota {
             usage.is_alarm_due = false;
         }
 
         if is_raised {
-            (is_below_quota && !must_stop_log).then_some(AlarmAction::Deactivate)
+            is_below_quota.then_some(AlarmAction::Deactivate)
         } else {
-            (usage.is_alarm_due || must_stop_log).then_some(AlarmAction::Activate)
+            usage.is_alarm_due.then_some(AlarmAction::Activate)
         }
     }
 
@@ -280,22 +275,6 @@ impl Space {
         for_log.max(for_data).max(reserve_bytes_min)
     }
 
-    /// Whether only an alarm keeps deletes possible. With `--wal-dir`, the log goes on although no
-    /// checkpoint fits, and puts through other members would take this one to its bound of memory.
-    /// If the cluster needs it, no delete could be committed after that.
-    ///
-    /// A member that is about to stop taking entries must not hold an alarm: it would never learn
-    /// that it has to disarm it.
-    fn must_stop_log(&self) -> bool {
-        let usage = self.lock();
-        let margin_bytes = BACKLOG_MARGIN_BYTES.get() as u64;
-        self.data.is_some()
-            && usage.disk_state == DiskState::Needed
-            && usage.shortages.contains(&Shortage::Checkpoint)
-            && !usage.shortages.contains(&Shortage::LogVolume)
-            && usage.log_memory_bytes + margin_bytes < self.log_memory_bytes_max()
-    }
-
     fn log_memory_bytes_max(&self) -> u64 {
         let CheckpointOptions { keep_bytes, log_bytes, .. } = self.options.checkpoints;
         keep_bytes + 2 * log_bytes + BACKLOG_MARGIN_BYTES.get() as u64
@@ -369,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_member_that_is_needed_refuses_writes_and_raises_the_alarm() {
+    fn only_a_member_that_is_needed_refuses_writes_and_none_raises_the_alarm() {
         let space = space(-1);
         space.set(Shortage::Checkpoint, true);
         for state in [DiskState::Deciding, DiskState::SteppedAside] {
@@ -381,12 +360,11 @@ mod tests {
 
         space.lock().disk_state = DiskState::Needed;
         assert_eq!(space.admit(0, 1), Err(Error::NoSpace));
-        assert_eq!(space.alarm_action(0, false), Some(AlarmAction::Activate));
-        assert_eq!(space.alarm_action(0, true), None);
+        assert_eq!(space.alarm_action(0, false), None);
     }
 
     #[test]
-    fn without_checkpoints_entries_have_a_bound_and_no_alarm_is_held_near_it() {
+    fn without_checkpoints_entries_have_a_bound() {
         let space = space(-1);
         assert!(space.admits_entries(176 << 20));
 
@@ -394,7 +372,6 @@ mod tests {
         space.lock().disk_state = DiskState::Needed;
         assert!(!space.admits_entries(176 << 20));
         assert!(space.admits_entries(175 << 20));
-        assert_eq!(space.alarm_action(0, false), None);
     }
 
     #[test]
