@@ -82,6 +82,11 @@ async fn a_member_that_has_committed_beyond_its_leader_halts_and_keeps_its_data(
     logged(&cluster, 2, &["two histories"]);
     assert!(doctor(&cluster.members[0].client_url).contains("has lost entries"));
 
+    // After a fatal line, Bitnami's image would delete the directory.
+    assert!(!cluster.log(2).expect("its log").contains("fatal"));
+    refused(&mut cluster, 2, &[], "has halted");
+    assert!(!cluster.log(2).expect("its log").contains("fatal"));
+
     let dir = &cluster.members[2].dir;
     let saved = salvage(dir, &["--backup", dir.with_extension("db").to_str().unwrap()]);
     assert!(saved.contains("saved    50 keys"), "{saved}");

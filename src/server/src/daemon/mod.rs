@@ -184,9 +184,7 @@ async fn serve(
                 observes_process: ports.observes_process,
             };
             let ports = OpenPorts::open(&server, ports, options, config, host);
-            run_until_signal(server, ports, config, signals, scaling, host)
-                .await
-                .map_err(Failure::from)
+            run_until_signal(server, ports, config, signals, scaling, host).await
         }
         Err(reason) => reason.map_or(Ok(()), Err),
     };
@@ -289,7 +287,7 @@ async fn run_until_signal(
     mut signals: Signals<'_>,
     scaling: Option<Scaling>,
     host: &dyn Host,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let handle = server.handle();
     let signalled = async {
         signals.stop().await;
@@ -328,7 +326,7 @@ async fn run_until_signal(
         let moved = scaling.move_data_aside().await;
         moved.map_err(|error| format!("cannot move the data of the removed member: {error}"))?;
     }
-    reason.map_or(Ok(()), text)
+    reason.map_or(Ok(()), exit_status)
 }
 
 /// Starts the flight recorder in the data directory, unless it is turned off.
@@ -349,14 +347,16 @@ fn record_flight(config: &Config, env: &Env) -> Option<Recording> {
 }
 
 /// The exit status for a server that has stopped by itself.
-fn text(reason: StopReason) -> Result<(), String> {
+fn exit_status(reason: StopReason) -> Result<(), Failure> {
     match reason {
         StopReason::Requested => Ok(()),
         StopReason::Removed => {
             tracing::warn!("the member has been permanently removed from the cluster");
             Ok(())
         }
-        StopReason::Disk(text) | StopReason::Failed(text) => Err(text),
+        StopReason::Disk(reason) => Err(Failure::from(reason)),
+        // Its directory may have the only copy of some writes, so no script may delete it.
+        StopReason::Failed(reason) => Err(Failure { level: "error", reason }),
     }
 }
 

@@ -258,7 +258,7 @@ async fn check_halted(data_dir: &DataDir, config: &ServerConfig) -> Result<(), S
     let file = HaltFile::new(&data_dir.beside_wal());
     let text = file.read(&**data_dir.disk()).await;
     match text.map_err(|error| StorageError::io(&file.path(), "reading", error))? {
-        Some(text) if !config.force_new_cluster => Err(StartError::Config(format!(
+        Some(text) if !config.force_new_cluster => Err(StartError::Halted(format!(
             "this member has halted because its log can't be trusted ({}): {text}",
             file.path().display()
         ))),

@@ -12,13 +12,21 @@ pub enum StartError {
     Config(String),
     /// The data directory is etcd's, and can't be converted.
     OfEtcd(String),
+    /// The member has halted earlier, because it saw another history.
+    Halted(String),
 }
 
 impl StartError {
-    /// Whether the directory is sound, and only not this process's to use.
+    /// Whether the directory is sound, although this process can't use it.
     pub fn spares_data(&self) -> bool {
-        use StorageError::{Locked, Newer};
-        matches!(self, StartError::OfEtcd(_) | StartError::Storage(Locked { .. } | Newer { .. }))
+        use StorageError::{Locked, Newer, NoSpace};
+        match self {
+            StartError::OfEtcd(_) | StartError::Halted(_) => true,
+            StartError::Storage(error) => {
+                matches!(error, Locked { .. } | Newer { .. } | NoSpace { .. })
+            }
+            StartError::Config(_) => false,
+        }
     }
 }
 
@@ -26,7 +34,9 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             StartError::Storage(error) => error.fmt(f),
-            StartError::Config(what) | StartError::OfEtcd(what) => f.write_str(what),
+            StartError::Config(what) | StartError::OfEtcd(what) | StartError::Halted(what) => {
+                f.write_str(what)
+            }
         }
     }
 }
