@@ -192,3 +192,29 @@ async fn a_vote_request_halts_a_wiped_founder_unless_it_was_forced() {
     let three_campaigns = std::time::Duration::from_secs(6);
     assert_eq!(cluster.wait_exit(0, three_campaigns).expect("it is ours"), None);
 }
+
+#[tokio::test]
+async fn a_member_serves_after_a_rebuild_from_two_that_have_never_heard_of_it() {
+    // If the two histories have different terms, the member halts instead.
+    for _ in 0..10 {
+        let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+        let urls = cluster.endpoints();
+        put_keys(&urls[2], "first", 5).await;
+        let term = status(&urls[2]).await.expect("it serves").raft_term;
+        cluster.kill(2).expect("it dies");
+
+        wipe(&mut cluster, &[0, 1]);
+        start(&mut cluster, &[0, 1]);
+        put_keys(&urls[0], "second", 30).await;
+        if status(&urls[0]).await.expect("it serves").raft_term != term {
+            continue;
+        }
+
+        cluster.spawn(2).expect("it starts");
+        logged(&cluster, 2, &["set the old files aside", "snapshot installed"]);
+        wait_state(&urls[2], "serving").await;
+        assert_eq!(keys(&urls[2], "second/").await.len(), 30);
+        return;
+    }
+    panic!("the two histories never had the same term");
+}

@@ -27,10 +27,20 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
+    /// Publishes after the start and after each rebuild, because the new state may not know this
+    /// member's name. Runs until the server stops.
+    pub(crate) async fn run(self) {
+        loop {
+            self.publish_until_applied().await;
+            self.clock.sleep(POLL).await;
+            self.lifecycle.must_catch_up().await;
+        }
+    }
+
     /// Publishes the name and the client URLs until they are in the replicated state. If the
     /// cluster has no version yet, this also proposes one. Clients parse the version, so no client
     /// is served before it exists.
-    pub(crate) async fn run(self) {
+    async fn publish_until_applied(&self) {
         // The other members accept nothing from a removed member.
         while !self.is_published() && !self.state.is_removed() {
             if self.status.has_leader() {
