@@ -218,3 +218,20 @@ async fn a_member_serves_after_a_rebuild_from_two_that_have_never_heard_of_it() 
     }
     panic!("the two histories never had the same term");
 }
+
+#[tokio::test]
+async fn a_start_that_is_refused_sets_nothing_aside() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let dir = cluster.members[0].dir.clone();
+    move_leader(&cluster.endpoints(), 1).await;
+    put_keys(&cluster.members[0].client_url, "key", 3).await;
+    stop(&mut cluster, 0);
+    let newest = files(&dir, "manifest").into_iter().max().expect("a checkpoint at the stop");
+    fs::write(newest, "garbage").expect("it is ours");
+
+    refused(&mut cluster, 0, &["--force-new-cluster"], "--force-new-cluster");
+    assert!(!dir.join("set-aside").exists());
+
+    start(&mut cluster, &[0]);
+    assert!(dir.join("set-aside/repair-1").exists());
+}

@@ -13,8 +13,9 @@ pub(crate) enum Expendable {
     /// A segment whose entries are in a durable checkpoint or a durable newer segment of this
     /// member.
     CoveredLog,
-    /// A manifest or data file that no kept checkpoint names. Those checkpoints either continue the
-    /// same history, or came with a repair that began with `SetAside::save`.
+    /// A manifest or data file that no kept checkpoint names. Those checkpoints are this member's
+    /// own, are a leader's snapshot for a lagging follower, or came with a repair that began with
+    /// `SetAside::save`.
     SupersededCheckpoint,
     /// A file that the repair of a log has replaced, after `SetAside::save`.
     SetAside,

@@ -99,18 +99,34 @@ impl SetAside {
         SavedCopy::all(&*self.disk, &self.root, &self.wal_dir)
     }
 
-    /// Makes the empty directories of a copy. An unfinished copy is replaced, so that attempts on a
-    /// full disk do not pile up.
+    /// The length of all readable segments of the log, in bytes.
+    pub fn log_bytes(&self) -> u64 {
+        let segments = segment::names(&*self.disk, &self.wal_dir).unwrap_or_default();
+        let paths = segments.iter().map(|segment| self.wal_dir.join(segment.file_name()));
+        paths.flat_map(|path| self.disk.open_to_read(&path)?.len()).sum()
+    }
+
+    /// The directory for the next copy. An unfinished copy is replaced, so that attempts on a full
+    /// disk do not pile up.
+    fn next_target(&self) -> Result<PathBuf, StorageError> {
+        let parent = self.root.join(SET_ASIDE);
+        let mut last_number = 0;
+        for name in list(&*self.disk, &parent)? {
+            let Some(Ok(number)) = name.strip_prefix("repair-").map(str::parse::<u32>) else {
+                continue;
+            };
+            if !is_finished(&*self.disk, &parent.join(&name))? {
+                return Ok(parent.join(name));
+            }
+            last_number = last_number.max(u64::from(number));
+        }
+        Ok(parent.join(format!("repair-{}", last_number + 1)))
+    }
+
+    /// Makes the empty directories of a copy.
     async fn begin(&self) -> Result<PathBuf, StorageError> {
         let disk = &*self.disk;
-        let mut number = 1;
-        let target = loop {
-            let target = self.root.join(SET_ASIDE).join(format!("repair-{number}"));
-            if !is_finished(disk, &target)? {
-                break target;
-            }
-            number += 1;
-        };
+        let target = self.next_target()?;
 
         let marker = target.join(UNFINISHED);
         make_durable(disk, &target).await?;
@@ -252,6 +268,17 @@ mod tests {
     use super::*;
     use detcd_env::MemDisk;
     use futures::executor::block_on;
+
+    #[test]
+    fn an_unfinished_copy_is_replaced_although_earlier_ones_were_removed() {
+        let disk = MemDisk::new();
+        let dir = block_on(DataDir::open(Arc::new(disk.clone()), Path::new("/data"))).unwrap();
+        let leftover = Path::new("/data/set-aside/repair-23");
+        disk.create_dir_all(leftover).unwrap();
+        disk.set_contents(&leftover.join(UNFINISHED), Vec::new());
+
+        assert_eq!(block_on(SetAside::new(&dir).save("again")).unwrap(), leftover);
+    }
 
     #[test]
     fn a_failed_attempt_is_replaced_and_a_finished_copy_never() {

@@ -2,8 +2,8 @@
 
 use crate::metrics::Metrics;
 use detcd_env::Clock;
-use detcd_storage::SetAside;
-use std::path::Path;
+use detcd_storage::{DataDir, SetAside, StorageError};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +13,20 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Logs a new copy.
 pub(crate) fn log(copy: &Path) {
     tracing::warn!(dir = %copy.display(), "set the old files aside for a repair (docs/set-aside.md)");
+}
+
+/// Logs the copy that a repair at the start has made, or how much space that repair needs.
+pub(crate) fn log_at_start(data_dir: &DataDir, saved: &Result<PathBuf, StorageError>) {
+    match saved {
+        Ok(copy) => log(copy),
+        Err(StorageError::NoSpace { .. }) => {
+            // That is enough for a copy of the log, and for a new one.
+            let needed_bytes = 2 * SetAside::new(data_dir).log_bytes();
+            tracing::error!(needed_bytes, "the repaired files do not fit beside the old ones");
+        }
+        // The start ends with this error, and logs it.
+        Err(_) => {}
+    }
 }
 
 /// Keeps the metric `detcd_set_aside_bytes` up to date; runs until it is aborted.

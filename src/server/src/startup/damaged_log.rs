@@ -45,8 +45,9 @@ pub(crate) async fn repair(
         }
     }
     let loss = salvage.loss.max(salvage.earlier_loss);
-    let copy = salvage.write(data_dir, votes, loss, config.wal_options()).await?;
-    saved_copies::log(&copy);
+    let saved = salvage.write(data_dir, votes, loss, config.wal_options()).await;
+    saved_copies::log_at_start(data_dir, &saved);
+    saved?;
     Ok(())
 }
 

@@ -93,14 +93,13 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     // with the next ids.
     next.file +=
         env.seed % FILE_IDS_SKIPPED + if manifest.is_none() { FILE_IDS_SKIPPED } else { 0 };
-    if manifest.as_ref().map_or(0, |loaded| loaded.sequence + 1) != next.manifest {
-        // The newest checkpoint is corrupt, and must not count among the two that are kept.
+
+    // If a manifest with a later number exists, it could not be loaded.
+    let sequence_after_loaded = manifest.as_ref().map_or(0, |loaded| loaded.sequence + 1);
+    let has_fallen_back = sequence_after_loaded != next.manifest;
+    if has_fallen_back {
+        // The corrupt checkpoint must not count among the two that are kept.
         files.corruption.report_manifest();
-        // A member without any checkpoint sets its files aside when it gets another's state.
-        if !state.is_lost() {
-            let copy = SetAside::new(&data_dir).save("its newest checkpoint was damaged").await?;
-            saved_copies::log(&copy);
-        }
     }
 
     // A removed member may still start, because others may need its vote (see `leave`).
@@ -109,6 +108,15 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     }
     let is_corrupt = state.is_lost() || is_corrupt(&state, manifest.as_ref(), &data_dir)?;
     check_neighbors(config, env, manifest.as_ref(), &state, &log).await?;
+
+    // This comes after all refusals, or each attempt to start would leave a copy. A member without
+    // any checkpoint sets its files aside when it gets another's state.
+    if has_fallen_back && !state.is_lost() {
+        let saved = SetAside::new(&data_dir).save("its newest checkpoint was damaged").await;
+        saved_copies::log_at_start(&data_dir, &saved);
+        saved?;
+    }
+
     let mut vote = damaged_log::reconcile(&mut votes, (&mut wal, &mut log)).await?;
     if config.force_new_cluster {
         let batch = go_on_alone(&state, &log, member_id);
