@@ -138,7 +138,8 @@ fn leader(seen: &[Seen], report: &mut Report) -> bool {
         );
         (what, START_THEM)
     } else {
-        let remedy = "An election takes a few seconds. If this lasts, the log there says why.";
+        let remedy = "An election takes a few seconds. If this lasts, the log there says why. If \
+                      members have lost data, see docs/runbooks/disaster.md.";
         (format!("No leader at {witnesses}."), remedy)
     };
     report.add(Broken, NO_LEADER, what, remedy);

@@ -30,6 +30,9 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
     // Runbooks have this step for every member, also for one with a new disk.
     if !Wal::exists(&disk, &wal_dir)? && !member.exists() {
         println!("{} has no data. Nothing was moved.", root.display());
+        if args.wal_dir.is_none() {
+            println!("If this member has a --wal-dir, run this again with that flag.");
+        }
         return Ok(());
     }
 

@@ -50,5 +50,19 @@ fn copies(data_dir: &Path) -> Result<Vec<SavedCopy>, StorageError> {
 
     let disk = RealDisk::default();
     let wal_dir = wal_location::find(&disk, &data_dir.join("member"))?;
-    SavedCopy::all(&disk, data_dir, &wal_dir)
+    let copies = SavedCopy::all(&disk, data_dir, &wal_dir)?;
+    if wal_dir.exists() {
+        return Ok(copies);
+    }
+
+    // After `move-aside`, only the copies know of a `--wal-dir`. Their logs are two levels below.
+    for copy in &copies {
+        let log = wal_location::find(&disk, &copy.path.join("member"))?;
+        if !log.starts_with(&copy.path)
+            && let Some(wal_dir) = log.ancestors().nth(2)
+        {
+            return SavedCopy::all(&disk, data_dir, wal_dir);
+        }
+    }
+    Ok(copies)
 }

@@ -51,13 +51,21 @@ impl fmt::Display for OpenError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             OpenError::NoMember(root) => {
-                write!(out, "{} is not the data directory of a member of detcd", root.display())
+                write!(out, "{} is not the data directory of a member of detcd", root.display())?;
+                if root.join("set-aside").exists() {
+                    out.write_str("; its former data is in the directories below set-aside/")?;
+                }
+                Ok(())
             }
             OpenError::NoOwner(root) => write!(
                 out,
                 "{} has no readable file, or files of several members; use another member, or \
                  restore a backup",
                 root.display()
+            ),
+            OpenError::Storage(error @ StorageError::WalGone { .. }) => write!(
+                out,
+                "{error}. If that disk is dead, rename member/wal.location to go on without the log"
             ),
             OpenError::Storage(error) => error.fmt(out),
         }

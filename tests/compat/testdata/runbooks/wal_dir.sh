@@ -15,3 +15,7 @@ for dir in m1/$DATA m1/var/wal; do mount -o remount,bind,ro $dir; done
 for count in 1 2; do
   detcdutl salvage --data-dir m1/$DATA/set-aside/member-$count --backup $count.db | expect "^saved    $count keys"
 done
+
+detcdutl set-aside list --data-dir m1/$DATA | expect 'var/wal/set-aside/member-2'
+(detcdutl triage m1/$DATA 2>&1 || true) | expect 'below set-aside'
+detcdutl triage m1/$DATA/set-aside/member-2 | expect 'Save its keys'

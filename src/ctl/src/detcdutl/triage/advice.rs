@@ -40,7 +40,11 @@ pub(super) fn print_verdict(reports: &[Report]) {
         }
         Verdict::Restart(best) => {
             print_best(best, reports);
-            println!("lost     nothing: a quorum of the voters is complete");
+            println!("lost     nothing that these logs show: a quorum of the voters is complete");
+            println!("warning  That holds only if no member was wiped, forced, or started from an");
+            println!("         old copy. Logs do not always show that. If it may have happened,");
+            println!("         first save the keys of every member, also of any not listed here:");
+            reports.iter().for_each(print_backup_command);
             println!("next     Start the members as usual. Do not force a new cluster.");
         }
         Verdict::GoOnAlone(best) => {

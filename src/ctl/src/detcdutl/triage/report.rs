@@ -67,30 +67,40 @@ impl Report {
             (Loss::Entries { .. } | Loss::Unknown, _) => Condition::Damaged,
         };
 
-        let found = found.with_corrupt_files(&dir, &votes)?;
-        let log = ReadableLog::read(&dir, &found)?;
-        let mut last_index = found.last_index.max(log.last().1);
-        if let Loss::Entries { index, .. } = found.earlier_loss {
+        let readable = found.with_corrupt_files(&dir, &votes)?;
+        let log = ReadableLog::read(&dir, &readable)?;
+        let mut last_index = readable.last_index.max(log.last().1);
+        if let Loss::Entries { index, .. } = readable.earlier_loss {
             last_index = last_index.max(index);
         }
 
         Ok(Report {
             data_dir: std::path::absolute(root).as_deref().unwrap_or(root).display().to_string(),
-            cluster_id: found.metadata.cluster_id,
-            member_id: found.metadata.member_id,
-            names: names(&found),
+            cluster_id: readable.metadata.cluster_id,
+            member_id: readable.metadata.member_id,
+            names: names(&readable),
             intact: intact.into(),
             readable: log.last().into(),
             readable_count: log.entry_count(),
             commit,
             last_index,
             condition,
-            has_corrupt_data_files: found.kept() > intact,
+            has_corrupt_data_files: readable.kept() > intact,
             has_halted: dir.beside_wal().join("halted").exists(),
-            voters: found.members.voters,
-            learners: found.members.learners,
-            damage: found.damage,
+            voters: readable.members.voters,
+            learners: readable.members.learners,
+            damage: readable.damage,
         })
+    }
+
+    /// Whether a member can go on from this directory. One that was removed can't.
+    pub(super) fn can_start(&self) -> bool {
+        self.intact.index > 0 && self.lists(self.member_id) && !self.is_set_aside()
+    }
+
+    /// Whether this is a copy inside a data directory. The member's flags do not lead to it.
+    pub(super) fn is_set_aside(&self) -> bool {
+        Path::new(&self.data_dir).parent().is_some_and(|parent| parent.ends_with("set-aside"))
     }
 
     /// Whether `member` belongs to the cluster, as this directory knows it.

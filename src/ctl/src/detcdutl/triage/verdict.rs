@@ -9,7 +9,7 @@ pub(super) enum Verdict<'a> {
     NothingLeft,
     /// Each directory may have writes that the others lack. Only the operator can choose.
     SeveralHistories,
-    /// A quorum is complete, so it has every acknowledged write. This one has the newest log.
+    /// A quorum is complete, unless it was started from old copies. This one has the newest log.
     Restart(&'a Report),
     /// This member goes on alone, with the intact part of its log.
     GoOnAlone(&'a Report),
@@ -24,8 +24,9 @@ impl Verdict<'_> {
             return Verdict::NothingLeft;
         };
 
+        // This visits each pair in both orders.
         for one in reports {
-            if reports.iter().any(|other| one != other && contradicts(one, other)) {
+            if reports.iter().any(|other| contradicts(one, other)) {
                 return Verdict::SeveralHistories;
             }
         }
@@ -48,17 +49,19 @@ impl Verdict<'_> {
     }
 }
 
-/// The member with the newest intact log, among those that can start. A removed member can't.
+/// The member with the newest intact log, among those that can start.
 pub(super) fn newest_intact(reports: &[Report]) -> Option<&Report> {
-    let able = reports.iter().filter(|it| it.intact.index > 0 && it.lists(it.member_id));
+    let able = reports.iter().filter(|report| report.can_start());
     able.max_by_key(|report| (report.intact, report.condition))
 }
 
-/// Whether there is evidence that two directories do not share one history.
+/// Whether there is evidence that `one` does not continue the history of `other`.
 fn contradicts(one: &Report, other: &Report) -> bool {
     // A leader has all entries that were committed before its term, and appends after them.
     let lacks_committed = one.intact.term > other.intact.term && one.intact.index <= other.commit;
-    one.cluster_id != other.cluster_id || one.has_halted || lacks_committed
+    // A member halts when it meets another history. Two that have halted may share theirs.
+    let has_halted_alone = one.has_halted && !other.has_halted;
+    one.cluster_id != other.cluster_id || has_halted_alone || lacks_committed
 }
 
 fn has_complete_quorum(reports: &[Report], newest: &Report) -> bool {
@@ -66,6 +69,7 @@ fn has_complete_quorum(reports: &[Report], newest: &Report) -> bool {
     let complete: BTreeSet<u64> = reports
         .iter()
         .filter(|report| report.condition == Condition::Complete && !report.has_halted)
+        .filter(|report| !report.is_set_aside())
         .map(|report| report.member_id)
         .collect();
     complete.intersection(&newest.voters).count() > newest.voters.len() / 2
@@ -127,6 +131,19 @@ mod tests {
     fn a_removed_member_is_salvaged_because_it_cannot_be_forced() {
         let reports = [member(1, 2, 50), member(4, 2, 200)];
         assert_eq!(Verdict::of(&reports), Verdict::Salvage(&reports[1]));
+    }
+
+    #[test]
+    fn a_copy_that_is_set_aside_is_salvaged_because_no_member_starts_from_it() {
+        let reports = [Report { data_dir: "/m1/set-aside/member-1".into(), ..member(1, 2, 50) }];
+        assert_eq!(Verdict::of(&reports), Verdict::Salvage(&reports[0]));
+    }
+
+    #[test]
+    fn two_members_that_have_halted_in_one_history_are_ranked() {
+        let halted = |id, index| Report { has_halted: true, ..member(id, 2, index) };
+        let reports = [halted(1, 50), halted(2, 51)];
+        assert_eq!(Verdict::of(&reports), Verdict::GoOnAlone(&reports[1]));
     }
 
     #[test]
