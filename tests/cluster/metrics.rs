@@ -22,7 +22,7 @@ const LIMIT: Duration = Duration::from_secs(40);
 const ALWAYS_ZERO: [&str; 1] = ["etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds"];
 
 /// These metrics need faults or features that this test does not use.
-const NOT_HERE: [&str; 50] = [
+const NOT_HERE: [&str; 51] = [
     "detcd_audit_lost_lines_total",
     "detcd_certificate_end_timestamp_seconds",
     "detcd_client_calls",

@@ -341,7 +341,7 @@ mod tests {
         assert_eq!(falsified(|h| drop(h.leases.ends.pop())), lower, "it is still there");
         assert_eq!(falsified(|h| h.leases.calls[1].told = LeaseResponse::Gone), lower);
         assert_eq!(falsified(|h| h.operations[0].outcome = h.operations[1].outcome.clone()), lower);
-        assert_eq!(falsified(|h| h.leases.calls[0].id = -7), lower);
+        assert_eq!(falsified(|h| h.leases.calls[0].id = 0), lower);
         let late = |h: &mut History| {
             let body = ReplyBody::Put { prev: None };
             h.operations[1].outcome = Outcome::Done(Reply { revision: 4, body });

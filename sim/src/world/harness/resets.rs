@@ -188,7 +188,7 @@ impl Peer for ResettablePeer {
         let batches = self.serve(self.service.pull_messages(r)).await?.into_inner();
 
         // Each batch is served like a call, so resets and a silent port hit it too.
-        let next = move |(port, mut batches): (ResettablePeer, Self::PullMessagesStream)| async move {
+        let next = move |(port, mut batches): (Self, Self::PullMessagesStream)| async move {
             let served = port.serve(async { Ok(Response::new(batches.next().await)) }).await;
             let batch = match served {
                 Ok(response) => response.into_inner()?,

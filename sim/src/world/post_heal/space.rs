@@ -1,7 +1,7 @@
 //! Space comes back without writes. At the end of some runs, no member may keep a data file that no
 //! manifest names. Then all disks become full and stay as small, and the runbook must help: delete
-//! all, compact, and perhaps defragment. Or the disk of one follower is full, and it must step aside
-//! for as long as the others can do without it.
+//! all, compact, and perhaps defragment. Or the disk of one follower is full, and it must step
+//! aside for as long as the others can do without it.
 //!
 //! These requests are not in the history of the clients, which is checked without them.
 

@@ -70,10 +70,10 @@ impl Violations {
                 self.state.named(other)
             ),
             Violation::UnknownLeader { leader } => format!(
-                "this member has lost log entries: by its log it is the only voter, but {} votes in \
-                 a cluster with the same id. Its data directory was empty at its start, or is an \
-                 older copy. Writes that it has acknowledged since are only in that directory, so \
-                 keep it. {}",
+                "this member has lost log entries: by its log it is the only voter, but {} votes \
+                 in a cluster with the same id. Its data directory was empty at its start, or is \
+                 an older copy. Writes that it has acknowledged since are only in that directory, \
+                 so keep it. {}",
                 self.state.named(leader),
                 self.replace()
             ),

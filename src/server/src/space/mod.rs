@@ -259,7 +259,7 @@ impl Space {
             Ok(has_space) => self.set(shortage, !has_space),
             Err(error) => {
                 let dir = volume.dir.display();
-                tracing::warn!(%error, %dir, "cannot check the free space, or create the disk reserve");
+                tracing::warn!(%error, %dir, "cannot check the free space, or make the reserve");
             }
         }
     }

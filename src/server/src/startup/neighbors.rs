@@ -79,7 +79,7 @@ impl Neighbors {
                 return neighbors;
             }
             timeout.double();
-            tracing::warn!(timeout = ?timeout.get(), "no member has responded in time; trying again");
+            tracing::warn!(timeout = ?timeout.get(), "no member has responded; trying again");
         }
     }
 
