@@ -144,7 +144,8 @@ impl Store {
     /// removed. If the compaction before is not complete, there will be none, as in etcd: a client
     /// that compacts without pause must not delay the removal.
     pub(super) fn plan_compaction_hash(&mut self, revision: i64) {
-        if self.swept == self.compacted {
+        // To `open_hash`, 0 means the current revision, which is not the one that is compacted.
+        if self.swept == self.compacted && revision > 0 {
             self.compaction_hashes.pending = self.open_hash(revision).ok();
         }
     }
@@ -166,5 +167,19 @@ impl Store {
 fn encode_lease(lease: i64, bytes: &mut Vec<u8>) {
     if lease != 0 {
         int64::encode(LEASE_FIELD, &lease, bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_compaction_at_zero_keeps_no_hash_for_the_current_revision() {
+        let mut store = Store::new();
+        store.compact(0).expect("nothing is compacted yet");
+        while store.compact_step(1) {}
+
+        assert!(store.hash_before_compaction(1).is_none());
     }
 }
