@@ -134,13 +134,15 @@ impl Server {
     /// When the data directory can't be used or is corrupt, or contradicts the configuration.
     pub async fn start(config: ServerConfig, env: Env) -> Result<Server, StartError> {
         startup::adopt::adopt(&env.disk, &config).await?;
-        let recovery = match recover(&config, &env).await {
+
+        // This future is large. Without optimization, each caller would copy it on its stack.
+        let recovery = match Box::pin(recover(&config, &env)).await {
             Err(full @ StartError::Storage(StorageError::NoSpace { .. })) => {
                 if !DataDir::spend_reserves(&env.disk, &config.data_dir).await? {
                     return Err(full);
                 }
                 tracing::warn!("the disk is full: freed the reserve to start");
-                recover(&config, &env).await?
+                Box::pin(recover(&config, &env)).await?
             }
             recovery => recovery?,
         };
