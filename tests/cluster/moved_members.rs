@@ -90,6 +90,18 @@ async fn a_member_at_a_new_address_serves_and_leads_before_its_url_is_updated() 
     }
 }
 
+#[tokio::test]
+async fn a_crash_does_not_bring_back_a_url_that_was_corrected() {
+    let mut cluster = Cluster::start(&binary(), 2, &[]).expect("it starts");
+    update(&cluster, 0, &unused_url()).await;
+    update(&cluster, 0, &cluster.members[0].peer_url).await;
+
+    // No later entry carries the commit index to the disk.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    hide(&mut cluster, 1);
+    all_work(&cluster).await;
+}
+
 async fn renew(url: &str) -> Result<(), tonic::Status> {
     let renewals = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
     let mut responses = bounded(LeaseClient::new(channel(url)).lease_keep_alive(renewals)).await?;

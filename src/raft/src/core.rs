@@ -104,9 +104,15 @@ impl RaftCore {
     /// ConfChange entry that it found valid, before it calls `applied` with the entry's index.
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> ConfState {
         self.state.conf = self.state.conf.changed(change);
-        self.state.conf_commit = self.state.log.commit();
+        self.persist_commit();
         self.state.conf_changed();
         self.state.conf.clone()
+    }
+
+    /// Makes the commit index durable without waiting for the next entry. This is for entries that
+    /// a restarted member must apply before it can find a leader, such as a change of addresses.
+    pub fn persist_commit(&mut self) {
+        self.state.conf_commit = self.state.log.commit();
     }
 
     /// Asks for an index at which a read is linearizable; the response comes in

@@ -369,6 +369,8 @@ impl Node {
         for change in conf_changes {
             if let Some(change) = request::core_change(&change) {
                 self.core.apply_conf_change(&change);
+            } else {
+                self.core.persist_commit();
             }
             self.update_peer(change);
             self.note_membership();
