@@ -83,13 +83,17 @@ impl SetAside {
             self.copy(&self.wal_dir.join(&name), &wal_dir.join(&name)).await?;
         }
 
-        for name in list(disk, &self.checkpoint_dir)? {
-            if manifest::parse_name(&name).is_some() || data_file::parse_name(&name).is_some() {
-                self.link(&self.checkpoint_dir.join(&name), &checkpoint_dir.join(&name)).await?;
-            }
+        // Only the hint files name the keys of a damaged block.
+        let hint_dir = checkpoint_dir.join(data_file::HINT_DIR);
+        make_durable(disk, &hint_dir).await?;
+        self.link_checkpoint_files(&self.checkpoint_dir, &checkpoint_dir).await?;
+        let hints = self.checkpoint_dir.join(data_file::HINT_DIR);
+        if disk.list(&hints).is_ok() {
+            self.link_checkpoint_files(&hints, &hint_dir).await?;
         }
 
-        let finished = self.finish(&target, &[wal_dir, checkpoint_dir, member_dir], reason).await;
+        let dirs = [wal_dir, hint_dir, checkpoint_dir, member_dir];
+        let finished = self.finish(&target, &dirs, reason).await;
         finished.map_err(|error| StorageError::io(&target, "finishing", error))?;
         Ok(target)
     }
@@ -154,6 +158,15 @@ impl SetAside {
 
         self.disk.remove(&target.join(UNFINISHED))?;
         self.disk.sync_dir(target).await
+    }
+
+    async fn link_checkpoint_files(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
+        for name in list(&*self.disk, from)? {
+            if manifest::parse_name(&name).is_some() || data_file::parse_name(&name).is_some() {
+                self.link(&from.join(&name), &to.join(&name)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Links a file. It is copied if it is on another file system, or if there are no hard links.
@@ -278,6 +291,18 @@ mod tests {
         disk.set_contents(&leftover.join(UNFINISHED), Vec::new());
 
         assert_eq!(block_on(SetAside::new(&dir).save("again")).unwrap(), leftover);
+    }
+
+    #[test]
+    fn a_copy_has_the_hint_files() {
+        let disk = MemDisk::new();
+        let dir = block_on(DataDir::open(Arc::new(disk.clone()), Path::new("/data"))).unwrap();
+        let name = format!("member/runs/outlines/{}", data_file::file_name(7));
+        disk.create_dir_all(Path::new("/data/member/runs/outlines")).unwrap();
+        disk.set_contents(&dir.root().join(&name), b"keys".to_vec());
+
+        let copy = block_on(SetAside::new(&dir).save("damage")).unwrap();
+        assert_eq!(disk.contents(&copy.join(&name)).unwrap(), b"keys");
     }
 
     #[test]
