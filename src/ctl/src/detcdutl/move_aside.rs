@@ -13,7 +13,7 @@ pub(crate) struct MoveAside {
     /// The member's data directory.
     #[arg(long)]
     data_dir: PathBuf,
-    /// Its --wal-dir. Needed only if the data directory, which names it, is lost.
+    /// Its --wal-dir, if it has one.
     #[arg(long)]
     wal_dir: Option<PathBuf>,
 }
@@ -24,8 +24,16 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
     let member = absolute(&root.join("member"))?;
     let wal_dir = match &args.wal_dir {
         Some(dir) => absolute(dir)?,
-        None => absolute(&wal_location::find(&disk, &member)?)?,
+        None => member.join("wal"),
     };
+
+    // The operator must name the log: a copy of a data directory records that of its original.
+    if let Ok(recorded) = wal_location::find(&disk, &member)
+        && absolute(&recorded)? != wal_dir
+        && Wal::exists(&disk, &recorded)?
+    {
+        return Err(StorageError::WalElsewhere { asked: wal_dir, found: recorded });
+    }
 
     // Runbooks have this step for every member, also for one with a new disk.
     if !Wal::exists(&disk, &wal_dir)? && !member.exists() {

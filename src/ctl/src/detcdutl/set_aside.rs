@@ -2,67 +2,63 @@
 
 use crate::backups::table::size;
 use detcd_env::RealDisk;
-use detcd_storage::{SavedCopy, StorageError, wal_location};
+use detcd_storage::{SavedCopy, StorageError};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum SetAside {
     /// Shows each copy, its size, and why it was made.
-    List {
-        /// The member's data directory.
-        #[arg(long)]
-        data_dir: PathBuf,
-    },
+    List(Directories),
     /// Deletes all copies for good. The member may be running.
-    Remove {
-        /// The member's data directory.
-        #[arg(long)]
-        data_dir: PathBuf,
-    },
+    Remove(Directories),
+}
+
+// `wal.location` is not followed: in a copy of a data directory, it names the original's log.
+#[derive(clap::Args)]
+pub(crate) struct Directories {
+    /// The member's data directory.
+    #[arg(long)]
+    data_dir: PathBuf,
+    /// Its --wal-dir, if it has one.
+    #[arg(long)]
+    wal_dir: Option<PathBuf>,
 }
 
 pub(crate) fn run(command: &SetAside) -> Result<(), StorageError> {
-    let (SetAside::List { data_dir } | SetAside::Remove { data_dir }) = command;
-    let copies = copies(data_dir)?;
+    let (SetAside::List(directories) | SetAside::Remove(directories)) = command;
+    let copies = directories.copies()?;
     if copies.is_empty() {
-        println!("Nothing is set aside in {}.", data_dir.display());
+        println!("Nothing is set aside in {}.", directories.data_dir.display());
     }
 
     for copy in copies {
         let reason = copy.reason(&RealDisk::default()).unwrap_or("moved aside".to_string());
         let SavedCopy { path, bytes } = copy;
         match command {
-            SetAside::List { .. } => println!("{}  {}  {reason}", path.display(), size(bytes)),
-            SetAside::Remove { .. } => {
+            SetAside::List(_) => println!("{}  {}  {reason}", path.display(), size(bytes)),
+            SetAside::Remove(_) => {
                 fs::remove_dir_all(&path)
                     .map_err(|error| StorageError::io(&path, "removing", error))?;
                 println!("Removed {} ({}).", path.display(), size(bytes));
             }
         }
     }
+
+    if directories.wal_dir.is_none() {
+        println!("If this member has a --wal-dir, give that flag too: it may hold more copies.");
+    }
     Ok(())
 }
 
-fn copies(data_dir: &Path) -> Result<Vec<SavedCopy>, StorageError> {
-    // A mistyped path must not look like a member without copies.
-    fs::read_dir(data_dir).map_err(|error| StorageError::io(data_dir, "listing", error))?;
-
-    let disk = RealDisk::default();
-    let wal_dir = wal_location::find(&disk, &data_dir.join("member"))?;
-    let copies = SavedCopy::all(&disk, data_dir, &wal_dir)?;
-    if wal_dir.exists() {
-        return Ok(copies);
-    }
-
-    // After `move-aside`, only the copies know of a `--wal-dir`. Their logs are two levels below.
-    for copy in &copies {
-        let log = wal_location::find(&disk, &copy.path.join("member"))?;
-        if !log.starts_with(&copy.path)
-            && let Some(wal_dir) = log.ancestors().nth(2)
-        {
-            return SavedCopy::all(&disk, data_dir, wal_dir);
+impl Directories {
+    fn copies(&self) -> Result<Vec<SavedCopy>, StorageError> {
+        // A mistyped path must not look like a member without copies.
+        for dir in self.wal_dir.iter().chain([&self.data_dir]) {
+            fs::read_dir(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
         }
+
+        let wal_dir = self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("member/wal"));
+        SavedCopy::all(&RealDisk::default(), &self.data_dir, &wal_dir)
     }
-    Ok(copies)
 }

@@ -6,9 +6,15 @@ for count in 1 2; do
   start_cluster 1
   on 1 expect_keys 0
   on 1 put_keys 1 $count
-  (detcdutl move-aside --data-dir m1/$DATA 2>&1 || true) | expect 'is locked'
+  (detcdutl move-aside --data-dir m1/$DATA --wal-dir m1/var/wal 2>&1 || true) | expect 'is locked'
   on 1 systemctl kill detcd
-  detcdutl move-aside --data-dir m1/$DATA
+
+  # Commands for a copy of the data directory leave the logs of its original alone.
+  cp -a m1/$DATA copy-$count
+  (detcdutl move-aside --data-dir copy-$count 2>&1 || true) | expect 'm1/var/wal'
+  detcdutl set-aside remove --data-dir copy-$count
+
+  detcdutl move-aside --data-dir m1/$DATA --wal-dir m1/var/wal
 done
 
 for dir in m1/$DATA m1/var/wal; do mount -o remount,bind,ro $dir; done
@@ -16,6 +22,6 @@ for count in 1 2; do
   detcdutl salvage --data-dir m1/$DATA/set-aside/member-$count --backup $count.db | expect "^saved    $count keys"
 done
 
-detcdutl set-aside list --data-dir m1/$DATA | expect 'var/wal/set-aside/member-2'
+detcdutl set-aside list --data-dir m1/$DATA --wal-dir m1/var/wal | expect 'var/wal/set-aside/member-2'
 (detcdutl triage m1/$DATA 2>&1 || true) | expect 'below set-aside'
 detcdutl triage m1/$DATA/set-aside/member-2 | expect 'Save its keys'
