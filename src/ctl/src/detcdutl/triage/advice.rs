@@ -47,7 +47,14 @@ pub(super) fn print_verdict(reports: &[Report]) {
             reports.iter().for_each(print_backup_command);
             println!("next     Start the members as usual. Do not force a new cluster.");
         }
+        Verdict::CorruptData => {
+            print_try_start();
+            println!("best     unknown: corrupt data files lack an unknown number of keys");
+            println!("next     Salvage each, and restore the backup that has lost the least:");
+            reports.iter().for_each(print_backup_command);
+        }
         Verdict::GoOnAlone(best) => {
+            print_try_start();
             print_best(best, reports);
             print_losses(best, best.intact.index, reports);
             print_go_on_alone("next", best);
@@ -58,8 +65,9 @@ pub(super) fn print_verdict(reports: &[Report]) {
             }
         }
         Verdict::Salvage(best) => {
+            print_try_start();
             print_best(best, reports);
-            if best.readable_count < best.readable.index || best.has_corrupt_data_files {
+            if best.readable_count < best.readable.index {
                 println!("lost     what its damage has destroyed: the salvage lists that");
             }
             print_losses(best, best.readable.index, reports);
@@ -73,8 +81,18 @@ pub(super) fn print_verdict(reports: &[Report]) {
     }
 }
 
+/// Whether members can repair each other is for them to find out, not for a guess from here.
+fn print_try_start() {
+    println!("first    Start all members that still have their data, unless you have tried that.");
+    println!("         They may repair each other without loss. Go on only if none serves.");
+}
+
 fn print_best(best: &Report, reports: &[Report]) {
     println!("best     {best}");
+
+    if best.voters.is_empty() {
+        return;
+    }
 
     // Logs do not show whether a removal was forced.
     for other in reports {

@@ -11,6 +11,9 @@ pub(super) enum Verdict<'a> {
     SeveralHistories,
     /// A quorum is complete, unless it was started from old copies. This one has the newest log.
     Restart(&'a Report),
+    /// The latest entries are in directories with corrupt data files. Those lack an unknown number
+    /// of keys, so they can't be ranked.
+    CorruptData,
     /// This member goes on alone, with the intact part of its log.
     GoOnAlone(&'a Report),
     /// This directory has the most entries, but only a salvaged backup can hold them.
@@ -19,11 +22,6 @@ pub(super) enum Verdict<'a> {
 
 impl Verdict<'_> {
     pub(super) fn of(reports: &[Report]) -> Verdict<'_> {
-        let with_entries = reports.iter().filter(|report| report.readable_count > 0);
-        let Some(fullest) = with_entries.max_by_key(|report| report.readable_count) else {
-            return Verdict::NothingLeft;
-        };
-
         // This visits each pair in both orders.
         for one in reports {
             if reports.iter().any(|other| contradicts(one, other)) {
@@ -31,20 +29,23 @@ impl Verdict<'_> {
             }
         }
 
-        let Some(newest) = newest_intact(reports) else { return Verdict::Salvage(fullest) };
-        if has_complete_quorum(reports, newest) {
+        let newest = newest_intact(reports);
+        if let Some(newest) = newest
+            && has_complete_quorum(reports, newest)
+        {
             return Verdict::Restart(newest);
         }
 
-        // Corrupt data files lack an unknown number of keys, so their entries can't be counted.
-        let fuller = reports.iter().filter(|report| {
-            !report.has_corrupt_data_files
-                && report.readable > newest.intact
-                && report.readable_count > newest.intact.index
-        });
-        match fuller.max_by_key(|report| report.readable_count) {
-            Some(report) => Verdict::Salvage(report),
-            None => Verdict::GoOnAlone(newest),
+        // These directories have entries that a forced start would give up.
+        let kept = newest.map(|report| report.intact).unwrap_or_default();
+        let ahead: Vec<&Report> = reports.iter().filter(|report| report.readable > kept).collect();
+        if ahead.iter().any(|report| report.has_corrupt_data_files) {
+            return Verdict::CorruptData;
+        }
+
+        match ahead.into_iter().max_by_key(|report| report.readable_count) {
+            Some(fullest) if fullest.readable_count > kept.index => Verdict::Salvage(fullest),
+            Some(_) | None => newest.map_or(Verdict::NothingLeft, Verdict::GoOnAlone),
         }
     }
 }
@@ -144,6 +145,16 @@ mod tests {
         let halted = |id, index| Report { has_halted: true, ..member(id, 2, index) };
         let reports = [halted(1, 50), halted(2, 51)];
         assert_eq!(Verdict::of(&reports), Verdict::GoOnAlone(&reports[1]));
+    }
+
+    #[test]
+    fn later_entries_beside_corrupt_data_files_are_neither_ranked_nor_given_up() {
+        let corrupt = |member_id| Report { member_id, has_corrupt_data_files: true, ..with_hole() };
+        assert_eq!(Verdict::of(&[corrupt(1), corrupt(2)]), Verdict::CorruptData);
+        assert_eq!(Verdict::of(&[corrupt(1), member(3, 2, 180)]), Verdict::CorruptData);
+
+        let current = [corrupt(1), member(3, 2, 200)];
+        assert_eq!(Verdict::of(&current), Verdict::GoOnAlone(&current[1]));
     }
 
     #[test]
