@@ -39,13 +39,8 @@ impl SpaceDriver {
         let mut applied_at_last_check = 0;
 
         while self.lifecycle.stop_reason().is_none() {
-            self.space.measure();
-            let lacks_space = self.space.lacks_space();
-            let event = if lacks_space {
-                Event::Full(self.survey(applied_at_last_check).await)
-            } else {
-                Event::HasSpace
-            };
+            let event = self.check_disk(applied_at_last_check).await;
+            let lacks_space = matches!(event, Event::Full(_));
             applied_at_last_check = self.status.view().applied;
 
             let state_before = policy.state();
@@ -60,6 +55,18 @@ impl SpaceDriver {
             let pause = if lacks_space { interval / 4 } else { interval };
             self.clock.within(pause, self.space.shortages_changed.notified()).await;
         }
+    }
+
+    async fn check_disk(&self, applied: Index) -> Event {
+        self.space.measure();
+        if !self.space.lacks_space() {
+            return Event::HasSpace;
+        }
+        let survey = self.survey(applied).await;
+
+        // A voter that is down delays the survey, and there may be space again by now.
+        self.space.measure();
+        if self.space.lacks_space() { Event::Full(survey) } else { Event::HasSpace }
     }
 
     /// Asks the other voters. Followers learn of a commit after their leader, so one counts as
