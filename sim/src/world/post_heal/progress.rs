@@ -26,6 +26,8 @@ use tokio::time::sleep;
 
 /// How long a request may take in a calm cluster.
 const CALM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time after which a member repeats a checkpoint that did not fit.
+const CHECKPOINT_RETRY: Duration = Duration::from_secs(1);
 /// The number of drawn requests that each member gets.
 const DRAWN_REQUESTS: usize = 8;
 /// The pause between two writes while a member catches up, and the number of those that it misses.
@@ -49,8 +51,20 @@ pub(super) fn is_whole(cluster: &Cluster, core: &[usize]) -> bool {
     heals_all && core.len() > 2 && core.len() == plan.options.members && !plan.changes_members()
 }
 
+fn reports_full_disk(cluster: &Cluster, member: usize) -> bool {
+    let Some(server) = cluster.server(member) else { return false };
+    let status = server.maintenance.status(&detcd_server::Caller::server()).unwrap_or_default();
+    status.errors.iter().any(|error| error.starts_with("the disk of this member"))
+}
+
 /// Sends requests of all kinds to each member of the core, once each.
 pub(super) async fn check_calm(cluster: &Cluster, core: &[usize]) {
+    // A member takes writes while it decides whether to step aside. So the probes do not show that
+    // it has noticed the end of a shortage.
+    if core.iter().any(|member| reports_full_disk(cluster, *member)) {
+        sleep(CHECKPOINT_RETRY + Duration::from_nanos(limit(&cluster.plan().options))).await;
+    }
+
     let (own, core) = (cluster.clone(), core.to_vec());
     let asks = async move {
         for member in core.iter().copied().filter(|_| is_calm(&own)) {
