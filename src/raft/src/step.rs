@@ -126,10 +126,10 @@ impl State {
             Payload::Halted { last_index } => {
                 self.violated(Violation::FollowerHalted { follower: from, last_index });
             }
-            Payload::BeyondLog { index } => {
-                if term == self.term && from == self.leader() && index <= self.log.commit() {
-                    self.diverged(from);
-                }
+            Payload::BeyondLog { index }
+                if term == self.term && from == self.leader() && index <= self.log.commit() =>
+            {
+                self.diverged(from);
             }
             Payload::Recover { nonce, loss } => self.handle_recover(from, nonce, loss),
             Payload::RecoverResponse { nonce, index, loss, last, voters } => {
