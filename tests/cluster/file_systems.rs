@@ -326,8 +326,9 @@ async fn a_transfer_that_broke_off_leaves_no_files_in_the_way() {
         move_leader(&urls[1..], 1).await;
         cluster.kill(1).expect("it ends");
         cluster.signal(0, "-CONT").expect("it runs");
-        cluster.spawn(1).expect("it starts");
-        leader(&urls, LIMIT).await.expect("a leader");
+
+        // The sender stays down, or the transfer could be resumed.
+        leader(&urls[2..], LIMIT).await.expect("a leader");
         cluster.wait_ready(0, LIMIT).expect("it gets the other snapshot");
         check_values(&url, [0, count - 1].into_iter()).await;
         until("no file is left over", || async { bytes_in(&runs) < 85 * MIB }).await;
