@@ -306,19 +306,21 @@ async fn a_bad_inode_of_any_file_needs_no_operator() {
 #[ignore = "it needs root"]
 async fn a_transfer_that_broke_off_leaves_no_files_in_the_way() {
     for volume in Volume::each() {
-        let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=1"];
+        // The rest of the first snapshot may have arrived already. The next leader must then have
+        // the entries after it, because a second snapshot does not fit.
+        let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=60"];
         let (mut cluster, url) = volume.start(3, &flags).await;
         let (urls, dir) = (cluster.endpoints(), cluster.members[0].dir.clone());
         move_leader(&urls, 1).await;
         cluster.kill(0).expect("it ends");
         let count = 80 * MIB / VALUE_BYTES;
         put_values(&urls[1], 0..count).await.expect("two members are a quorum");
-        // One snapshot fits, but not one and a half.
+        // One snapshot fits, but not with a third of another.
         volume.fill(100 * MIB);
         cluster.spawn(0).expect("it starts");
         let runs = dir.join("member/runs");
         let begun = std::time::Instant::now();
-        while bytes_in(&runs) < 40 * MIB {
+        while bytes_in(&runs) < 25 * MIB {
             assert!(begun.elapsed() < 5 * LIMIT, "no snapshot comes: {:?}", cluster.log(0));
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
