@@ -241,7 +241,7 @@ impl Node {
             );
         }
         match message.payload {
-            // With this member's vote, the stranger could become the leader of another history.
+            // With this member's vote, the candidate could become the leader of another history.
             Payload::PreVote { .. } | Payload::Vote { .. } if self.was_always_alone() => {}
             // To Raft this is a lost message. The member still follows heartbeats, and votes.
             Payload::Append { .. } | Payload::Propose { .. }
