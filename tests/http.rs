@@ -529,9 +529,9 @@ async fn metric(address: &str, name: &str) -> u64 {
     value.expect("the metric is there")
 }
 
-/// Limits with 1.6 MiB for open calls, and as much for data.
+/// Limits with a budget of 2.25 MiB for clients.
 fn small_limits() -> Limits {
-    Limits { memory_bytes: 8 << 20, ..Limits::default() }
+    Limits { memory_bytes: 4 << 20, ..Limits::default() }
 }
 
 #[tokio::test]
@@ -539,7 +539,7 @@ async fn a_client_that_opens_calls_without_end_is_refused_and_gets_all_back() {
     let Port { server, address, stop } = start_within(small_limits(), unlimited()).await;
     let admission = server.handle().admission;
     // Each of these bytes stands for a whole header. Then fewer calls use up the limit.
-    for (headers, calls) in [(0, 200), (250, 40)] {
+    for (headers, calls) in [(0, 600), (250, 100)] {
         for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"] {
             let first = frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Txn"));
             let mut stream =
@@ -550,9 +550,8 @@ async fn a_client_that_opens_calls_without_end_is_refused_and_gets_all_back() {
             stream.write_all(&opens.collect::<Vec<u8>>()).await.expect("it reads");
             let reset = tokio::time::timeout(LIMIT, until(&mut stream, RST_STREAM)).await;
             assert_eq!(reset.expect("one is refused"), Ok(7_u32.to_be_bytes().to_vec()), "{path}");
-            // Watch streams stop at five eighths of the pool, less one call.
-            let least = if path.ends_with("Watch") { 960 << 10 } else { 1 << 20 };
-            assert!((least..2 << 20).contains(&admission.held_bytes()));
+            let budget = admission.budget_bytes();
+            assert!((budget * 2 / 3..budget).contains(&admission.held_bytes()));
             drop(stream);
             wait_until(|| admission.held_bytes() == 0).await;
         }
@@ -566,23 +565,25 @@ fn unlimited() -> Options {
     Options { max_concurrent_streams: u32::MAX, ..options(true, HostPolicy::default()) }
 }
 
-/// It sends ten times the memory for data at once, and asks for as much.
+/// Its requests together need eight times the budget, and so do its responses.
 #[tokio::test]
 async fn a_lone_client_is_slowed_down_and_none_of_its_calls_fails() {
-    let Port { server, address, stop } = start_within(small_limits(), unlimited()).await;
+    let limits =
+        Limits { memory_bytes: detcd_config::settings::MEMORY_BYTES_MIN, ..Limits::default() };
+    let Port { server, address, stop } = start_within(limits, unlimited()).await;
     let client = KvClient::connect(format!("http://{address}")).await.expect("it listens");
     let put = |n: usize| {
         let (key, value) = (format!("k{}", n % 4).into(), vec![7; 400 << 10].into());
         let mut client = client.clone();
         async move { client.put(PutRequest { key, value, ..Default::default() }).await }
     };
-    futures::future::try_join_all((0..80).map(put)).await.expect("all are served");
+    futures::future::try_join_all((0..240).map(put)).await.expect("all are served");
     let read = |_| {
         let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         let mut client = client.clone();
         async move { client.range(all).await.map(|all| all.into_inner().kvs.len()) }
     };
-    assert_eq!(futures::future::try_join_all((0..10).map(read)).await.expect("served"), [4; 10]);
+    assert_eq!(futures::future::try_join_all((0..80).map(read)).await.expect("served"), [4; 80]);
     assert!(metric(&address, "detcd_limited_total{action=\"delayed\"}").await > 0);
     drop(client);
     wait_until(|| server.handle().admission.held_bytes() == 0).await;

@@ -140,8 +140,11 @@ fuzz_target!(|bytes: &[u8]| {
                 let _ = world.store.compact(revision);
             }
             7 => {
-                let budget =
-                    StepBudget { changes: 1 + usize::from(a % 8), items: 1 + usize::from(b % 8) };
+                let budget = StepBudget {
+                    changes: 1 + usize::from(a % 8),
+                    items: 1 + usize::from(b % 8),
+                    ..StepBudget::default()
+                };
                 world.hub.catch_up(&world.store, budget);
             }
             _ if !world.readers.is_empty() => {

@@ -211,3 +211,11 @@ groups:
         annotations:
           summary: "{{ $labels.job }} differs from the cluster that it follows, or can't work with it."
           runbook: docs/runbooks/switch.md
+      - alert: detcdKeysAreOutgrowingMemory
+        expr: |
+          detcd_key_memory_bytes{job=~".*(etcd|detcd).*"} / detcd_key_memory_quota_bytes{job=~".*(etcd|detcd).*"} > 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The keys of {{ $labels.instance }} take {{ $value | humanizePercentage }} of their memory. Writes are refused at 100 %."
+          runbook: docs/limits.md

@@ -332,3 +332,15 @@ tests:
       - eval_time: 5m
         expr: count(ALERTS{alertname="detcdMigrationIsHeldUp",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
+  - name: detcdKeysAreOutgrowingMemory
+    interval: 1m
+    input_series:
+      - {series: 'detcd_key_memory_bytes{job="detcd",instance="m1"}', values: '70x10 90x10'}
+      - {series: 'detcd_key_memory_quota_bytes{job="detcd",instance="m1"}', values: '100x30'}
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count(ALERTS{alertname="detcdKeysAreOutgrowingMemory",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 15m
+        expr: count(ALERTS{alertname="detcdKeysAreOutgrowingMemory",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]

@@ -224,8 +224,8 @@ async fn a_frame_beyond_the_size_limit_is_refused_by_its_header() {
 
 #[tokio::test]
 async fn unfinished_messages_count_against_the_memory_of_their_client() {
-    // Unauthenticated clients together get a tenth of this.
-    let (_cluster, url) = start(&["--memory-limit-bytes=268435456"]);
+    // Unauthenticated clients together get less than half of this.
+    let (_cluster, url) = start(&["--memory-limit-bytes=134217728"]);
 
     let mut sockets = Vec::new();
     for _ in 0..40 {

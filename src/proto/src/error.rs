@@ -80,13 +80,17 @@ pub enum Error {
     TimeoutConnectionLost,
     TimeoutWaitAppliedIndex,
     TooManyRequests,
-    /// The client is beyond its share, or a limit of its user. Nothing was done.
+    /// Memory is scarce, or the client is beyond a limit of its user. Nothing was done.
     OverLimit,
     /// A value can't be read now: it must first be fetched from the disk, or it is corrupt. Callers
     /// get this error only if corruption is not repaired in time.
     Unreadable,
-    /// The response to a read is longer than clients accept.
-    ResponseTooLarge,
+    /// The response needs more memory than one call can have. Nothing was done.
+    ResponseTooLarge(Shortfall),
+    /// The same for the keys that a request would delete.
+    DeletionTooLarge(Shortfall),
+    /// A write was applied, and its response has found no memory.
+    AppliedWithoutResponse,
     /// A backup was interrupted, because the state was replaced while it was read.
     BackupInterrupted,
     BadLeaderTransferee,
@@ -104,6 +108,35 @@ pub enum Error {
 
     /// The call is not implemented yet. The text names it.
     Unimplemented(&'static str),
+}
+
+/// How much memory a call needs, and how much it can have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortfall {
+    needed_mib: u32,
+    allowed_mib: u32,
+    limit_mib: u32,
+}
+
+impl Shortfall {
+    /// `allowed_bytes` is what one call can have under the member's limit of `limit_bytes`.
+    pub fn new(needed_bytes: usize, allowed_bytes: usize, limit_bytes: usize) -> Shortfall {
+        let [needed_mib, allowed_mib, limit_mib] =
+            [needed_bytes.div_ceil(1 << 20), allowed_bytes >> 20, limit_bytes >> 20]
+                .map(|mib| u32::try_from(mib).unwrap_or(u32::MAX));
+        Shortfall { needed_mib, allowed_mib, limit_mib }
+    }
+}
+
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Shortfall { needed_mib, allowed_mib, limit_mib } = self;
+        write!(
+            f,
+            "it needs {needed_mib} MiB of memory, and one call can have {allowed_mib} MiB of this \
+             member's limit of {limit_mib} MiB"
+        )
+    }
 }
 
 impl Error {
@@ -127,7 +160,9 @@ impl Error {
                 | Error::OverLimit
                 | Error::UnhealthyCluster
                 | Error::Unreadable
-                | Error::ResponseTooLarge
+                | Error::ResponseTooLarge(_)
+                | Error::DeletionTooLarge(_)
+                | Error::AppliedWithoutResponse
                 | Error::BackupInterrupted
                 | Error::Canceled
         )

@@ -10,7 +10,7 @@ mod status;
 #[cfg_attr(madsim, path = "transport/simulated.rs")]
 pub mod transport;
 
-pub use error::{Error, Result};
+pub use error::{Error, Result, Shortfall};
 pub use lease_id::LeaseId;
 pub use prefix::prefix_end;
 pub use status::{RETRY_HEADER, denies_access, over_limit, to_codeless_status, to_status};

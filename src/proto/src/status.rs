@@ -98,7 +98,11 @@ const TABLE: [(Error, Code, &str); 64] = [
         "request timed out, waiting for the applied index took too long",
     ),
     (Error::TooManyRequests, Unknown, "too many requests"),
-    (Error::ResponseTooLarge, ResourceExhausted, "the response is too large, ask for fewer keys"),
+    (
+        Error::AppliedWithoutResponse,
+        ResourceExhausted,
+        "the write was applied, but the response is too large for the memory of this member",
+    ),
     (Error::BackupInterrupted, Unavailable, "the state was replaced while it was read, try again"),
     (Error::BadLeaderTransferee, FailedPrecondition, "bad leader transferee"),
     (Error::Canceled, Cancelled, "request canceled"),
@@ -116,6 +120,14 @@ pub fn to_status(error: Error) -> Status {
             Status::new(Unknown, text)
         }
         Error::OverLimit => over_limit(Duration::from_secs(1)),
+        Error::ResponseTooLarge(shortfall) => Status::resource_exhausted(format!(
+            "etcdserver: the response is too large: {shortfall}. Nothing was changed. Ask for \
+             fewer keys at a time or for no values, or raise the memory limit"
+        )),
+        Error::DeletionTooLarge(shortfall) => Status::resource_exhausted(format!(
+            "etcdserver: the deletion is too large: {shortfall}. Nothing was changed. Delete \
+             smaller ranges, or raise the memory limit"
+        )),
         Error::PasswordTooLong => Status::new(Unknown, "bcrypt: password length exceeds 72 bytes"),
         Error::Migrating(text) => Status::new(Unavailable, format!("etcdserver: {text}")),
         Error::Unimplemented(call) => {
@@ -192,6 +204,8 @@ mod tests {
                 "NoPasswordUser",
                 "PasswordTooLong",
                 "OverLimit",
+                "ResponseTooLarge",
+                "DeletionTooLarge",
             ]
             .map(str::to_string),
         );

@@ -39,7 +39,7 @@
 //! | `background/state_check` | compares this member's state with those of the others |
 //! | `integrity/saved_copies` | measures the data that repairs have set aside |
 //! | `integrity/quarantine` | checks the values in memory (`--corrupt-check-time`) |
-//! | `admission` | ends calls that have had their time, and logs who is limited |
+//! | `admission` | makes room for calls that wait for memory, and logs who is limited |
 //! | `background/quorum` | logs which members are missing; only the daemon starts it |
 //! | `daemon/scaling` | with `--statefulset`: removes the members that were scaled away |
 //! | `migration/` | three tasks, only with `--follow`: see its `mod.rs` |
@@ -73,7 +73,7 @@
 //! | depth of nested transactions | 32 | `too many operations` |
 //! | operations and compares in a transaction | 4 times `--max-txn-ops` | `too many operations` |
 //! | keys that its compares read | 100,000, and the largest range | `too many operations` |
-//! | bytes of one response | `Limits` | a read is refused; a write's response is cut, with `more` |
+//! | bytes of one response | `admission` | `the response is too large` |
 //! | entries committed and not yet applied | `Limits`: 50,000 | `too many requests` |
 //! | jobs for `log_writer` | 512 MiB of uncommitted data in the core | the core refuses proposals |
 //! | jobs for `applier` | the entries committed and not yet applied, as above | as above |

@@ -200,6 +200,7 @@ impl Handles {
         let status = Arc::new(RaftStatus::new(settings.clone(), state.clone()));
         let lifecycle = Arc::new(Lifecycle::new(findings, metrics.clone(), recorder.clone()));
         let authenticator = Arc::new(config.authenticator());
+        files.limit_cache(config.limits.memory().cache_bytes());
         let admission = Admission::new(&config.limits, clock.clone());
         let hub = Hub::new(config.hub_options(*seed), state.revision());
         let watchers = Arc::new(Watchers::new(hub));
@@ -238,7 +239,7 @@ impl Handles {
         let lease = Arc::new(wire!(LeaseService from self: clock, settings, rng, state, status,
             lifecycle, peers, consensus, permissions, proposer, keep_alives, lease_driver));
         let watch = Arc::new(wire!(WatchService from self: clock, settings, metrics, state,
-            status, lifecycle, watchers, files));
+            status, lifecycle, watchers, files, admission; cancellations: RateLimiter::default()));
         let cluster = Arc::new(wire!(ClusterService from self: clock, settings, metrics, state,
             status, lifecycle, peers, consensus, permissions, proposer));
         let defragmenter = wire!(Defragmenter from self: clock, settings, metrics, state, lifecycle,
@@ -293,7 +294,7 @@ impl Handles {
         let space_driver = wire!(SpaceDriver from self: clock, recorder, settings, metrics, state,
             status, lifecycle, inbox, space, peers);
         let space_alarm = wire!(SpaceAlarm from self: clock, recorder, settings, state, status,
-            lifecycle, space, proposer);
+            lifecycle, space, proposer, metrics, admission, checkpoints);
         let publisher = wire!(Publisher from self: clock, settings, state, status, lifecycle,
             consensus, proposer; client_urls: config.advertise_client_urls);
         let versions = wire!(VersionMonitor from self: clock, settings, state, status, lifecycle,
@@ -335,7 +336,7 @@ impl ServerConfig {
     fn hub_options(&self, seed: u64) -> HubOptions {
         HubOptions {
             queue_items: self.limits.watch_queue_items,
-            all_queues_bytes: self.limits.memory_bytes / 16,
+            all_queues_bytes: self.limits.memory().queue_bytes(),
             fragment_bytes: self.limits.max_request_bytes + (512 << 10),
             progress_interval: self.progress_notify_interval,
             seed,
@@ -395,13 +396,13 @@ impl ServerConfig {
             heartbeat_ticks: TICKS_PER_HEARTBEAT,
             max_append_bytes: 1 << 20,
             max_inflight_messages: 512,
-            max_inflight_bytes: 64 << 20,
+            max_inflight_bytes: self.limits.memory().queue_bytes().min(64 << 20),
             pre_vote: self.pre_vote,
             initial_tick_advance: self.initial_tick_advance,
             check_quorum: true,
             seed: seed ^ id,
             max_uncommitted_bytes: 512 << 20,
-            max_ready_bytes: 16 << 20,
+            max_ready_bytes: self.limits.memory().queue_bytes().min(16 << 20),
         }
     }
 }

@@ -24,6 +24,10 @@ use std::time::Duration;
 /// The longest TTL that a client can request, in seconds, as in etcd's `lessor.go`.
 pub(crate) const TTL_SECS_MAX: i64 = 9_000_000_000;
 
+/// The memory of a lease, and of each attached key without its name.
+const LEASE_BYTES: usize = 640;
+const ATTACHMENT_BYTES: usize = 80;
+
 /// How often the leader saves the remaining time of a long lease in the log, by default.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -146,6 +150,13 @@ pub struct Lessor {
     deadlines: BTreeSet<(Duration, i64)>,
     checkpoints: BTreeSet<(Duration, i64)>,
     hash: u64,
+    /// The sum of `attachment_bytes` over all attached keys.
+    attachment_bytes: usize,
+}
+
+/// The memory for attaching a key to a lease. A long key is shared with the store.
+fn attachment_bytes(key: &Bytes) -> usize {
+    ATTACHMENT_BYTES + key.len().min(256)
 }
 
 impl Lessor {
@@ -160,7 +171,13 @@ impl Lessor {
             deadlines: BTreeSet::new(),
             checkpoints: BTreeSet::new(),
             hash: 0,
+            attachment_bytes: 0,
         }
+    }
+
+    /// The bytes of memory that all leases take, with their lists of keys.
+    pub fn memory_bytes(&self) -> usize {
+        self.leases.len() * LEASE_BYTES + self.attachment_bytes
     }
 
     /// The TTL for a request of `asked` seconds. The minimum TTL is a setting of this member, so it
@@ -218,6 +235,7 @@ impl Lessor {
         self.hash = self.hash.wrapping_sub(lease_hash(id, &lease));
         for key in &lease.keys {
             self.hash = self.hash.wrapping_sub(attachment_hash(id, key));
+            self.attachment_bytes -= attachment_bytes(key);
         }
         Ok(lease.keys.into_iter().collect())
     }
@@ -243,6 +261,7 @@ impl Lessor {
         if !lease.keys.contains(key) {
             lease.keys.insert(key.clone());
             self.hash = self.hash.wrapping_add(attachment_hash(id, key));
+            self.attachment_bytes += attachment_bytes(key);
         }
     }
 
@@ -252,6 +271,7 @@ impl Lessor {
             && lease.keys.remove(key)
         {
             self.hash = self.hash.wrapping_sub(attachment_hash(id, key));
+            self.attachment_bytes -= attachment_bytes(key);
         }
     }
 

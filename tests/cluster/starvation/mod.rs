@@ -1,7 +1,9 @@
 //! Tests that no client starves another (`docs/limits.md`): each is a flood, with a quiet client
 //! beside it. `DETCD_FLOOD=full` gives the floods their full size.
 
+mod charges;
 mod flood;
+mod memory;
 
 use crate::audit::{SECRET, enable};
 use crate::binary;
@@ -153,7 +155,7 @@ async fn unfinished_requests_hold_up_nobody_else() {
 async fn calls_without_a_body_hold_up_nobody_else_and_the_operator_sees_who_sends_them() {
     let target = Target::start(&[]).await;
     let mut frames = frame(HEADERS, END_HEADERS, 3, &head("KV/Put"));
-    frames.extend((2..15_000).flat_map(|n| frame(HEADERS, END_HEADERS, 2 * n + 1, AGAIN)));
+    frames.extend((2..40_000).flat_map(|n| frame(HEADERS, END_HEADERS, 2 * n + 1, AGAIN)));
     let calls = async |proves| send(http2(&target.url, proves).await, &frames).await;
     let _open = target.withstands(async { (calls(false).await, calls(true).await) }).await;
     target.shows("detcd_client_bytes{client=\"address:127.0.0.2\"}").await;
@@ -260,8 +262,11 @@ async fn transactions_of_empty_operations_are_not_decoded() {
         let response = flood::until(&mut stream, HEADERS).await.expect("a response");
         assert!(String::from_utf8_lossy(&response).contains("too%20many%20operations"));
     };
-    let json = async |_| {
-        let body = format!("{{\"success\":[{}{{}}]}}", "{},".repeat(1_000_000));
+    // The second has few commas.
+    let nested =
+        format!("{}{{}}{},", r#"{"request_txn":{"success":["#.repeat(30), "]}}".repeat(30));
+    let json = async |operations: String| {
+        let body = format!("{{\"success\":[{operations}{{}}]}}");
         let head = format!("POST /v3/kv/txn HTTP/1.0\r\ncontent-length: {}\r\n\r\n", body.len());
         let (mut stream, mut response) = (connect(&target.url).await, String::new());
         stream.write_all((head + &body).as_bytes()).await.expect("it reads");
@@ -270,7 +275,7 @@ async fn transactions_of_empty_operations_are_not_decoded() {
     };
     let flood = async {
         join_all(bodies.iter().cycle().take(size(4, 12)).map(call)).await;
-        join_all((0..2).map(json)).await;
+        join_all(["{},".repeat(1_000_000), nested.repeat(4400)].map(json)).await;
     };
     target.withstands(flood).await;
 }
@@ -362,7 +367,7 @@ async fn watch_streams_keep_nothing_of_long_events_or_of_cancelled_watchers() {
     let cancel = |watch_id| RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id });
     let flood = async {
         let (mut open, mut greedy) = (Vec::new(), KvClient::new(channel.clone()));
-        // Together they would fill the pool for calls.
+        // Together they would take much of the budget.
         for _ in 0..10 {
             let creates = (1..5000).map(|id| create("k", id));
             open.push(watch(creates.chain((1..5000).map(cancel)).collect()).await);

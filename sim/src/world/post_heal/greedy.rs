@@ -23,7 +23,7 @@ const SECOND: u64 = 1_000_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least memory that a call is counted with.
-const CALL_BYTES: usize = 7 << 10;
+const CALL_BYTES: usize = 6 << 10;
 /// The beginning of a message of 448 KiB, and a whole one that reads the key `a`.
 const BEGINNING: &[u8] = b"\0\0\x07\0\0";
 const READ: &[u8] = b"\0\0\0\0\x05\x0a\x01a\x38\x01";
@@ -41,11 +41,12 @@ pub(super) async fn check(cluster: &Cluster, core: &[usize]) {
     wait_for_leader(cluster, core).await;
     let member = *SimRng::new(plan.seed, "greedy").pick(core);
     let Some(server) = cluster.server(member) else { return };
-    let (pool_bytes, admission) = (server.settings.limits.pool_bytes(), server.admission.clone());
+    let admission = server.admission.clone();
+    let budget_bytes = admission.budget_bytes();
     drop(server);
     let before = admission.held_bytes();
-    let greedy = Owned(cluster.client_node(GREEDY_NODE).spawn(take_all(member, pool_bytes)));
-    let is_full = || admission.held_bytes() > pool_bytes / 4 * 5;
+    let greedy = Owned(cluster.client_node(GREEDY_NODE).spawn(take_all(member, budget_bytes)));
+    let is_full = || admission.held_bytes() > budget_bytes / 100 * 88;
     if wait_until(cluster, event_log.now() + 10 * SECOND, POLL_INTERVAL, is_full).await.is_some() {
         // Its last calls arrive meanwhile.
         sleep(25 * POLL_INTERVAL).await;
@@ -54,12 +55,12 @@ pub(super) async fn check(cluster: &Cluster, core: &[usize]) {
         event_log.reach("served beside a greedy client");
     }
     drop(greedy);
-    let is_free = || admission.held_bytes() < before + pool_bytes / 8;
+    let is_free = || admission.held_bytes() < before + budget_bytes / 32;
     wait_until(cluster, event_log.now() + 10 * SECOND, POLL_INTERVAL, is_free).await;
 }
 
 /// Completes one request, and then begins more than the member has memory for.
-async fn take_all(member: usize, pool_bytes: usize) {
+async fn take_all(member: usize, budget_bytes: usize) {
     let Ok(socket) = SimSocket::connect(client_address(member)).await else { return };
     let (mut reading, mut writing) = tokio::io::split(socket);
     let (mut first, mut rest) = (PREFACE.to_vec(), Vec::new());
@@ -67,15 +68,22 @@ async fn take_all(member: usize, pool_bytes: usize) {
     frame(&mut first, (1, 4, 1), &head("/etcdserverpb.KV/Range"));
     frame(&mut first, (0, 1, 1), READ);
     // Later heads name the two fields that the first has put into the table of HPACK.
-    for stream in (3..).step_by(2).take(pool_bytes / CALL_BYTES) {
-        frame(&mut rest, (1, 4, stream), b"\x83\x86\xbf\xbe");
-        if stream < 64 {
-            frame(&mut rest, (0, 0, stream), BEGINNING);
-        }
+    let mut streams = (3..).step_by(2);
+    let mut long = Vec::new();
+    for stream in streams.by_ref().take(32) {
+        frame(&mut long, (1, 4, stream), b"\x83\x86\xbf\xbe");
+        frame(&mut long, (0, 0, stream), BEGINNING);
     }
+    // Short calls take what the long requests have to leave.
+    for stream in streams.take(budget_bytes / 4 / CALL_BYTES) {
+        frame(&mut rest, (1, 4, stream), b"\x83\x86\xbf\xbe");
+    }
+
     let write = async {
         writing.write_all(&first).await?;
         sleep(25 * POLL_INTERVAL).await;
+        writing.write_all(&long).await?;
+        sleep(10 * POLL_INTERVAL).await;
         writing.write_all(&rest).await
     };
     let mut responses = Vec::new();

@@ -12,8 +12,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of tasks of an idle process: its own, and those of the streams between members.
 const TASKS_IDLE: usize = 40;
-/// Three quarters of the pool for calls of 64 MiB of memory, at 7 KiB a call.
-const GREEDY_CALLS_MAX: usize = (64 << 20) / 5 / 4 * 3 / (7 << 10);
+/// What the greedy client opens in the budget of 64 MiB of memory (`post_heal/greedy`).
+const GREEDY_CALLS_MAX: usize = 32 + (36 << 20) / 4 / (6 << 10);
 const TASKS_A_PEER: usize = 12;
 /// Those of its connections, if there is a wire.
 const TASKS_A_PEER_ON_WIRE: usize = 8;

@@ -21,6 +21,9 @@ const UPGRADES: &str = "docs/upgrades.md";
 const TLS: &str = "docs/tls.md";
 const USERS: &str = "docs/users.md";
 
+const FEWER_KEYS: &str = "Compact (detcdctl compaction REVISION), if need be after deleting keys, \
+                          or give all members more memory.";
+
 /// Limits beyond which something is reported.
 const SYNC_SECONDS_MAX: f64 = 0.01;
 const ROUND_TRIP_SECONDS_MAX: f64 = 0.15;
@@ -41,6 +44,7 @@ pub(crate) fn diagnose(seen: &[Seen], needs_login: Option<bool>, now: f64) -> Ve
     errors(seen, &mut report);
     availability::diagnose(seen, &mut report);
     space(seen, &mut report);
+    unequal_memory(seen, &mut report);
     for one in seen {
         if let Some(metrics) = &one.metrics {
             corrupt_files(one, metrics, &mut report);
@@ -74,7 +78,13 @@ fn is_voter(one: &&Seen) -> bool {
 fn errors(seen: &[Seen], report: &mut Report) {
     let errors: BTreeSet<&str> =
         responding(seen).flat_map(|(_, a)| &a.status.errors).map(String::as_str).collect();
-    if errors.iter().any(|error| error.contains("alarm:NOSPACE")) {
+    let has_nospace = errors.iter().any(|error| error.contains("alarm:NOSPACE"));
+    // A member keeps its alarm until its keys are a tenth below their bound.
+    let out_of_memory = seen.iter().find(|one| one.metrics.as_ref().map(key_share) >= Some(0.9));
+    if has_nospace && let Some(one) = out_of_memory {
+        let what = format!("The keys fill the memory of {}, so writes are refused.", one.name());
+        report.add(Broken, LIMITS, what, FEWER_KEYS);
+    } else if has_nospace {
         let what = "The quota is exceeded, so writes are refused.".to_string();
         let remedy =
             "Compact, then end the alarm: detcdctl compaction REVISION; detcdctl alarm disarm";
@@ -273,11 +283,18 @@ fn resources(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
             "Give it more memory, or keep fewer keys and less history.",
         );
     }
+    if key_share(metrics) > QUOTA_SHARE_MAX {
+        let what = format!(
+            "{name}: its keys take {} of memory. At {}, writes are refused.",
+            size(value("detcd_key_memory_bytes") as u64),
+            size(value("detcd_key_memory_quota_bytes") as u64)
+        );
+        report.add(Warning, LIMITS, what, FEWER_KEYS);
+    }
     let limited = metrics.limited_clients().map(|(client, action)| format!("{client} ({action})"));
     let limited = limited.collect::<Vec<_>>().join(", ");
     if !limited.is_empty() {
-        let what =
-            format!("{name}: clients used more than their share in the last minute: {limited}.");
+        let what = format!("{name}: clients were limited in the last minute: {limited}.");
         let remedy = "Look at these programs. If they need that much, raise the limits.";
         report.add(Warning, LIMITS, what, remedy);
     }
@@ -288,6 +305,36 @@ fn resources(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
         report.add(Broken, TLS, format!("{name}: a certificate has ended."), remedy);
     } else if days < CERTIFICATE_DAYS_MIN {
         report.add(Warning, TLS, format!("{name}: a certificate ends in {days:.0} days."), remedy);
+    }
+}
+
+/// How much of the memory for keys is in use; 1 raises the alarm NOSPACE.
+fn key_share(metrics: &Metrics) -> f64 {
+    match metrics.value("detcd_key_memory_quota_bytes") {
+        Some(quota) if quota > 0.0 => {
+            metrics.value("detcd_key_memory_bytes").unwrap_or(0.0) / quota
+        }
+        Some(_) | None => 0.0,
+    }
+}
+
+/// The leader's limit decides how many keys all members must hold.
+fn unequal_memory(seen: &[Seen], report: &mut Report) {
+    let limits = seen.iter().filter_map(|one| {
+        Some((one.metrics.as_ref()?.value("detcd_memory_limit_bytes")? as u64, one.name()))
+    });
+    let limits: BTreeSet<(u64, &str)> = limits.collect();
+    let Some(((least, small), (most, large))) = limits.first().zip(limits.last()) else { return };
+
+    // Machines of one type differ by what their kernels reserve.
+    if *least < most / 10 * 9 {
+        let what = format!(
+            "The memory limits are unequal: {small} has {}, and {large} has {}.",
+            size(*least),
+            size(*most)
+        );
+        let remedy = "Give all members the same. One whose keys do not fit stops.";
+        report.add(Warning, LIMITS, what, remedy);
     }
 }
 
@@ -446,6 +493,18 @@ mod tests {
             }
         }
         [1, 8, 9, 10].contains(&condition)
+    }
+
+    #[test]
+    fn memory_is_named_as_the_cause_of_the_alarm_and_unequal_limits_are_found() {
+        let full = "detcd_key_memory_bytes 40\ndetcd_key_memory_quota_bytes 40\n\
+                    detcd_memory_limit_bytes 100";
+        let mut seen = [member(1, full), member(2, "detcd_memory_limit_bytes 200"), member(3, "")];
+        status(&mut seen[0]).errors = vec!["memberID:1 alarm:NOSPACE".into()];
+
+        let text = format!("{:?}", diagnose(&seen, Some(true), 0.0));
+        assert!(text.contains("fill the memory of m1") && !text.contains("quota"), "{text}");
+        assert!(text.contains("unequal: m1"), "{text}");
     }
 
     #[test]

@@ -95,7 +95,7 @@ const CURES: &[(Error, &str)] = &[
     (Error::BackupInterrupted, ANOTHER_MEMBER),
     (Error::TooManyRequests, TOO_MANY),
     (Error::OverLimit, TOO_MANY),
-    (Error::ResponseTooLarge, "Read in pages (--limit), or only the keys (--keys-only)."),
+    (Error::AppliedWithoutResponse, "Do not repeat it. Read the previous values with get --rev."),
     (Error::BadLeaderTransferee, "Use the id of a voting member from `detcdctl member list`."),
 ];
 
@@ -143,6 +143,8 @@ mod tests {
         let variants = lines.filter(|line| !line.starts_with("//") && line.ends_with(','));
         let missing: Vec<&str> = variants
             .filter(|name| !examined.iter().any(|one| name.starts_with(one)))
+            // Their texts have the cure.
+            .filter(|name| !name.contains("(Shortfall)"))
             .filter(|name| !CURES.iter().any(|(error, _)| format!("{error:?},") == *name))
             .collect();
         assert!(missing.is_empty(), "add these to CURES: {missing:?}");

@@ -205,11 +205,11 @@ async fn follow(
 
 /// Why the server ended a watch.
 pub(crate) fn end_reason(response: &WatchResponse) -> String {
+    if !response.cancel_reason.is_empty() {
+        return response.cancel_reason.clone();
+    }
     match response.compact_revision {
-        0 if response.cancel_reason.is_empty() => {
-            "etcdserver: mvcc: required revision is a future revision".to_string()
-        }
-        0 => response.cancel_reason.clone(),
+        0 => "etcdserver: mvcc: required revision is a future revision".to_string(),
         _ => "etcdserver: mvcc: required revision has been compacted".to_string(),
     }
 }

@@ -11,7 +11,7 @@ const SHOWN_BYTES_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ClientId {
     /// It has not proved who it is.
-    Stranger(Option<IpAddr>),
+    Unauthenticated(Option<IpAddr>),
     Address(Option<IpAddr>),
     Certificate(Arc<str>),
     User(Arc<str>),
@@ -26,8 +26,13 @@ impl ClientId {
         matches!(self, ClientId::Address(_) | ClientId::Certificate(_) | ClientId::User(_))
     }
 
-    pub(super) fn is_stranger(&self) -> bool {
-        matches!(self, ClientId::Stranger(_))
+    pub(super) fn is_unauthenticated(&self) -> bool {
+        matches!(self, ClientId::Unauthenticated(_))
+    }
+
+    /// Whether it may have to wait, or be evicted.
+    pub(super) fn is_limited(&self) -> bool {
+        self.is_proven() || self.is_unauthenticated()
     }
 
     /// The name that `--user-limits` knows.
@@ -48,7 +53,7 @@ impl fmt::Display for ClientId {
             name.replace(|c: char| c.is_control() || "\"\\".contains(c), "?")
         };
         match self {
-            ClientId::Stranger(from) => write!(f, "stranger:{}", at(from)),
+            ClientId::Unauthenticated(from) => write!(f, "stranger:{}", at(from)),
             ClientId::Address(from) => write!(f, "address:{}", at(from)),
             ClientId::Certificate(name) => write!(f, "certificate:{}", cut(name)),
             ClientId::User(name) => write!(f, "user:{}", cut(name)),
@@ -58,8 +63,8 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// What has a share. The urgent calls of a client have one of their own, so they do not wait for
-/// its other calls, and still have a bound.
+/// The owner of an account. The urgent calls of a client have an account of their own, so they do
+/// not wait for its other calls, and still have a bound.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Flow {
     pub(super) client: ClientId,
@@ -70,6 +75,11 @@ impl Flow {
     pub(super) fn of(client: ClientId) -> Flow {
         Flow { client, is_urgent: false }
     }
+
+    /// Only a client that has proved who it is can make an urgent call.
+    pub(super) fn of_call(client: ClientId, kind: Kind) -> Flow {
+        Flow { is_urgent: kind.is_urgent && client.is_proven(), client }
+    }
 }
 
 /// What admission knows of a call from its path.
@@ -79,8 +89,6 @@ pub(crate) struct Kind {
     pub(crate) is_urgent: bool,
     /// It may keep its request for hours, so nobody may wait for that memory.
     pub(crate) is_long: bool,
-    /// It makes long responses whenever the last one has been read.
-    pub(crate) is_stream: bool,
     /// It came through the gateway.
     pub(crate) is_json: bool,
 }
@@ -98,7 +106,6 @@ impl Kind {
         Kind {
             is_urgent,
             is_long: matches!(method, "Watch" | "LeaseKeepAlive" | "Lock" | "Campaign" | "Observe"),
-            is_stream: matches!(method, "Watch" | "RangeStream" | "Observe"),
             is_json: false,
         }
     }

@@ -1,10 +1,13 @@
 //! Admission control: shares the memory and the work of a member among its clients.
 //!
 //! Each connection and each call has a [`Permit`]. `ledger` counts what they hold, by client.
-//! `turns` orders costly work. `docs/limits.md` has the rules.
+//! `budget` decides who gets memory, and `turns` orders costly work.
+//! `docs/limits.md` has the rules.
 //!
 //! The one lock is taken last, and never while a permit is dropped.
 
+mod budget;
+pub(crate) mod charges;
 mod client;
 mod ledger;
 mod permit;
@@ -13,28 +16,28 @@ mod tests;
 mod turns;
 
 pub(crate) use client::{ClientId, Kind, Port};
-pub(crate) use ledger::Pool;
-pub(crate) use permit::{BUFFERED_CONNECTION_BYTES, CONNECTION_BYTES, FREE_BYTES, Turn};
-pub(crate) use permit::{HANDSHAKE_BYTES, Permit};
+pub(crate) use ledger::Charge;
+pub(crate) use permit::{FREE_BYTES, Permit, Turn};
 pub(crate) use turns::{WRITE_COST_MIN, Work};
 
-use crate::member::Limits;
+use crate::member::{Limits, MemoryLimit};
 use crate::metrics::Metrics;
+use budget::{Action, Budget, Level};
 use client::Flow;
 use detcd_config::user_limits::{UserLimit, UserLimits};
 use detcd_env::locks::Mutex;
 use detcd_env::{Clock, Mono, RateLimiter};
-use ledger::{Action, Ledger};
+use detcd_proto::Shortfall;
+use ledger::SlotId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use turns::Turns;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The most memory for strangers, however much the member has.
-const STRANGER_BYTES_MAX: usize = 256 << 20;
+/// The memory for a message of 2 GiB, which is the longest that clients of etcd accept.
+const CALL_BYTES_MAX: usize = u32::MAX as usize;
 /// The clients that each metric names.
 const SHOWN_CLIENTS: usize = 5;
 /// How long the metrics name a client that was limited, and the time between two lines of the log.
@@ -48,13 +51,12 @@ pub struct Admission {
     clock: Arc<dyn Clock>,
     users: UserLimits,
     state: Mutex<State>,
-    is_scarce: AtomicBool,
+    limit: MemoryLimit,
 }
 
 struct State {
-    ledger: Ledger,
+    budget: Budget,
     turns: [Turns; 6],
-    callers: Callers,
     /// For each user with a rate: when the requests so far would have been due at that rate.
     due: BTreeMap<Arc<str>, Mono>,
     /// The clients with most calls in the last second, and those that were limited last.
@@ -62,55 +64,51 @@ struct State {
     limited: Vec<(ClientId, Action, Mono)>,
 }
 
-/// The last two proven clients that made a call since the tick before the last, the latest first.
-#[derive(Default)]
-struct Callers([Option<(ClientId, u32)>; 2]);
-
-impl Callers {
-    fn is_alone(&self, client: &ClientId) -> bool {
-        self.0.iter().flatten().all(|(other, _)| other == client)
-    }
-}
-
-impl State {
-    fn note_caller(&mut self, client: &ClientId) {
-        let now = self.ledger.secs;
-        match &mut self.callers.0 {
-            _ if !client.is_proven() => {}
-            [Some((last, at)), _] if last == client => *at = now,
-            [last, before] => *before = last.replace((client.clone(), now)),
-        }
-    }
-}
-
 impl Admission {
     pub(crate) fn new(limits: &Limits, clock: Arc<dyn Clock>) -> Arc<Admission> {
-        let pool_bytes = limits.pool_bytes();
+        let limit = limits.memory();
         // The longest request must fit, in JSON too.
-        let strangers = (pool_bytes / 2).min(STRANGER_BYTES_MAX);
-        let strangers = strangers.max(limits.max_request_bytes.max(1 << 20).saturating_mul(16));
+        let unauthenticated_bytes_min = limits.max_request_bytes.saturating_mul(8);
         let state = Mutex::new(State {
-            ledger: Ledger::new(pool_bytes, strangers),
+            budget: Budget::new(limit.budget_bytes(0), unauthenticated_bytes_min),
             turns: Turns::all(limits),
-            callers: Callers::default(),
             due: BTreeMap::new(),
             busiest: Vec::new(),
             limited: Vec::new(),
         });
-        Arc::new(Admission { clock, users: limits.users.clone(), state, is_scarce: false.into() })
+        Arc::new(Admission { clock, users: limits.users.clone(), state, limit })
     }
 
-    /// The bytes that clients and strangers hold.
+    /// The bytes that all clients hold.
     pub fn held_bytes(&self) -> usize {
-        self.with(|State { ledger, .. }| ledger.proven.held.bytes() + ledger.strangers.held.bytes())
+        self.with(|state| state.budget.ledger.live_bytes())
+    }
+
+    /// The bytes that all clients may hold.
+    pub fn budget_bytes(&self) -> usize {
+        self.with(|state| state.budget.bytes)
+    }
+
+    /// The bytes that one call may hold.
+    pub(crate) fn call_bytes_max(&self) -> usize {
+        self.with(|state| state.call_bytes_max())
+    }
+
+    /// Leaves to clients what the store does not hold.
+    pub(crate) fn set_store_bytes(&self, store_bytes: usize) {
+        self.with(|state| state.budget.bytes = self.limit.budget_bytes(store_bytes));
+    }
+
+    fn shortfall(&self, state: &State, needed_bytes: usize) -> Shortfall {
+        Shortfall::new(needed_bytes, state.call_bytes_max(), self.limit.0)
     }
 
     /// Whether a port has `most` connections or more.
     pub(crate) fn is_full(&self, port: Port, most: usize) -> bool {
-        self.with(|state| state.ledger.connections[port as usize] >= most)
+        self.with(|state| state.budget.ledger.connections[port as usize] >= most)
     }
 
-    /// Ends what has had its time, and logs who is limited. It runs until the server stops.
+    /// Makes room for waiting calls, and logs who is limited. It runs until the server stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let logged = ACTIONS.map(|_| RateLimiter::every(LOG_INTERVAL));
         loop {
@@ -122,7 +120,7 @@ impl Admission {
                     && let Some(others) = logged[action as usize].allows(now)
                 {
                     let (client, action) = (client.to_string(), ACTIONS[action as usize]);
-                    let text = "a client used more than its share; see docs/limits.md";
+                    let text = "a client was limited; see docs/limits.md";
                     tracing::warn!(client, action, times, others, "{text}");
                 }
             }
@@ -134,20 +132,22 @@ impl Admission {
         let number = |amount: usize| i64::try_from(amount).unwrap_or(i64::MAX);
         let of_clients = [&metrics.client_bytes, &metrics.client_calls, &metrics.client_limited];
         of_clients.iter().for_each(|gauges| gauges.reset());
-        self.with(|State { ledger, busiest, limited, .. }| {
+        self.with(|State { budget, busiest, limited, .. }| {
+            let ledger = &budget.ledger;
+            metrics.client_budget_bytes.set(number(budget.bytes));
             for port in [Port::Clients, Port::Members, Port::Probes] {
                 let open = number(ledger.connections[port as usize]);
                 metrics.connections.with_label_values(&[port.name()]).set(open);
             }
-            let held = ledger.proven.held;
+            let held = ledger.totals.proven;
             for (pool, bytes) in [
-                ("calls", held.of(Pool::Calls)),
-                ("data", held.of(Pool::Data) + held.of(Pool::Unread)),
-                ("strangers", ledger.strangers.held.bytes()),
+                ("calls", held.of(Charge::Fixed)),
+                ("data", held.of(Charge::Data) + held.of(Charge::Buffered)),
+                ("strangers", ledger.totals.unauthenticated.bytes()),
             ] {
                 metrics.admitted_bytes.with_label_values(&[pool]).set(number(bytes));
             }
-            for (action, count) in ACTIONS.iter().zip(ledger.actions) {
+            for (action, count) in ACTIONS.iter().zip(budget.actions) {
                 let counter = metrics.limited_total.with_label_values(&[action]);
                 counter.inc_by(count - counter.get());
             }
@@ -166,9 +166,7 @@ impl Admission {
 
     fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock().expect("no holder of the ledger panics and goes on");
-        let result = work(&mut state);
-        self.is_scarce.store(state.ledger.is_scarce(), Ordering::Relaxed);
-        result
+        work(&mut state)
     }
 
     /// The limits that the operator has set. Urgent calls have none.
@@ -178,20 +176,21 @@ impl Admission {
     }
 
     /// Whether the other calls of its user leave a call any bytes.
-    fn is_within_bytes(&self, State { ledger, .. }: &State, slot: usize) -> bool {
+    fn is_within_bytes(&self, state: &State, slot: SlotId) -> bool {
+        let ledger = &state.budget.ledger;
         let slot = ledger.slot(slot);
         self.limit_of(&slot.flow).bytes.is_none_or(|most| {
-            ((ledger.held(&slot.flow).of(Pool::Data) - slot.held.of(Pool::Data)) as u64) < most
+            ((ledger.held(&slot.flow).of(Charge::Data) - slot.held.of(Charge::Data)) as u64) < most
         })
     }
 
     /// Counts a request against the limits of its user. If it is beyond one, returns when to try
     /// again. A user may send the requests of one second at once.
-    fn retry_after(&self, state: &mut State, slot: usize) -> Option<Duration> {
+    fn retry_after(&self, state: &mut State, slot: SlotId) -> Option<Duration> {
         if !self.is_within_bytes(state, slot) {
             return Some(SECOND);
         }
-        let flow = &state.ledger.slot(slot).flow;
+        let flow = &state.budget.ledger.slot(slot).flow;
         let interval = SECOND / u32::try_from(self.limit_of(flow).requests?).unwrap_or(u32::MAX);
         let now = self.clock.now();
         let due = state.due.entry(flow.client.name()?.clone()).or_default();
@@ -205,16 +204,17 @@ impl Admission {
 }
 
 impl State {
+    fn call_bytes_max(&self) -> usize {
+        self.budget.bytes_at(Level::Overcommit).min(CALL_BYTES_MAX)
+    }
+
     /// Returns who was limited since the last tick, and how often: the most often first.
     fn tick(&mut self, now: Mono) -> Vec<((ClientId, Action), u64)> {
-        self.ledger.tick();
-        for caller in &mut self.callers.0 {
-            caller.take_if(|(_, at)| self.ledger.secs - *at > 1);
-        }
+        self.budget.tick();
         self.due.retain(|_, due| *due > now);
-        let accounts = self.ledger.accounts.iter_mut();
+        let accounts = self.budget.ledger.accounts.iter_mut();
         self.busiest = largest(accounts.map(|(flow, of)| (flow, std::mem::take(&mut of.calls))));
-        let mut limited = Vec::from_iter(std::mem::take(&mut self.ledger.limited));
+        let mut limited = Vec::from_iter(std::mem::take(&mut self.budget.limited));
         limited.sort_by_key(|((_, action), times)| Reverse((*action, *times)));
         self.limited.retain(|(client, action, at)| {
             now - *at < SHOWN_TIME && !limited.iter().any(|((c, a), _)| (c, a) == (client, action))
@@ -231,7 +231,7 @@ impl State {
 fn largest<'a>(amounts: impl Iterator<Item = (&'a Flow, u64)>) -> Vec<(ClientId, u64)> {
     let mut sums = BTreeMap::<&ClientId, u64>::new();
     for (Flow { client, .. }, amount) in amounts {
-        if amount > 0 && (client.is_proven() || client.is_stranger()) {
+        if amount > 0 && client.is_limited() {
             *sums.entry(client).or_default() += amount;
         }
     }

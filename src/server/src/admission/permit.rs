@@ -1,28 +1,26 @@
 //! What a connection or a call has been admitted with. Dropping the last copy gives it back.
 
+use super::budget::{Action, Level, Wakeup};
+use super::charges::{self, CONNECTION_BYTES};
 use super::client::{ClientId, Flow, Kind, Port};
-use super::ledger::{Action, Flags, Pool};
+use super::ledger::{Charge, Shared, SlotId, SlotKind};
 use super::turns::{Ticket, Work};
 use super::{Admission, State};
 use detcd_env::Threshold;
-use detcd_proto::{Error, Result, over_limit};
+use detcd_proto::{Error, Result, over_limit, to_status};
+use detcd_state::mvcc::ResponseSize;
 use futures::future::BoxFuture;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
-use std::time::Duration;
+use tokio::sync::oneshot;
 use tonic::Status;
 
 /// Data up to this length is part of the call itself. So short calls never wait for memory.
 pub(crate) const FREE_BYTES: Threshold = Threshold::new("permit/free-bytes", 8 << 10, 16);
-const LONG_READ_BYTES: Threshold = Threshold::new("permit/long-read-bytes", 1 << 20, 1 << 10);
-/// The memory of an idle connection, of one in its TLS handshake, and of one with HTTP/1.
-pub(crate) const CONNECTION_BYTES: usize = 16 << 10;
-pub(crate) const HANDSHAKE_BYTES: usize = 32 << 10;
-pub(crate) const BUFFERED_CONNECTION_BYTES: usize = 64 << 10;
-/// Connections of the client port that only strangers get. So a newcomer can say who it is.
+/// Connections of the client port that proven clients do not get. So a newcomer can say who it is.
 const NEWCOMERS: usize = 16;
 
 /// A permit. The default one is that of the member itself, and allows everything.
@@ -31,156 +29,120 @@ pub(crate) struct Permit(Option<Arc<Inner>>);
 
 struct Inner {
     admission: Arc<Admission>,
-    slot: usize,
-    flags: Arc<Flags>,
-    /// The client and the bytes of `Pool::Calls` that it began with.
-    client: ClientId,
-    bytes: usize,
-    /// What it keeps beside that, and how much of it is the buffer for its requests.
-    kept: [AtomicUsize; 2],
+    slot: SlotId,
+    shared: Arc<Shared>,
     role: Role,
 }
 
 enum Role {
-    /// With the limit of its port.
-    Connection(Option<IpAddr>, usize),
-    Call(Arc<Inner>, Kind),
+    Connection { from: Option<IpAddr>, port_limit: usize },
+    Call(Call),
+}
+
+struct Call {
+    connection: Arc<Inner>,
+    kind: Kind,
+    /// The client and the `Charge::Fixed` that it began with.
+    first_client: ClientId,
+    first_bytes: usize,
+    /// What it keeps beside that, and how much of it is the buffer for its requests.
+    kept_bytes: AtomicUsize,
+    request_buffer_bytes: AtomicUsize,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.admission.with(|state| state.ledger.close(self.slot));
+        self.admission.with(|state| state.budget.close(self.slot));
     }
 }
 
 impl std::fmt::Debug for Permit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.as_ref().map(|inner| &inner.client).fmt(f)
+        self.as_call().map(|call| &call.first_client).fmt(f)
     }
 }
 
-// --- connections ---
+/// A call that may stay for hours must leave memory for short ones.
+fn level_of(kind: Kind) -> Level {
+    if kind.is_long && !kind.is_urgent { Level::Plentiful } else { Level::Short }
+}
+
+// --- who holds it ---
 
 impl Permit {
-    /// Admits a connection to a port that may have `most`. `None` if all of them are proven.
+    /// Admits a connection. `None` if its port has `port_limit` connections of proven clients.
     pub(crate) fn connect(
         admission: &Arc<Admission>,
         port: Port,
         from: Option<IpAddr>,
-        most: usize,
+        port_limit: usize,
     ) -> Option<Permit> {
-        let (client, flags) = (ClientId::Stranger(from), Arc::<Flags>::default());
-        let slot = admission.with(|State { ledger, .. }| {
-            ledger.trim_strangers();
-            let flow = Flow::of(client.clone());
-            ledger
-                .makes_room(port, most)
-                .then(|| ledger.open(flow, Ok(port), CONNECTION_BYTES, flags.clone()))
+        let shared = Arc::<Shared>::default();
+        let slot = admission.with(|State { budget, .. }| {
+            if !budget.make_room_on_port(port, port_limit) {
+                return None;
+            }
+            let flow = Flow::of(ClientId::Unauthenticated(from));
+            Some(budget.open(flow, SlotKind::Connection(port), CONNECTION_BYTES, shared.clone()))
         })?;
-        let (admission, role) = (admission.clone(), Role::Connection(from, most));
-        let (bytes, kept) = Default::default();
-        Some(Permit(Some(Arc::new(Inner { admission, slot, flags, client, bytes, kept, role }))))
+
+        let role = Role::Connection { from, port_limit };
+        Some(Permit(Some(Arc::new(Inner { admission: admission.clone(), slot, shared, role }))))
     }
 
     /// Admits a call on this connection, for the client that last proved itself there. A call that
-    /// `is_only` ends together with its connection.
+    /// `is_only` ends together with its connection. `None` if there is no memory for it.
     pub(crate) fn call(&self, kind: Kind, bytes: usize, is_only: bool) -> Option<Permit> {
         let Some(connection) = &self.0 else { return Some(Permit(None)) };
-        let flags = if is_only { connection.flags.clone() } else { Arc::default() };
-        let (client, slot) = connection.admission.with(|state| {
-            let client = state.ledger.slot(connection.slot).flow.client.clone();
-            let flow =
-                Flow { is_urgent: kind.is_urgent && client.is_proven(), client: client.clone() };
-            if !state.ledger.admits(&flow, Pool::Calls, bytes, kind.is_long) {
-                state.ledger.note(&client, Action::Refused);
+        let shared = if is_only { connection.shared.clone() } else { Arc::default() };
+
+        let (client, slot) = connection.admission.with(|State { budget, .. }| {
+            let client = budget.ledger.slot(connection.slot).flow.client.clone();
+            let flow = Flow::of_call(client.clone(), kind);
+            if !budget.admits(&flow, bytes, level_of(kind)) {
+                budget.record(&client, Action::Refused);
                 return None;
             }
-            state.note_caller(&client);
-            state.ledger.trim_strangers();
-            let slot = state.ledger.open(flow, Err(connection.slot), bytes, flags.clone());
-            state.ledger.slot_mut(slot).is_stream = kind.is_stream;
-            Some((client, slot))
+            Some((client, budget.open(flow, SlotKind::Call, bytes, shared.clone())))
         })?;
-        let (admission, role) =
-            (connection.admission.clone(), Role::Call(connection.clone(), kind));
-        let kept = Default::default();
-        Some(Permit(Some(Arc::new(Inner { admission, slot, flags, client, bytes, kept, role }))))
-    }
 
-    /// Notes bytes that are in memory already. Returns whether the client should send less. If it
-    /// is far beyond its share, this connection or call is evicted.
-    pub(crate) fn buffer(&self, pool: Pool, bytes: usize) -> bool {
-        let excess = self.with(|State { ledger, .. }, slot| {
-            let has_grown = bytes > ledger.slot(slot).held.of(pool);
-            ledger.set(slot, pool, bytes);
-            let excess = if has_grown { ledger.excess(slot, pool) } else { 0 };
-            if excess > 1 {
-                ledger.evict(slot);
-            }
-            excess
+        let role = Role::Call(Call {
+            connection: connection.clone(),
+            kind,
+            first_client: client,
+            first_bytes: bytes,
+            kept_bytes: AtomicUsize::new(0),
+            request_buffer_bytes: AtomicUsize::new(0),
         });
-        excess.is_some_and(|excess| excess > 0)
+        let admission = connection.admission.clone();
+        let permit = Permit(Some(Arc::new(Inner { admission, slot, shared, role })));
+        permit.await_client();
+        Some(permit)
     }
 
-    /// Notes who has proved to be at the other end of this connection, or of that of this call.
+    /// Records who has proved to be at the other end of this connection, or of that of this call.
     /// The connection is evicted if that client has too many.
     pub(crate) fn prove(&self, client: ClientId) {
         let Some(inner) = &self.0 else { return };
-        let (slot, most) = match &inner.role {
-            Role::Connection(_, most) => (inner.slot, *most),
-            Role::Call(connection, _) => {
-                self.with(|State { ledger, .. }, slot| {
-                    if client == ClientId::Member && ledger.slot(slot).flow.client.is_stranger() {
-                        ledger.transfer(slot, Flow::of(ClientId::Member));
+        match &inner.role {
+            Role::Connection { port_limit, .. } => {
+                let most = port_limit - NEWCOMERS.min(port_limit / 4);
+                self.with(|state, slot| state.assign_connection(slot, Flow::of(client), most));
+            }
+            Role::Call(call) => {
+                // The calls of members never come to `identify`.
+                self.with(|state, slot| {
+                    if client == ClientId::Member && state.client(slot).is_unauthenticated() {
+                        state.budget.transfer(slot, Flow::of(ClientId::Member));
                     }
                 });
-                return Permit(Some(connection.clone())).prove(client);
+                Permit(Some(call.connection.clone())).prove(client);
             }
-        };
-        inner.admission.with(|State { ledger, .. }| {
-            let (flow, most) = (Flow::of(client), most - NEWCOMERS.min(most / 4));
-            let before = &ledger.slot(slot).flow;
-            if *before == flow || before.client == ClientId::Evicted {
-                return;
-            }
-            if !before.client.is_stranger()
-                || flow.client == ClientId::Member
-                || ledger.proven.held.of(Pool::Connections) < most
-                || ledger.claims_share(&flow, Pool::Connections, 1, most)
-            {
-                // Otherwise it stays a stranger's, and can be evicted as such.
-                if ledger.admits(&flow, Pool::Calls, CONNECTION_BYTES, true) {
-                    ledger.transfer(slot, flow);
-                }
-            } else {
-                ledger.note(&flow.client, Action::Refused);
-                ledger.evict(slot);
-            }
-        });
-    }
-}
-
-// --- calls ---
-
-impl Permit {
-    fn with<T>(&self, work: impl FnOnce(&mut State, usize) -> T) -> Option<T> {
-        self.0.as_ref().map(|inner| inner.admission.with(|state| work(state, inner.slot)))
-    }
-
-    /// Whether it is the default permit, of a call that came through no port.
-    pub(crate) fn is_internal(&self) -> bool {
-        self.0.is_none()
-    }
-
-    pub(crate) fn kind(&self) -> Kind {
-        match self.0.as_ref().map(|inner| &inner.role) {
-            Some(Role::Call(_, kind)) => *kind,
-            Some(Role::Connection(..)) | None => Kind::default(),
         }
     }
 
-    /// Notes that the request has arrived, and from which user. Without one the client is its
-    /// certificate, else its address if `is_open`, else a stranger. Several users may share a
+    /// Records that the request has arrived, and from which user. Without one the client is its
+    /// certificate, else its address if `is_open`, else unauthenticated. Several users may share a
     /// connection, so the last one counts for nothing here.
     ///
     /// # Errors
@@ -191,224 +153,304 @@ impl Permit {
         is_open: impl FnOnce() -> bool,
     ) -> std::result::Result<(), Status> {
         let Some(inner) = &self.0 else { return Ok(()) };
-        let Role::Call(connection, kind) = &inner.role else { return Ok(()) };
-        let client = match (user, &inner.client, &connection.role) {
-            (Some(name), ..) => ClientId::User(name.clone()),
-            (None, ClientId::Stranger(_) | ClientId::User(_), Role::Connection(from, _)) => {
+        let Role::Call(call) = &inner.role else { return Ok(()) };
+        let Role::Connection { from, .. } = call.connection.role else { return Ok(()) };
+        self.await_server();
+
+        let client = match (user, &call.first_client) {
+            (Some(name), _) => ClientId::User(name.clone()),
+            (None, ClientId::Unauthenticated(_) | ClientId::User(_)) => {
                 if is_open() {
-                    ClientId::Address(*from)
+                    ClientId::Address(from)
                 } else {
-                    ClientId::Stranger(*from)
+                    ClientId::Unauthenticated(from)
                 }
             }
-            (None, client, _) => client.clone(),
+            (None, client) => client.clone(),
         };
-        let is_new = client != inner.client;
-        if !is_new && client.is_proven() && inner.admission.users.is_empty() {
+
+        // The usual call takes no lock here.
+        let has_changed = client != call.first_client;
+        if !has_changed && inner.admission.users.is_empty() {
             return Ok(());
         }
-        if is_new && client.is_proven() {
+        if has_changed && client.is_proven() {
             self.prove(client.clone());
         }
-        let flow = Flow { is_urgent: kind.is_urgent && client.is_proven(), client };
+
+        let flow = Flow::of_call(client, call.kind);
         inner.admission.with(|state| {
-            state.ledger.slot_mut(inner.slot).is_unfinished = false;
-            let is_evicted = |at| state.ledger.slot(at).flow.client == ClientId::Evicted;
-            let is_gone = is_evicted(inner.slot) || is_evicted(connection.slot);
-            let retry = if is_gone
-                || is_new && !state.ledger.admits(&flow, Pool::Calls, inner.bytes, kind.is_long)
-            {
-                Some(Duration::from_secs(1))
-            } else {
-                if is_new {
-                    state.note_caller(&flow.client);
-                    state.ledger.transfer(inner.slot, flow.clone());
-                }
-                inner.admission.retry_after(state, inner.slot)
-            };
-            retry.map_or(Ok(()), |retry| {
-                state.ledger.note(&flow.client, Action::Refused);
-                Err(over_limit(retry))
-            })
+            let is_evicted = state.is_evicted(inner.slot) || state.is_evicted(call.connection.slot);
+            if is_evicted || (has_changed && !state.budget.admits(&flow, 0, level_of(call.kind))) {
+                state.budget.record(&flow.client, Action::Refused);
+                return Err(to_status(Error::OverLimit));
+            }
+            // Making room for it may have evicted this very call.
+            if has_changed && !state.is_evicted(inner.slot) {
+                state.budget.transfer(inner.slot, flow.clone());
+            }
+
+            let Some(pause) = inner.admission.retry_after(state, inner.slot) else { return Ok(()) };
+            state.budget.record(&flow.client, Action::Refused);
+            Err(over_limit(pause))
         })
     }
 
+    /// Whether it is the default permit, of a call that came through no port.
+    pub(crate) fn is_internal(&self) -> bool {
+        self.0.is_none()
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        self.as_call().map_or(Kind::default(), |call| call.kind)
+    }
+
+    fn as_call(&self) -> Option<&Call> {
+        match &self.0.as_ref()?.role {
+            Role::Call(call) => Some(call),
+            Role::Connection { .. } => None,
+        }
+    }
+
+    /// Runs `work` under the lock. `None` for the default permit.
+    fn with<T>(&self, work: impl FnOnce(&mut State, SlotId) -> T) -> Option<T> {
+        self.0.as_ref().map(|inner| inner.admission.with(|state| work(state, inner.slot)))
+    }
+}
+
+// --- progress and eviction ---
+
+impl Permit {
     /// Completes when this call or connection must end. Only one task may wait for that.
     pub(crate) fn evicted(&self) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
-            let Some(Inner { flags, .. }) = self.0.as_deref() else { return Poll::Pending };
-            flags.task.register(cx.waker());
-            if flags.is_evicted.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
+            let Some(Inner { shared, .. }) = self.0.as_deref() else { return Poll::Pending };
+            shared.task.register(cx.waker());
+            if shared.is_evicted.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
         })
     }
 
-    /// Notes that the client has sent or read something of this call.
-    pub(crate) fn moved(&self) {
-        self.0.iter().for_each(|inner| inner.flags.has_moved.store(true, Ordering::Relaxed));
+    /// Records that the client has made progress, and must now send or read more.
+    pub(crate) fn await_client(&self) {
+        if let Some(inner) = &self.0 {
+            inner.shared.has_progressed.store(true, Ordering::Relaxed);
+            inner.shared.awaits_client.store(true, Ordering::Relaxed);
+        }
     }
 
-    /// Whether half of the memory for data is in use. It takes no lock.
-    pub(crate) fn is_scarce(&self) -> bool {
-        self.0.as_ref().is_some_and(|inner| inner.admission.is_scarce.load(Ordering::Relaxed))
+    /// Records that the client has nothing to do, so that a delay is not held against it.
+    pub(crate) fn await_server(&self) {
+        if let Some(inner) = &self.0 {
+            inner.shared.awaits_client.store(false, Ordering::Relaxed);
+        }
     }
 
-    /// Notes what this holds of a pool, whether or not there is space for it.
-    pub(crate) fn set(&self, pool: Pool, amount: usize) {
-        self.with(|state, slot| state.ledger.set(slot, pool, amount));
+    /// Records what this holds already. If the budget overflows, somebody is evicted.
+    pub(crate) fn set(&self, charge: Charge, amount: usize) {
+        self.with(|state, slot| state.budget.set(slot, charge, amount));
+    }
+
+    /// Whether this connection should leave its input in the socket, because memory is scarce.
+    pub(crate) fn should_throttle(&self) -> bool {
+        self.with(|state, slot| state.budget.should_throttle(slot)).unwrap_or(false)
+    }
+}
+
+// --- requests and responses ---
+
+impl Permit {
+    /// The `Charge::Data` of this call. It takes no lock.
+    pub(crate) fn data_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |inner| inner.shared.data_bytes.load(Ordering::Relaxed))
+    }
+
+    /// The memory that a response of this size takes, in the encoding of this call.
+    pub(crate) fn response_bytes(&self, size: ResponseSize) -> usize {
+        charges::response_bytes(size, self.kind().is_json)
     }
 
     /// Lets this call hold at least `bytes` of data, if it need not wait for that.
     pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
-        let reserve = |state: &mut State, slot| {
-            self.is_within_bytes(state, slot) && state.ledger.reserve(slot, bytes)
-        };
-        bytes <= FREE_BYTES.get() || self.with(reserve).unwrap_or(true)
+        let Some(inner) = &self.0 else { return true };
+        if self.has_reserved(bytes) {
+            return true;
+        }
+
+        inner.admission.with(|state| {
+            bytes <= state.call_bytes_max()
+                && inner.admission.is_within_bytes(state, inner.slot)
+                && state.budget.try_reserve(inner.slot, bytes)
+        })
     }
 
     /// Waits until this call may hold at least `bytes` of data.
     ///
     /// # Errors
-    /// `OverLimit` when the other calls of its user have all the bytes that the user may have.
+    /// Those of `wait_for`; and `OverLimit` when the other calls of its user have all the bytes
+    /// that the user may have.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<()> {
-        let check = |state: &mut State, slot| match self.is_within_bytes(state, slot) {
-            true => Ok(()),
-            false => state.refuse(slot),
-        };
-        if bytes > FREE_BYTES.get() {
-            self.with(check).transpose()?;
+        let Some(inner) = &self.0 else { return Ok(()) };
+        if self.try_reserve(bytes) {
+            return Ok(());
         }
-        self.wait_for(bytes).await;
+
+        if !inner.admission.with(|state| inner.admission.is_within_bytes(state, inner.slot)) {
+            return inner.admission.with(|state| state.refuse(inner.slot));
+        }
+        self.wait_for(bytes).await
+    }
+
+    /// Like `reserve`, for a call that has had its effect, so that its user's limit comes too late.
+    ///
+    /// # Errors
+    /// `ResponseTooLarge` when no call can have so much. `OverLimit` when the memory is held by
+    /// things that do not end by themselves, such as watchers.
+    pub(crate) async fn wait_for(&self, bytes: usize) -> Result<()> {
+        let Some(inner) = &self.0 else { return Ok(()) };
+        while !self.has_reserved(bytes) {
+            let woken = inner.admission.with(|state| {
+                if bytes > state.call_bytes_max() {
+                    let _counted = state.refuse(inner.slot);
+                    return Err(Error::ResponseTooLarge(inner.admission.shortfall(state, bytes)));
+                }
+                if state.is_evicted(inner.slot) || state.budget.try_reserve(inner.slot, bytes) {
+                    return Ok(None);
+                }
+                Ok(Some(state.budget.wait(inner.slot, bytes)))
+            })?;
+
+            if inner.shared.is_evicted.load(Ordering::Acquire) {
+                // Its task ends it, with an error after which the client tries again.
+                return std::future::pending().await;
+            }
+            if let Some(woken) = woken
+                && woken.await == Ok(Wakeup::Refused)
+            {
+                return Err(Error::OverLimit);
+            }
+        }
         Ok(())
     }
 
-    /// Like `reserve`, for a call that can no longer be refused.
-    pub(crate) async fn wait_for(&self, bytes: usize) {
-        let wait = |State { ledger, .. }: &mut State, slot| {
-            // An evicted call is about to end.
-            let is_evicted = ledger.slot(slot).flow.client == ClientId::Evicted;
-            (!is_evicted && !ledger.reserve(slot, bytes)).then(|| ledger.wait(slot, bytes))
-        };
-        while bytes > FREE_BYTES.get()
-            && let Some(woken) = self.with(wait).flatten()
-        {
-            let _changed = woken.await;
-            self.moved();
+    /// Gives back the data beyond `bytes`.
+    pub(crate) fn shrink_to(&self, bytes: usize) {
+        if self.data_bytes() > bytes {
+            self.set(Charge::Data, bytes);
         }
     }
 
-    fn is_within_bytes(&self, state: &State, slot: usize) -> bool {
-        self.0.as_ref().is_none_or(|inner| inner.admission.is_within_bytes(state, slot))
+    fn has_reserved(&self, bytes: usize) -> bool {
+        bytes <= FREE_BYTES.get() || bytes <= self.data_bytes()
     }
 
+    /// Makes a response with `make`, which also says how large it is. While the call waits for the
+    /// memory it holds no response, and makes it again.
+    pub(crate) async fn make<T>(&self, make: impl Fn() -> Result<(T, ResponseSize)>) -> Result<T> {
+        loop {
+            let (response, size) = make()?;
+            let bytes = self.response_bytes(size);
+            if self.try_reserve(bytes) {
+                return Ok(response);
+            }
+
+            drop(response);
+            self.reserve(bytes).await?;
+        }
+    }
+}
+
+// --- what long calls keep ---
+
+impl Permit {
     /// Lets this call keep at least `bytes` until it ends.
     ///
     /// # Errors
-    /// `OverLimit` when its client has no space for them.
+    /// `OverLimit` when there is no memory for them.
     pub(crate) fn keep(&self, bytes: usize) -> Result<()> {
-        let Some(inner) = self.0.as_ref().filter(|_| bytes > FREE_BYTES.get()) else {
+        let Some(call) = self.as_call() else { return Ok(()) };
+        let before = call.kept_bytes.load(Ordering::Relaxed);
+        if bytes <= FREE_BYTES.get() || bytes <= before {
             return Ok(());
-        };
-        inner.admission.with(|state| {
-            let slot = state.ledger.slot(inner.slot);
-            let (flow, held) = (slot.flow.clone(), slot.held.of(Pool::Calls));
-            let Some(more @ 1..) = (inner.bytes + bytes).checked_sub(held) else { return Ok(()) };
-            if !state.ledger.admits(&flow, Pool::Calls, more, true) {
-                return state.refuse(inner.slot);
+        }
+
+        let kept = self.with(|state, slot| {
+            let flow = state.budget.ledger.slot(slot).flow.clone();
+            if !state.budget.admits(&flow, bytes - before, level_of(call.kind)) {
+                return state.refuse(slot);
             }
-            state.ledger.set(inner.slot, Pool::Calls, held + more);
-            inner.kept[0].store(bytes, Ordering::Relaxed);
+            state.budget.set(slot, Charge::Fixed, call.first_bytes + bytes);
+            call.kept_bytes.store(bytes, Ordering::Relaxed);
             Ok(())
-        })
+        });
+        kept.unwrap_or(Ok(()))
     }
 
     /// Like `keep`, for a buffer that never shrinks.
     pub(crate) fn keep_request(&self, bytes: usize) -> Result<()> {
         self.keep(bytes)?;
-        self.0.iter().for_each(|inner| _ = inner.kept[1].fetch_max(bytes, Ordering::Relaxed));
+        if let Some(call) = self.as_call() {
+            call.request_buffer_bytes.fetch_max(bytes, Ordering::Relaxed);
+        }
         Ok(())
     }
 
     /// Gives back what this call keeps beyond `bytes`.
     pub(crate) fn keep_only(&self, bytes: usize) {
-        let Some(inner) = &self.0 else { return };
-        let bytes = bytes.max(inner.kept[1].load(Ordering::Relaxed));
-        if inner.kept[0].fetch_min(bytes, Ordering::Relaxed) > bytes {
-            self.set(Pool::Calls, inner.bytes + bytes);
+        let Some(call) = self.as_call() else { return };
+        let bytes = bytes.max(call.request_buffer_bytes.load(Ordering::Relaxed));
+        if call.kept_bytes.fetch_min(bytes, Ordering::Relaxed) > bytes {
+            self.set(Charge::Fixed, call.first_bytes + bytes);
         }
-    }
-
-    /// Makes a response with `make`, which also says how much memory that takes. While the call
-    /// waits for the memory it holds no response, and makes it again.
-    pub(crate) async fn make<T>(&self, make: impl Fn() -> Result<(T, usize)>) -> Result<T> {
-        loop {
-            let (response, bytes) = make()?;
-            self.note_read(bytes);
-            if self.try_reserve(bytes) {
-                return Ok(response);
-            }
-            drop(response);
-            self.reserve(bytes).await?;
-        }
-    }
-
-    /// Notes that this call reads at least `bytes`. Long reads leave memory for other calls.
-    pub(crate) fn note_read(&self, bytes: usize) {
-        if bytes >= LONG_READ_BYTES.get() {
-            self.with(|state, slot| state.ledger.slot_mut(slot).is_long_read = true);
-        }
-    }
-
-    /// Notes that this call is refused.
-    pub(crate) fn note_refusal(&self) {
-        self.with(State::refuse);
     }
 
     /// Checks that the user of this call may have another watcher.
     pub(crate) fn may_watch(&self) -> Result<()> {
-        let Some(inner) = self.0.as_ref().filter(|inner| !inner.admission.users.is_empty()) else {
+        let Some(inner) = &self.0 else { return Ok(()) };
+        if inner.admission.users.is_empty() {
             return Ok(());
-        };
+        }
+
         inner.admission.with(|state| {
-            let flow = &state.ledger.slot(inner.slot).flow;
-            let held = state.ledger.held(flow).of(Pool::Watchers) as u64;
+            let ledger = &state.budget.ledger;
+            let flow = &ledger.slot(inner.slot).flow;
+            let watchers = ledger.held(flow).of(Charge::Watchers) as u64;
             match inner.admission.limit_of(flow).watches {
-                Some(most) if held >= most => state.refuse(inner.slot),
+                Some(most) if watchers >= most => state.refuse(inner.slot),
                 Some(_) | None => Ok(()),
             }
         })
     }
+}
 
+// --- turns ---
+
+impl Permit {
     /// Queues for work of this cost. The work may begin when `Turn::begun` completes.
     pub(crate) fn queue(&self, work: Work, cost: usize) -> Turn {
-        let enter = |state: &mut State, slot| {
-            let flow = state.ledger.slot(slot).flow.clone();
+        let mut turn = Turn { permit: self.clone(), work, ticket: None, woken: None };
+        self.with(|state, slot| {
+            let flow = state.budget.ledger.slot(slot).flow.clone();
             if flow.client == ClientId::Member {
-                return None;
+                return;
             }
-            let is_alone = |flow: &Flow| state.callers.is_alone(&flow.client);
-            let (ticket, woken) = state.turns[work as usize].enter(flow.clone(), cost, is_alone);
-            if woken.is_some() && !matches!(work, Work::Input | Work::Events) {
-                state.ledger.note(&flow.client, Action::Delayed);
-            }
-            Some((ticket, woken))
-        };
-        let (ticket, woken) = self.with(enter).flatten().unzip();
-        Turn { permit: self.clone(), work, ticket, woken: woken.flatten() }
-    }
 
-    /// Whether all other clients are idle.
-    pub(crate) fn is_alone(&self) -> bool {
-        let is_alone =
-            |state: &mut State, at| state.callers.is_alone(&state.ledger.slot(at).flow.client);
-        self.with(is_alone).unwrap_or(true)
+            let (ticket, woken) = state.turns[work as usize].enter(flow.clone(), cost);
+            if woken.is_some() && !matches!(work, Work::Input | Work::Events) {
+                state.budget.record(&flow.client, Action::Delayed);
+            }
+            turn.ticket = Some(ticket);
+            turn.woken = woken;
+        });
+        turn
     }
 
     /// Completes once a turn has come and the other tasks have run. It is for streams: one whose
     /// client reads nothing is not polled, and would keep a turn of its own for ever.
     pub(crate) fn pace(&self, work: Work) -> BoxFuture<'static, ()> {
-        if self.0.is_none() {
+        if self.is_internal() {
             return Box::pin(detcd_env::yield_now());
         }
+
         let mut turn = self.queue(work, 1);
         let task = tokio::spawn(async move {
             turn.begun().await;
@@ -426,10 +468,37 @@ impl Permit {
 }
 
 impl State {
-    fn refuse(&mut self, slot: usize) -> Result<()> {
-        let client = self.ledger.slot(slot).flow.client.clone();
-        self.ledger.note(&client, Action::Refused);
+    fn client(&self, slot: SlotId) -> &ClientId {
+        &self.budget.ledger.slot(slot).flow.client
+    }
+
+    fn is_evicted(&self, slot: SlotId) -> bool {
+        *self.client(slot) == ClientId::Evicted
+    }
+
+    fn refuse(&mut self, slot: SlotId) -> Result<()> {
+        let client = self.client(slot).clone();
+        self.budget.record(&client, Action::Refused);
         Err(Error::OverLimit)
+    }
+
+    /// Gives a connection to a client. Proven clients may have `most` connections together.
+    fn assign_connection(&mut self, slot: SlotId, flow: Flow, most: usize) {
+        if *self.client(slot) == flow.client || self.is_evicted(slot) {
+            return;
+        }
+
+        let is_new = self.client(slot).is_unauthenticated() && flow.client.is_proven();
+        if is_new && !self.budget.make_room_for_client(&flow, most) {
+            self.budget.record(&flow.client, Action::Refused);
+            return self.budget.evict(slot);
+        }
+
+        // Without memory it stays unauthenticated, and so is among the first to be evicted.
+        let has_memory = !is_new || self.budget.admits(&flow, 0, Level::Overcommit);
+        if has_memory && !self.is_evicted(slot) {
+            self.budget.transfer(slot, flow);
+        }
     }
 }
 
@@ -438,7 +507,7 @@ pub(crate) struct Turn {
     permit: Permit,
     work: Work,
     ticket: Option<Ticket>,
-    woken: Option<tokio::sync::oneshot::Receiver<()>>,
+    woken: Option<oneshot::Receiver<()>>,
 }
 
 impl Turn {
@@ -458,8 +527,6 @@ impl Turn {
 impl Drop for Turn {
     fn drop(&mut self) {
         let Some(ticket) = &self.ticket else { return };
-        self.permit.with(|State { turns, callers, .. }, _| {
-            turns[self.work as usize].leave(ticket, |flow| callers.is_alone(&flow.client));
-        });
+        self.permit.with(|state, _| state.turns[self.work as usize].leave(ticket));
     }
 }

@@ -7,27 +7,30 @@ use futures::FutureExt;
 use proptest::prelude::*;
 
 const MIB: usize = 1 << 20;
-/// The size of each pool.
-const POOL: usize = 100 * MIB;
+const BUDGET: usize = 100 * MIB;
 
 fn admission(users: &str) -> Arc<Admission> {
     let users = UserLimits::parse(users).expect("valid");
-    let limits = Limits { memory_bytes: 5 * POOL, users, ..Limits::default() };
-    Admission::new(&limits, Arc::new(ManualClock::new()))
+    let limits = Limits { users, ..Limits::default() };
+    let admission = Admission::new(&limits, Arc::new(ManualClock::new()));
+    admission.with(|state| state.budget.bytes = BUDGET);
+    admission
 }
 
-fn stranger(admission: &Arc<Admission>, host: u8, most: usize) -> Option<Permit> {
+fn unauthenticated(admission: &Arc<Admission>, host: u8, most: usize) -> Option<Permit> {
     Permit::connect(admission, Port::Clients, Some([10, 0, 0, host].into()), most)
 }
 
 fn user(admission: &Arc<Admission>, name: &str) -> Permit {
-    let connection = stranger(admission, 1, 1000).expect("there is room");
+    let connection = unauthenticated(admission, 1, 100_000).expect("there is room");
     connection.prove(ClientId::User(name.into()));
     connection
 }
 
 fn call(connection: &Permit) -> Permit {
-    connection.call(Kind::default(), 1000, false).expect("there is room")
+    let call = connection.call(Kind::default(), 1000, false).expect("there is room");
+    call.await_server();
+    call
 }
 
 /// Calls with a mebibyte of data each, for as long as they get it at once.
@@ -43,63 +46,131 @@ fn pass(admission: &Admission, secs: usize) {
     (0..secs).for_each(|_| drop(admission.with(|state| state.tick(Mono::ZERO))));
 }
 
-#[test]
-fn a_client_uses_what_is_idle_and_the_largest_makes_room_for_the_shares_of_others() {
-    let admission = admission("");
-    let first = take_all(&user(&admission, "a"));
-    let second = take_all(&user(&admission, "b"));
-    assert_eq!((first.len(), second.len()), (75, 25));
-    assert!(!first.iter().any(is_evicted));
-    let third = take_all(&user(&admission, "c"));
-    assert_eq!(third.len(), 16);
-    assert!(first.iter().filter(|call| is_evicted(call)).count() >= 16);
-    assert!(!second.iter().chain(&third).any(is_evicted));
+fn watch(connection: &Permit, bytes: usize) -> Option<Permit> {
+    let stream = connection.call(Kind::of("etcdserverpb.Watch/Watch"), bytes, false)?;
+    stream.await_server();
+    Some(stream)
 }
 
 #[test]
-fn one_call_may_overdraw_until_a_smaller_client_has_waited_for_that() {
-    let admission = admission("");
-    let (greedy, quiet) = (user(&admission, "a"), user(&admission, "b"));
-    let (long, next, other) = (call(&greedy), call(&greedy), call(&quiet));
-    assert_eq!(long.reserve(3 * POOL).now_or_never(), Some(Ok(())));
-    let mut own = Box::pin(next.reserve(POOL));
-    assert_eq!((&mut own).now_or_never(), None);
-    pass(&admission, 100);
-    assert!(other.try_reserve(MIB) && !is_evicted(&long) && !is_evicted(&greedy));
-    let mut waiting = Box::pin(other.reserve(POOL));
-    assert_eq!((&mut waiting).now_or_never(), None);
-    pass(&admission, 2);
-    assert!(is_evicted(&long));
-    drop(own);
-    drop(next);
-    assert_eq!(waiting.now_or_never(), Some(Ok(())));
-}
+fn nobody_is_limited_while_memory_is_plentiful() {
+    for clients in [1, 2000] {
+        let admission = admission("");
+        let connections = (0..2000).map(|n| user(&admission, &(n % clients).to_string()));
+        let streams: Vec<Permit> = connections.filter_map(|it| watch(&it, 16 << 10)).collect();
+        assert_eq!(streams.len(), 2000);
 
-#[test]
-fn a_frozen_connection_does_not_hold_up_another_of_the_same_client_for_ever() {
-    let admission = admission("");
-    let (frozen, healthy) = (user(&admission, "a"), user(&admission, "a"));
-    let (long, next) = (call(&frozen), call(&healthy));
-    assert_eq!(long.reserve(POOL).now_or_never(), Some(Ok(())));
-    let mut waiting = Box::pin(next.reserve(POOL));
-    assert_eq!((&mut waiting).now_or_never(), None);
-    for _ in 0..3 {
-        long.moved();
-        pass(&admission, 25);
-        assert!(!is_evicted(&frozen));
+        streams.iter().for_each(Permit::await_client);
+        pass(&admission, 100);
+        assert_eq!(admission.with(|state| state.budget.actions), [0; 3]);
     }
-    pass(&admission, 10);
-    assert!(is_evicted(&frozen));
 }
 
 #[test]
-fn long_reads_leave_memory_for_the_events_and_writes_of_their_client() {
-    let connection = user(&admission(""), "a");
-    let reads: Vec<Permit> = (0..9).map(|_| call(&connection)).collect();
-    reads.iter().for_each(|read| read.note_read(MIB));
-    let mut waiting: Vec<_> = reads.iter().map(|read| read.reserve(30 * MIB).boxed()).collect();
-    waiting.retain_mut(|read| read.now_or_never().is_none());
-    assert_eq!((waiting.len(), take_all(&connection).len()), (6, 15));
+fn the_largest_holder_waits_and_leaves_memory_for_short_calls_and_small_clients() {
+    let admission = admission("");
+    let greedy = user(&admission, "a");
+    let held = take_all(&greedy);
+    assert_eq!(held.len(), 69);
+
+    assert!(call(&greedy).try_reserve(60 << 10));
+    assert_eq!(take_all(&user(&admission, "b")).len(), 17);
+    assert!(!held.iter().any(is_evicted));
+}
+
+#[test]
+fn clients_that_make_no_progress_go_before_the_largest_holder() {
+    let admission = admission("");
+    let [largest, frozen, waiting] = ["a", "b", "c"].map(|name| call(&user(&admission, name)));
+    assert!(largest.try_reserve(55 * MIB) && frozen.try_reserve(10 * MIB));
+    frozen.await_client();
+
+    let mut reservation = waiting.reserve(20 * MIB).boxed();
+    assert_eq!((&mut reservation).now_or_never(), None);
+    for _ in 0..5 {
+        largest.await_client();
+        pass(&admission, 1);
+    }
+    assert!(is_evicted(&frozen) && !is_evicted(&largest));
+
+    drop(frozen);
+    assert_eq!(reservation.now_or_never(), Some(Ok(())));
+}
+
+#[test]
+fn a_long_wait_evicts_a_far_larger_holder_but_no_equal_one() {
+    for (wanted_mib, evicts) in [(20, true), (60, false)] {
+        let admission = admission("");
+        let [holder, waiting] = ["a", "b"].map(|name| call(&user(&admission, name)));
+        assert!(holder.try_reserve(65 * MIB));
+
+        let mut reservation = waiting.reserve(wanted_mib * MIB).boxed();
+        assert_eq!((&mut reservation).now_or_never(), None);
+        pass(&admission, 30);
+        assert_eq!(is_evicted(&holder), evicts);
+
+        drop(holder);
+        assert_eq!(reservation.now_or_never(), Some(Ok(())));
+    }
+}
+
+#[test]
+fn a_call_that_cannot_fit_gets_an_error_and_does_not_wait_for_ever() {
+    let admission = admission("");
+    let connection = user(&admission, "a");
+    let read = call(&connection);
+    assert!(matches!(read.reserve(81 * MIB).now_or_never(), Some(Err(Error::ResponseTooLarge(_)))));
+
+    let _watchers = watch(&connection, 60 * MIB).expect("there is room");
+    let mut reservation = read.reserve(30 * MIB).boxed();
+    assert_eq!((&mut reservation).now_or_never(), None);
+    pass(&admission, 10);
+    assert_eq!(reservation.now_or_never(), Some(Err(Error::OverLimit)));
+}
+
+#[test]
+fn a_store_that_grows_takes_its_memory_from_the_largest_holder() {
+    let admission = admission("");
+    let small = call(&user(&admission, "a"));
+    assert!(small.try_reserve(5 * MIB));
+    let _large = take_all(&user(&admission, "b"));
+
+    admission.with(|state| state.budget.bytes = BUDGET / 2);
+    pass(&admission, 1);
+    assert!(admission.held_bytes() <= BUDGET / 2 && !is_evicted(&small));
+}
+
+#[test]
+fn urgent_calls_pass_the_flood_of_their_own_client() {
+    let greedy = user(&admission(""), "root");
+    let _flood: Vec<Permit> =
+        std::iter::from_fn(|| greedy.call(Kind::default(), MIB, false)).collect();
+    assert!(greedy.call(Kind::of("etcdserverpb.Maintenance/Alarm"), MIB, false).is_some());
+}
+
+#[test]
+fn unauthenticated_connections_lose_their_place_only_when_it_is_needed() {
+    let admission = admission("");
+    let proven = user(&admission, "a");
+    let early = unauthenticated(&admission, 2, 8).expect("room");
+    let unfinished = early.call(Kind::default(), 1000, false).expect("room");
+    pass(&admission, 100);
+
+    let silent: Vec<Permit> = (0..9).filter_map(|_| unauthenticated(&admission, 3, 8)).collect();
+    assert_eq!(silent.iter().position(|connection| !is_evicted(connection)), Some(3));
+    assert!(![proven, early, unfinished].iter().any(is_evicted));
+
+    let _flood: Vec<_> = (0..20_000).map(|_| unauthenticated(&admission, 4, 100_000)).collect();
+    assert!(admission.held_bytes() <= BUDGET / 2 + MIB);
+}
+
+#[test]
+fn a_client_that_reads_takes_no_turns_from_one_that_writes() {
+    let admission = admission("");
+    let [writer, reader] = ["a", "b"].map(|name| call(&user(&admission, name)));
+    let _read = reader.queue(Work::Read, 1);
+    let writes: Vec<Turn> = (0..24).map(|_| writer.queue(Work::Write, 200_000)).collect();
+    assert!(writes.iter().all(Turn::has_begun));
 }
 
 #[test]
@@ -121,62 +192,10 @@ fn a_call_without_a_token_does_not_count_for_the_last_user_of_its_connection() {
 }
 
 #[test]
-fn idle_clients_do_not_shrink_a_share_in_favour_of_the_largest_holder() {
-    let admission = admission("");
-    let _idle: Vec<Permit> = (0..500).map(|n| user(&admission, &n.to_string())).collect();
-    let greedy = user(&admission, "greedy");
-    let watch = Kind::of("etcdserverpb.Watch/Watch");
-    let _all: Vec<Permit> = std::iter::from_fn(|| greedy.call(watch, MIB, false)).collect();
-    assert!(greedy.call(Kind::default(), MIB, false).is_some(), "its own short calls fit too");
-    assert_eq!(call(&user(&admission, "quiet")).keep(10 * MIB), Ok(()));
-}
-
-#[test]
-fn streams_that_are_not_read_leave_the_overdraft_to_other_calls() {
-    let admission = admission("");
-    let (connection, other) = (user(&admission, "a"), user(&admission, "a"));
-    let watch = |_| connection.call(Kind::of("etcdserverpb.Watch/Watch"), 1000, false);
-    let streams: Vec<Permit> = (0..60).filter_map(watch).collect();
-    let mut waiting: Vec<_> = streams.iter().map(|it| it.wait_for(2 * MIB).boxed()).collect();
-    waiting.retain_mut(|stream| stream.now_or_never().is_none());
-    assert_eq!(waiting.len(), 22);
-    assert_eq!(call(&connection).reserve(MIB).now_or_never(), Some(Ok(())));
-    pass(&admission, 40);
-    assert!(!is_evicted(&connection), "it holds up only itself");
-    let healthy = other.call(Kind::of("etcdserverpb.Watch/Watch"), 1000, false).expect("room");
-    let mut held_up = healthy.wait_for(2 * MIB).boxed();
-    assert_eq!((&mut held_up).now_or_never(), None);
-    pass(&admission, 1);
-    assert!(is_evicted(&connection) && !is_evicted(&other));
-}
-
-#[test]
-fn urgent_calls_have_a_share_of_their_own() {
-    let greedy = user(&admission(""), "root");
-    let open = |kind| std::iter::from_fn(|| greedy.call(kind, MIB, false)).collect::<Vec<_>>();
-    let (usual, urgent) = (open(Kind::default()), open(Kind::of("etcdserverpb.Maintenance/Alarm")));
-    assert_eq!((usual.len(), urgent.len()), (74, 25));
-    assert!(!usual.iter().any(is_evicted));
-}
-
-#[test]
-fn a_full_port_evicts_the_oldest_stranger_of_the_address_with_most() {
-    let admission = admission("");
-    let (proven, early) = (user(&admission, "a"), stranger(&admission, 2, 8).expect("room"));
-    let silent: Vec<Permit> = (0..9).filter_map(|_| stranger(&admission, 3, 8)).collect();
-    assert_eq!(silent.iter().position(|connection| !is_evicted(connection)), Some(3));
-    assert!(!is_evicted(&proven) && !is_evicted(&early));
-    let (unfinished, complete) = (call(&early), call(&early));
-    complete.identify(None, || false).expect("it stays a stranger");
-    pass(&admission, 21);
-    assert!(is_evicted(&unfinished) && !is_evicted(&complete));
-}
-
-#[test]
 fn a_client_with_all_connections_gets_no_more_and_gives_one_to_a_newcomer() {
     let admission = admission("");
     let connect = |name: &str| {
-        let connection = stranger(&admission, 1, 100).expect("a stranger always gets in");
+        let connection = unauthenticated(&admission, 1, 100).expect("a newcomer always gets in");
         connection.prove(ClientId::User(name.into()));
         connection
     };
@@ -197,13 +216,13 @@ fn a_user_is_refused_while_its_other_calls_have_all_its_bytes() {
 }
 
 #[test]
-fn writes_take_turns_by_their_bytes_and_a_short_one_needs_none() {
+fn writes_take_turns_by_their_bytes_and_a_quiet_client_needs_none() {
     let admission = admission("");
     let (large, small) = (call(&user(&admission, "a")), call(&user(&admission, "b")));
     let mut turns: Vec<(char, Turn)> = Vec::new();
-    turns.extend((0..3).map(|_| ('L', large.queue(Work::Write, MIB))));
-    turns.extend((0..4).map(|_| ('s', small.queue(Work::Write, MIB / 2))));
-    assert!(small.queue(Work::Write, WRITE_COST_MIN).has_begun());
+    turns.extend((0..3).map(|_| ('L', large.queue(Work::Write, 8 * MIB))));
+    turns.extend((0..4).map(|_| ('s', small.queue(Work::Write, 4 * MIB))));
+    assert!(call(&user(&admission, "c")).queue(Work::Write, WRITE_COST_MIN).has_begun());
     let mut order = String::new();
     while let Some(at) = turns.iter_mut().position(|(_, it)| it.begun().now_or_never().is_some()) {
         order.push(turns.remove(at).0);
@@ -212,8 +231,12 @@ fn writes_take_turns_by_their_bytes_and_a_short_one_needs_none() {
 }
 
 async fn grow(call: Permit, bytes: usize) -> Permit {
-    call.wait_for(bytes / 2).await;
-    call.wait_for(bytes).await;
+    let growth = async {
+        if call.wait_for(bytes / 2).await.is_ok() {
+            let _may_be_refused = call.wait_for(bytes).await;
+        }
+    };
+    futures::future::select(call.evicted().boxed(), growth.boxed()).await;
     call
 }
 
@@ -223,7 +246,7 @@ proptest! {
         steps in prop::collection::vec((0..4_usize, 0..8_u8, 0..60 * MIB), 1..60),
     ) {
         let admission = admission("");
-        let mut connections = vec![stranger(&admission, 9, 1000).expect("there is room")];
+        let mut connections = vec![unauthenticated(&admission, 9, 1000).expect("there is room")];
         connections.extend(["a", "b", "c"].map(|name| user(&admission, name)));
         let mut calls = Vec::new();
         for (client, step, bytes) in steps {
@@ -240,11 +263,14 @@ proptest! {
         while !calls.is_empty() {
             let before = calls.len();
             calls.retain(|call| call.clone().now_or_never().is_none());
+            pass(&admission, 10);
+            calls.retain(|call| call.clone().now_or_never().is_none());
+            pass(&admission, 10);
             calls.retain(|call| call.clone().now_or_never().is_none());
             prop_assert!(calls.len() < before, "{} calls wait for each other", before);
         }
         drop(connections);
         prop_assert_eq!(admission.held_bytes(), 0);
-        prop_assert!(admission.with(|it| it.ledger.accounts.is_empty()));
+        prop_assert!(admission.with(|it| it.budget.ledger.accounts.is_empty()));
     }
 }

@@ -1,4 +1,7 @@
 //! Lets costly work take turns by client: start-time fair queuing (Goyal, Vin and Cheng, 1996).
+//!
+//! Each kind of work has a fixed capacity, which is enough to keep the member busy. Work waits only
+//! while other work of its kind uses that up.
 
 use super::client::Flow;
 use crate::member::Limits;
@@ -6,7 +9,9 @@ use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
 /// A write costs its bytes, and at least this.
-pub(crate) const WRITE_COST_MIN: usize = 4 << 10;
+pub(crate) const WRITE_COST_MIN: usize = 1 << 10;
+/// The bytes of writes in flight. More would only make a quiet client wait longer behind a flood.
+const WRITE_BYTES_MAX: usize = 8 << 20;
 
 /// Work that has a queue of its own.
 #[derive(Clone, Copy, Debug)]
@@ -23,33 +28,28 @@ pub(crate) enum Work {
     Events,
 }
 
-/// The cost of the work that may run at once.
-#[derive(Clone, Copy, Default)]
-struct Capacity {
-    /// While no other client is active, and while one is.
-    alone: usize,
-    shared: usize,
-    /// Beside that, work of at most `light` needs no turn: `own` of each client, and `own_max` of
-    /// all together. So a quiet client never queues.
-    light: usize,
-    own: usize,
-    own_max: usize,
-}
+/// The virtual time at which work starts, and a number that makes it unique.
+type Place = (u64, u64);
 
 /// Work that waits or runs.
 pub(super) struct Ticket {
     flow: Flow,
     cost: usize,
-    /// Its place in the queue. Light work has none.
-    place: Option<(u64, u64)>,
+    place: Place,
+    /// It counts for `Turns::extra`.
+    is_extra: bool,
 }
 
 #[derive(Default)]
 struct Usage {
     tickets: usize,
-    own: usize,
     /// The virtual time at which the last work of this flow ends.
     finish: u64,
+}
+
+struct Waiter {
+    cost: usize,
+    wake: oneshot::Sender<()>,
 }
 
 /// The queue for one kind of work.
@@ -57,95 +57,93 @@ struct Usage {
 /// Invariant: if anybody waits, something runs.
 #[derive(Default)]
 pub(super) struct Turns {
-    capacity: Capacity,
+    /// The cost of the work that may run at once, and of the work that does.
+    capacity: usize,
     running: usize,
-    own: usize,
-    /// The virtual time, and the number of the last ticket.
-    now: u64,
-    number: u64,
+    /// Up to a quarter more runs for clients that have no other work here. So a quiet client need
+    /// not wait for the end of somebody's long read.
+    extra: usize,
+    virtual_time: u64,
+    last_number: u64,
     flows: BTreeMap<Flow, Usage>,
-    waiting: BTreeMap<(u64, u64), (Flow, usize, oneshot::Sender<()>)>,
+    waiting: BTreeMap<Place, Waiter>,
 }
 
 impl Turns {
     /// The queues in the order of `Work`.
     pub(super) fn all(limits: &Limits) -> [Turns; 6] {
-        // A quarter of the pending table is left for the requests of the member itself.
-        let writes = limits.max_pending_bytes.min(limits.max_pending_requests * WRITE_COST_MIN);
-        let cores = limits.cores;
-        let capacities = [
-            (writes / 2, (writes / 2).min(1 << 20), 16 * WRITE_COST_MIN, 1 << 20, writes / 4),
-            (32 * cores, cores / 2, 1, 1, 32 * cores),
-            (cores.min(2), (cores / 2).min(2), 0, 0, 0),
-            (1 << 16, 1 << 12, 1, 1 << 12, 1 << 16),
-            (8 * cores, cores, 1, 2, 32 * cores),
-            (256 * cores, 4 * cores, 1, 4, 64 * cores),
-        ];
-        capacities.map(|(alone, shared, light, own, own_max)| Turns {
-            capacity: Capacity { alone, shared, light, own, own_max },
-            ..Turns::default()
-        })
+        // A part of the pending table is left for the requests of the member itself.
+        let pending = limits.max_pending_bytes.min(limits.max_pending_requests * WRITE_COST_MIN);
+        let writes = WRITE_BYTES_MAX.min(limits.memory().queue_bytes()).min(pending / 2);
+        let logins = limits.cores.min(2);
+        let renewals = 1 << 16;
+        let tasks = 4 * limits.cores;
+
+        [writes, tasks, logins, renewals, tasks, tasks]
+            .map(|capacity| Turns { capacity, ..Turns::default() })
     }
 
-    /// Enters work. If it must wait, the receiver completes at its turn. `is_alone` says whether
-    /// all other clients are idle.
+    /// Enters work. If it must wait, the receiver completes at its turn.
     pub(super) fn enter(
         &mut self,
         flow: Flow,
         cost: usize,
-        is_alone: impl Fn(&Flow) -> bool,
     ) -> (Ticket, Option<oneshot::Receiver<()>>) {
-        let Capacity { light, own, own_max, .. } = self.capacity;
-        let runs = self.waiting.is_empty() && self.fits(cost, is_alone(&flow));
+        let is_idle = self.waiting.is_empty() && self.fits(cost);
         let usage = self.flows.entry(flow.clone()).or_default();
-        usage.tickets += 1;
-        if cost <= light && usage.own + cost <= own && self.own + cost <= own_max {
-            (usage.own, self.own) = (usage.own + cost, self.own + cost);
-            return (Ticket { flow, cost, place: None }, None);
-        }
-        let start = if runs { self.now } else { self.now.max(usage.finish) };
+        let is_extra = !is_idle && usage.tickets == 0 && self.extra + cost <= self.capacity / 4;
+
+        // Capacity that nobody else wanted is not held against a client.
+        let start = if is_idle { self.virtual_time } else { self.virtual_time.max(usage.finish) };
         usage.finish = start + cost as u64;
-        self.number += 1;
-        let place = (start, self.number);
-        let ticket = Ticket { flow: flow.clone(), cost, place: Some(place) };
-        if runs {
+        usage.tickets += 1;
+        self.last_number += 1;
+        let ticket = Ticket { flow, cost, place: (start, self.last_number), is_extra };
+
+        if is_extra {
+            self.extra += cost;
+            return (ticket, None);
+        }
+        if is_idle {
             self.running += cost;
             return (ticket, None);
         }
+
         let (wake, woken) = oneshot::channel();
-        self.waiting.insert(place, (flow, cost, wake));
-        self.advance(is_alone);
+        self.waiting.insert(ticket.place, Waiter { cost, wake });
+        self.advance();
         (ticket, Some(woken))
     }
 
     /// Ends work, whether it runs or still waits.
-    pub(super) fn leave(&mut self, ticket: &Ticket, is_alone: impl Fn(&Flow) -> bool) {
-        let usage = self.flows.get_mut(&ticket.flow).expect("it has a ticket");
-        match ticket.place {
-            None => (usage.own, self.own) = (usage.own - ticket.cost, self.own - ticket.cost),
-            Some(place) if self.waiting.remove(&place).is_some() => {}
-            Some(_) => self.running -= ticket.cost,
+    pub(super) fn leave(&mut self, ticket: &Ticket) {
+        if ticket.is_extra {
+            self.extra -= ticket.cost;
+        } else if self.waiting.remove(&ticket.place).is_none() {
+            self.running -= ticket.cost;
         }
+
+        let usage = self.flows.get_mut(&ticket.flow).expect("it has a ticket");
         usage.tickets -= 1;
         if usage.tickets == 0 {
             self.flows.remove(&ticket.flow);
         }
-        self.advance(is_alone);
+        self.advance();
     }
 
-    fn fits(&self, cost: usize, is_alone: bool) -> bool {
-        let Capacity { alone, shared, .. } = self.capacity;
-        self.running == 0 || self.running + cost <= if is_alone { alone } else { shared }
+    fn fits(&self, cost: usize) -> bool {
+        self.running == 0 || self.running + cost <= self.capacity
     }
 
-    fn advance(&mut self, is_alone: impl Fn(&Flow) -> bool) {
-        while let Some((_, (flow, cost, _))) = self.waiting.first_key_value()
-            && self.fits(*cost, is_alone(flow))
+    fn advance(&mut self) {
+        while let Some((_, next)) = self.waiting.first_key_value()
+            && self.fits(next.cost)
         {
-            let ((start, _), (_, cost, wake)) = self.waiting.pop_first().expect("it was just seen");
-            (self.now, self.running) = (start, self.running + cost);
+            let ((start, _), next) = self.waiting.pop_first().expect("it was just seen");
+            self.virtual_time = start;
+            self.running += next.cost;
             // A caller that is gone is about to leave.
-            let _gone = wake.send(());
+            let _gone = next.wake.send(());
         }
     }
 }

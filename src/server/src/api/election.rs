@@ -1,5 +1,6 @@
 //! The Election service: elections for clients that have no library for them.
 
+use crate::admission::Permit;
 use crate::api::encoder::encoded;
 use crate::api::interceptor::{Interceptor, permit};
 use crate::handle::Handle;
@@ -11,6 +12,8 @@ use detcd_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
+use detcd_state::mvcc::ResponseSize;
+use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost::Message;
 use std::sync::Arc;
@@ -110,6 +113,10 @@ impl Election for ElectionApi {
                 Err(error) => Some((Err(to_status(error)), None)),
             }
         });
+        let states = states.then({
+            let permit = permit.clone();
+            move |state| with_memory(permit.clone(), state)
+        });
         Ok(encoded(accepted.respond(states), permit))
     }
 
@@ -124,4 +131,15 @@ impl Election for ElectionApi {
         };
         self.interceptor.unary_status(&self.resign, request, work).await
     }
+}
+
+/// Passes a response on once there is memory to encode it.
+async fn with_memory(
+    permit: Permit,
+    response: Result<LeaderResponse, Status>,
+) -> Result<LeaderResponse, Status> {
+    let response = response?;
+    let bytes = permit.response_bytes(ResponseSize::of(response.kv.as_slice()));
+    permit.wait_for(bytes).await.map_err(to_status)?;
+    Ok(response)
 }

@@ -1,29 +1,26 @@
 //! Encodes the responses of streams whose messages may be long.
 //!
 //! The gRPC library would keep a buffer as long as the longest message, for as long as the stream
-//! is open. Here each frame has its own, and a stream waits while there is no memory for one.
+//! is open. Here each frame has its own. A stream reserves the memory before it yields a message.
 
-use crate::admission::{FREE_BYTES, Permit, Pool};
+use crate::admission::Permit;
 use crate::api::framing::{self, PREFIX_BYTES};
 use bytes::Bytes;
 use detcd_env::Threshold;
-use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{Stream, StreamExt};
 use http_body_util::StreamBody;
 use hyper::HeaderMap;
 use hyper::body::Frame;
 use prost::Message;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use tonic::body::Body;
 use tonic::{Response, Status};
 
 /// Messages that are ready share a frame, until it is this long.
 const FRAME_BYTES: Threshold = Threshold::new("encoder/frame-bytes", 32 << 10, 16);
-/// While memory is scarce, a stream needs this much before it makes its next message.
-const MESSAGE_BYTES: Threshold = Threshold::new("encoder/message-bytes", 2 << 20, 1 << 10);
 
 type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
@@ -47,7 +44,7 @@ pub(crate) fn encoded<M: Message + 'static>(
         return response;
     }
     let messages = Some(response.into_inner());
-    let body = Body::new(StreamBody::new(Encoder { messages, permit, waiting: None, end: None }));
+    let body = Body::new(StreamBody::new(Encoder { messages, end: None }));
     let mut response = Response::new(stream::empty().boxed());
     response.extensions_mut().insert(Encoded(Arc::new(Mutex::new(Some(body)))));
     response
@@ -57,8 +54,6 @@ struct Encoder<M> {
     /// `None` after the last one. Then `end` has the status until that is sent.
     messages: Option<Messages<M>>,
     end: Option<Status>,
-    permit: Permit,
-    waiting: Option<BoxFuture<'static, ()>>,
 }
 
 impl<M: Message> Encoder<M> {
@@ -90,18 +85,7 @@ impl<M: Message> Stream for Encoder<M> {
     type Item = Result<Frame<Bytes>, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.waiting.is_none() && self.messages.is_some() && self.permit.is_scarce() {
-            let permit = self.permit.clone();
-            self.waiting = Some(async move { permit.wait_for(MESSAGE_BYTES.get()).await }.boxed());
-        }
-        if let Some(waiting) = &mut self.waiting {
-            ready!(waiting.poll_unpin(cx));
-        }
         let data = self.take_ready(cx);
-        if self.waiting.take().is_some() {
-            // The response body gives back the memory of a long frame.
-            self.permit.set(Pool::Data, if data.len() > FREE_BYTES.get() { data.len() } else { 0 });
-        }
         if !data.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(data.into()))));
         }

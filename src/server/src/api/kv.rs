@@ -1,5 +1,6 @@
 //! The KV service: reads, writes, transactions and compaction.
 
+use crate::admission::Charge;
 use crate::api::audit::subject::Audited;
 use crate::api::encoder::encoded;
 use crate::api::interceptor::{Interceptor, permit};
@@ -17,7 +18,7 @@ use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::{Error, to_status};
 use detcd_state::apply::admission;
 use detcd_state::apply::admission::StreamLimit;
-use detcd_state::mvcc::RangeCursor;
+use detcd_state::mvcc::{RangeCursor, ResponseSize};
 use futures::stream::{self, BoxStream, StreamExt};
 use prost::Message;
 use std::sync::Arc;
@@ -194,6 +195,7 @@ impl Chunks {
             match chunk.await {
                 Ok(Some(chunk)) => {
                     self.keys = (self.keys * 2).min(CHUNK_KEYS_MAX.get());
+                    self.caller.permit.set(Charge::Buffered, ResponseSize::of(&chunk).bytes);
                     if let Some(kvs) = self.waiting.replace(chunk) {
                         let chunk = RangeResponse { kvs, ..Default::default() };
                         return Some(to_response(chunk));
@@ -207,6 +209,7 @@ impl Chunks {
 
     fn last(&mut self) -> Result<RangeStreamResponse, Status> {
         self.ended = true;
+        self.caller.permit.set(Charge::Buffered, 0);
         let last = RangeResponse {
             header: Some(self.header),
             kvs: self.waiting.take().unwrap_or_default(),

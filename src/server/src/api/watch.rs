@@ -1,6 +1,7 @@
 //! The Watch service: a stream of requests in, and a stream of responses out.
 
-use crate::admission::{Permit, Pool, Work};
+use crate::admission::charges::WATCHER_BYTES;
+use crate::admission::{Charge, FREE_BYTES, Permit, Work};
 use crate::api::audit::Origin;
 use crate::api::encoder::encoded;
 use crate::api::interceptor::{Interceptor, credentials, split};
@@ -13,6 +14,7 @@ use detcd_proto::etcdserverpb::watch_server::Watch;
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use detcd_proto::{Error, to_status};
 use detcd_state::auth::Credentials;
+use detcd_state::watch::Batch;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream};
@@ -23,13 +25,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::{Request, Response, Status, Streaming};
 
-/// The memory of a watcher without its keys, and how often those are kept.
-const WATCHER_BYTES: usize = 1 << 10;
+/// How often the keys of a watcher are kept.
 const KEY_COPIES: usize = 2;
 /// A stream takes so many requests before other tasks run.
 const REQUESTS_AT_ONCE: Threshold = Threshold::new("watch/requests-at-once", 128, 1);
-/// While other clients are active, a stream waits for a turn after so many responses.
-const RESPONSES_IN_TURN: Threshold = Threshold::new("watch/responses-in-turn", 8, 1);
+/// A stream waits for a turn after so many responses.
+const RESPONSES_IN_TURN: Threshold = Threshold::new("watch/responses-in-turn", 64, 1);
 
 pub(crate) struct WatchApi {
     interceptor: Arc<Interceptor>,
@@ -72,6 +73,8 @@ impl Watch for WatchApi {
             taken: 0,
             sent: 0,
             turn: None,
+            reservation: None,
+            buffered_bytes: 0,
             requests,
             call: self.watch.clone(),
             failures,
@@ -93,6 +96,10 @@ struct Responses {
     taken: usize,
     sent: usize,
     turn: Option<BoxFuture<'static, ()>>,
+    /// The events that are next in line, while they wait for memory.
+    reservation: Option<(Batch, BoxFuture<'static, Result<(), Error>>)>,
+    /// What the permit is charged for events that only this stream keeps in memory.
+    buffered_bytes: usize,
     /// `None` once the client has closed its sending side.
     requests: Option<Streaming<WatchRequest>>,
     call: Call,
@@ -119,6 +126,55 @@ impl Responses {
         Ok(())
     }
 
+    /// The next response. Long events stay in the hub until there is memory to encode them.
+    fn poll_response(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<WatchResponse, Error>>> {
+        loop {
+            if let Some((batch, reservation)) = &mut self.reservation {
+                if ready!(reservation.poll_unpin(cx)).is_err() {
+                    self.session.cancel_for_memory(*batch);
+                }
+                self.reservation = None;
+            }
+
+            let mut next = None;
+            let polled = self.session.poll_next(cx, &mut |batch| {
+                next = Some(batch);
+                self.permit.try_reserve(encoding_bytes(&self.permit, batch))
+            });
+
+            match (polled, next) {
+                (Poll::Pending, Some(batch)) => {
+                    self.charge_buffered(batch.unshared_bytes);
+                    let permit = self.permit.clone();
+                    let wait = async move { permit.wait_for(encoding_bytes(&permit, batch)).await };
+                    self.reservation = Some((batch, wait.boxed()));
+                }
+                (Poll::Pending, None) => {
+                    self.charge_buffered(0);
+                    return Poll::Pending;
+                }
+                // The charge stays while the response is sent. It stands for its further fragments,
+                // and for the events that the hub queues meanwhile.
+                (response, Some(batch)) => {
+                    self.charge_buffered(batch.unshared_bytes);
+                    return response;
+                }
+                (response, None) => return response,
+            }
+        }
+    }
+
+    fn charge_buffered(&mut self, bytes: usize) {
+        let bytes = if bytes > FREE_BYTES.get() { bytes } else { 0 };
+        if bytes != self.buffered_bytes {
+            self.buffered_bytes = bytes;
+            self.permit.set(Charge::Buffered, bytes);
+        }
+    }
+
     fn admit(&self, create: &WatchCreateRequest) -> Result<(), Error> {
         let (watchers, bytes) = self.count_watchers();
         self.permit.may_watch()?;
@@ -128,7 +184,7 @@ impl Responses {
 
     fn count_watchers(&self) -> (usize, usize) {
         let watchers = self.session.watchers();
-        self.permit.set(Pool::Watchers, watchers.0);
+        self.permit.set(Charge::Watchers, watchers.0);
         self.permit.keep_only(watchers.0 * WATCHER_BYTES + KEY_COPIES * watchers.1);
         watchers
     }
@@ -159,6 +215,11 @@ impl Responses {
     }
 }
 
+/// The memory for sending events, beside their values, which are in memory already.
+fn encoding_bytes(permit: &Permit, batch: Batch) -> usize {
+    permit.response_bytes(batch.size) - batch.unshared_bytes
+}
+
 impl Stream for Responses {
     type Item = Result<WatchResponse, Status>;
 
@@ -182,10 +243,10 @@ impl Stream for Responses {
                 this.failures.inc();
                 Some(Err(status))
             }
-            None => ready!(this.session.poll_next(cx)).map(|response| response.map_err(to_status)),
+            None => ready!(this.poll_response(cx)).map(|response| response.map_err(to_status)),
         };
         this.sent += 1;
-        if this.sent.is_multiple_of(RESPONSES_IN_TURN.get()) && !this.permit.is_alone() {
+        if this.sent.is_multiple_of(RESPONSES_IN_TURN.get()) {
             this.turn = Some(this.permit.pace(Work::Events));
         }
         if let Some(Ok(WatchResponse { events, canceled, .. })) = &response {

@@ -1,6 +1,12 @@
 //! Raises and disarms this member's NOSPACE alarm, and disarms the alarms of removed members.
+//!
+//! The alarm has two causes: the data exceeds the quota, or the keys outgrow the leader's memory.
 
-use crate::member::{Lifecycle, RaftStatus, Settings, State};
+use crate::admission::Admission;
+use crate::member::{
+    Checkpointing, KeysDoNotFit, Lifecycle, RaftStatus, Settings, State, StopReason,
+};
+use crate::metrics::Metrics;
 use crate::service::{Caller, Proposer};
 use crate::space::Space;
 use detcd_env::recorder::Recorder;
@@ -14,6 +20,15 @@ use std::time::Duration;
 /// The longest time between two checks of the alarms.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The memory of the keys, compared with `MemoryLimit::key_quota_bytes`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeyMemory {
+    Ample,
+    /// Within a tenth of it. An alarm stays as it is, so that it does not come and go.
+    Tight,
+    Exceeded,
+}
+
 /// The task that keeps the alarms NOSPACE up to date.
 pub(crate) struct SpaceAlarm {
     pub(crate) clock: Arc<dyn Clock>,
@@ -24,6 +39,9 @@ pub(crate) struct SpaceAlarm {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) space: Arc<Space>,
     pub(crate) proposer: Arc<Proposer>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) checkpoints: Arc<Checkpointing>,
 }
 
 impl SpaceAlarm {
@@ -31,17 +49,57 @@ impl SpaceAlarm {
     pub(crate) async fn run(self) {
         let interval = CHECK_INTERVAL.min(self.settings.election_timeout);
         while self.lifecycle.stop_reason().is_none() {
-            self.keep_alarm().await;
+            let memory = self.check_memory();
+            self.keep_alarm(memory).await;
             self.clear_alarms_of_removed().await;
             self.clock.within(interval, self.space.alarm_outdated.notified()).await;
         }
     }
 
+    /// Gives clients the memory that the store leaves, and stops a follower that has none left.
+    fn check_memory(&self) -> KeyMemory {
+        let state = self.state.read();
+        let key_bytes = state.key_memory_bytes();
+        let lingering_bytes = state.store.lingering_bytes();
+        let value_bytes = state.store.resident_bytes().min(self.checkpoints.options.resident_bytes);
+        drop(state);
+        self.admission.set_store_bytes(key_bytes + value_bytes as usize);
+
+        // A follower can't refuse entries, and its smaller limit must not stop the others' writes.
+        let limit = self.settings.limits.memory();
+        let view = self.status.view();
+        if key_bytes > limit.usable_bytes() && view.leader != 0 && !view.is_leader {
+            self.lifecycle.stop(StopReason::Failed(KeysDoNotFit { limit, key_bytes }.to_string()));
+        }
+
+        // After "delete, and compact at that revision", the deleted keys linger until the next
+        // compaction. That needs another revision, so they must not keep writes out.
+        let counted_bytes = key_bytes.saturating_sub(lingering_bytes / 4 * 3);
+        let quota_bytes = limit.key_quota_bytes();
+        self.metrics.key_memory_bytes.set(counted_bytes as i64);
+        self.metrics.key_memory_quota_bytes.set(quota_bytes as i64);
+
+        if counted_bytes >= quota_bytes {
+            KeyMemory::Exceeded
+        } else if counted_bytes >= quota_bytes / 10 * 9 {
+            KeyMemory::Tight
+        } else {
+            KeyMemory::Ample
+        }
+    }
+
     /// The change that this member's alarm needs, if any.
-    fn due_action(&self) -> Option<AlarmAction> {
+    fn due_action(&self, memory: KeyMemory) -> Option<AlarmAction> {
+        let is_leader = self.status.view().is_leader;
         let state = self.state.read();
         let is_raised = state.alarms.is_raised_by(self.settings.member_id, AlarmType::Nospace);
-        self.space.alarm_action(state.store.live_bytes(), is_raised)
+        let for_quota = self.space.alarm_action(state.store.live_bytes(), is_raised);
+
+        match memory {
+            KeyMemory::Tight | KeyMemory::Exceeded if is_raised => None,
+            KeyMemory::Exceeded if is_leader => Some(AlarmAction::Activate),
+            _ => for_quota,
+        }
     }
 
     /// Whether this member may stop the writes of the whole cluster.
@@ -50,8 +108,8 @@ impl SpaceAlarm {
     }
 
     /// Raises this member's alarm if it is due, and disarms it once there is space again.
-    async fn keep_alarm(&self) {
-        let Some(action) = self.due_action() else { return };
+    async fn keep_alarm(&self, memory: KeyMemory) {
+        let Some(action) = self.due_action(memory) else { return };
         if !self.status.has_leader() || (action == AlarmAction::Activate && !self.may_raise()) {
             return;
         }
@@ -65,10 +123,17 @@ impl SpaceAlarm {
             Ok(_) => {
                 self.space.alarm_changed();
                 let raised = action == AlarmAction::Activate;
-                if raised {
+                if raised && memory == KeyMemory::Exceeded {
+                    tracing::warn!(
+                        key_bytes = self.metrics.key_memory_bytes.get(),
+                        memory_limit_bytes = self.settings.limits.memory_bytes,
+                        "the keys are outgrowing the memory limit: raised the alarm NOSPACE. \
+                         Delete keys and compact, or give all members more memory (docs/limits.md)"
+                    );
+                } else if raised {
                     tracing::warn!("the quota is exceeded: raised the alarm NOSPACE");
                 } else {
-                    tracing::warn!("there is space below the quota: cleared the alarm NOSPACE");
+                    tracing::warn!("there is space again: cleared the alarm NOSPACE");
                 }
                 self.recorder.record(&recorder::Event::OwnAlarm { raised });
             }

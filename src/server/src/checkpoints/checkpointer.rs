@@ -15,8 +15,8 @@ use crate::data_files::load::positions;
 use crate::data_files::table::{DataFileTable, to_revision};
 use crate::integrity::quarantine::Quarantine;
 use crate::member::{
-    Checkpointing, Event, Lifecycle, RaftStatus, Records, Removal, Settings, State, WriteGuard,
-    Writer,
+    Backlog, Checkpointing, Event, Lifecycle, RaftStatus, Records, Removal, Settings, State,
+    WriteGuard, Writer,
 };
 use crate::metrics::Metrics;
 use crate::space::Space;
@@ -170,7 +170,10 @@ impl Checkpointer {
         }
         for done in 0.. {
             let Some(range) = self.next_rewrite() else { break };
-            if done >= REWRITES_IN_A_ROW.get() && self.is_due() {
+            let backlog = self.handles.checkpoints.backlog(self.handles.settings.limits.memory());
+            // Writes wait for a checkpoint that is late.
+            let in_a_row = if backlog == Backlog::Normal { REWRITES_IN_A_ROW.get() } else { 1 };
+            if done >= in_a_row && self.is_due() {
                 return Ok(());
             }
             let rewritten = self.rewrite(range).await;

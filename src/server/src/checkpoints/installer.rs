@@ -17,9 +17,9 @@
 
 use super::checkpointer::{CheckpointHandles, Checkpointer};
 use crate::background::state_check::Rebuild;
-use crate::data_files::restore::Loader;
+use crate::data_files::restore::{LoadBudget, LoadError, Loader};
 use crate::integrity::{policy, saved_copies};
-use crate::member::{Event, Swap};
+use crate::member::{Event, KeysDoNotFit, StopReason, Swap};
 use crate::metrics::hex;
 use crate::transport::peer::Peer;
 use bytes::{Buf, Bytes, BytesMut};
@@ -51,6 +51,17 @@ enum Broken {
     Sender(String),
     /// This member's own disk failed.
     Storage(StorageError),
+    /// This member can't hold the state.
+    Memory(KeysDoNotFit),
+}
+
+impl From<LoadError> for Broken {
+    fn from(error: LoadError) -> Broken {
+        match error {
+            LoadError::Storage(error) => error.into(),
+            LoadError::Memory(error) => Broken::Memory(error),
+        }
+    }
 }
 
 impl From<StorageError> for Broken {
@@ -225,6 +236,10 @@ async fn receive(
                 return Ok(into_state(transfer, &handles).map(|state| (state, metas)));
             }
             Err(Broken::Storage(error)) => return Err(error),
+            Err(Broken::Memory(error)) => {
+                handles.lifecycle.stop(StopReason::Failed(error.to_string()));
+                return Ok(None);
+            }
             Err(broken @ (Broken::Transfer(_) | Broken::Sender(_))) => {
                 let reason = match broken {
                     Broken::Sender(reason) => {
@@ -232,7 +247,7 @@ async fn receive(
                         reason
                     }
                     Broken::Transfer(reason) => reason,
-                    Broken::Storage(_) => unreachable!("matched above"),
+                    Broken::Storage(_) | Broken::Memory(_) => unreachable!("matched above"),
                 };
                 metrics.snapshot_receive_failures.with_label_values(&from).inc();
                 if source.is_replaced(owner) {
@@ -308,8 +323,14 @@ impl Transfer {
             let manifest = head.split_to(end - 8);
             let manifest = Manifest::decode(&manifest, &owner.dir.join("received"))?;
             let bytes = manifest.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
-            let budget = owner.handles.checkpoints.options.resident_bytes;
-            self.loader = Some(Loader::new(&owner.handles.files, bytes, budget));
+            let records =
+                manifest.files.iter().map(|file| file.records).fold(0, u64::saturating_add);
+            let budget = LoadBudget {
+                value_bytes: owner.handles.checkpoints.options.resident_bytes,
+                limit: owner.handles.settings.limits.memory(),
+                old_key_bytes: owner.handles.state.read().key_memory_bytes(),
+            };
+            self.loader = Some(Loader::new(&owner.handles.files, bytes, records, budget));
             self.manifest = Some(manifest);
             *data = head;
             return Ok(Some(bytes));

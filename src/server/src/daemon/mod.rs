@@ -513,21 +513,27 @@ fn limits(config: &Config) -> Limits {
         peer_read_timeout: config.raft_read_timeout,
         users: config.user_limits.clone(),
         memory_bytes,
-        max_response_bytes: usual.max_response_bytes.min(memory_bytes / 4),
         max_pending_bytes: usual.max_pending_bytes.min(memory_bytes / 4),
         ..usual
     }
 }
 
 fn checkpoint_options(config: &Config) -> CheckpointOptions {
-    let (usual, memory_bytes) = (CheckpointOptions::default(), limits(config).memory_bytes as u64);
+    let usual = CheckpointOptions::default();
+    let memory = limits(config).memory();
+    let cache_bytes = memory.cache_bytes() as u64;
+
+    // An operator who has raised it wants a larger cache, and clients have that much less.
+    let is_raised = config.resident_bytes > usual.resident_bytes;
+    let resident_bytes_max = if is_raised { memory.usable_bytes() as u64 / 4 } else { cache_bytes };
+
     CheckpointOptions {
         entries: config.snapshot_count,
         keep_entries: config.snapshot_catchup_entries,
-        resident_bytes: config.resident_bytes,
+        resident_bytes: config.resident_bytes.min(resident_bytes_max),
         scrub_bytes_per_second: config.scrub_bytes_per_second,
-        log_bytes: usual.log_bytes.min(memory_bytes / 16),
-        keep_bytes: usual.keep_bytes.min(memory_bytes / 32),
+        log_bytes: usual.log_bytes.min(cache_bytes),
+        keep_bytes: usual.keep_bytes.min(cache_bytes),
         ..usual
     }
 }

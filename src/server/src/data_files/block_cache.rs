@@ -22,17 +22,27 @@ pub(crate) struct BlockCache(Mutex<Inner>);
 struct Inner {
     blocks: LruCache<BlockId, Bytes>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 impl Default for BlockCache {
     fn default() -> BlockCache {
-        BlockCache(Mutex::new(Inner { blocks: LruCache::unbounded(), bytes: 0 }))
+        BlockCache(Mutex::new(Inner {
+            blocks: LruCache::unbounded(),
+            bytes: 0,
+            bytes_max: BUDGET_BYTES.get(),
+        }))
     }
 }
 
 impl BlockCache {
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock().expect("no holder of the blocks panics and goes on")
+    }
+
+    /// Makes the cache smaller, for a member with little memory.
+    pub(crate) fn limit(&self, bytes: usize) {
+        self.lock().bytes_max = bytes.min(BUDGET_BYTES.get());
     }
 
     /// The block, if it is in the cache.
@@ -47,7 +57,7 @@ impl BlockCache {
         if let Some(replaced) = inner.blocks.put(id, block) {
             inner.bytes -= replaced.len();
         }
-        while inner.bytes > BUDGET_BYTES.get()
+        while inner.bytes > inner.bytes_max
             && let Some((_, oldest)) = inner.blocks.pop_lru()
         {
             inner.bytes -= oldest.len();

@@ -53,7 +53,7 @@ thread_local! {
 
 /// Reads blocks from the cache and from the data files.
 pub(crate) struct BlockReader {
-    cache: BlockCache,
+    pub(super) cache: BlockCache,
     fetches: Semaphore,
 }
 

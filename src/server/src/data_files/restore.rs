@@ -3,6 +3,7 @@
 use super::hint_file::{self, HintFiles};
 use super::load::{Loaded, parts, to_borrowed};
 use super::table::DataFileTable;
+use crate::member::{KeysDoNotFit, MemoryLimit};
 use detcd_env::Threshold;
 use detcd_env::yield_now;
 use detcd_state::mvcc::{Restore, Restored, Store};
@@ -16,22 +17,51 @@ use std::sync::Arc;
 /// Parts of a data file that are read and prepared at the same time.
 const PARTS_AHEAD: Threshold = Threshold::new("restore/parts-ahead", 4, 1);
 
-/// Fills a store from open data files. If the data files together exceed `budget_bytes`, the values
+/// The memory for a store that is loaded.
+#[derive(Clone, Copy)]
+pub(crate) struct LoadBudget {
+    /// The bytes of values that may be in memory.
+    pub(crate) value_bytes: u64,
+    pub(crate) limit: MemoryLimit,
+    /// The memory of the keys that the member has already. They stay until the new ones are loaded.
+    pub(crate) old_key_bytes: usize,
+}
+
+#[cfg(test)]
+impl LoadBudget {
+    pub(super) fn for_values(value_bytes: u64) -> LoadBudget {
+        LoadBudget { value_bytes, limit: MemoryLimit(usize::MAX), old_key_bytes: 0 }
+    }
+}
+
+/// Why a store was not loaded.
+#[derive(Debug)]
+pub(crate) enum LoadError {
+    /// A data file is corrupt or can't be read.
+    Storage(StorageError),
+    Memory(KeysDoNotFit),
+}
+
+impl From<StorageError> for LoadError {
+    fn from(error: StorageError) -> LoadError {
+        LoadError::Storage(error)
+    }
+}
+
+/// Fills a store from open data files. If the data files together exceed the budget, the values
 /// stay on disk; then they are not even read where a hint file tells enough.
-///
-/// # Errors
-/// When a data file is corrupt or can't be read.
 pub(crate) async fn restore(
     table: &Arc<DataFileTable>,
     files: &[DataFileMeta],
     restored: Restored,
-    budget_bytes: u64,
+    budget: LoadBudget,
     hint_files: Option<&HintFiles>,
-) -> Result<Store, StorageError> {
+) -> Result<Store, LoadError> {
+    let records = files.iter().map(|meta| meta.records).sum();
     let open = |meta: &DataFileMeta| table.get(meta.id).expect("the files of a state are open");
     let files: Vec<Arc<DataFile>> = files.iter().map(open).collect();
     let bytes = files.iter().map(|file| file.plain_bytes()).sum();
-    let mut loader = Loader::new(table, bytes, budget_bytes);
+    let mut loader = Loader::new(table, bytes, records, budget);
     for file in &files {
         loader.add(file, hint_files).await?;
     }
@@ -45,24 +75,32 @@ pub(crate) struct Loader {
     restore: Restore,
     /// How many more bytes of data files may have their values in memory.
     space_bytes: u64,
+    budget: LoadBudget,
+    /// The number of records in all data files.
+    records: u64,
 }
 
 impl Loader {
     /// `least_bytes` is what all data files together are known to hold. It may be too low.
-    pub(crate) fn new(table: &Arc<DataFileTable>, least_bytes: u64, budget_bytes: u64) -> Loader {
-        let space_bytes = if least_bytes > budget_bytes { 0 } else { budget_bytes };
-        Loader { restore: Restore::new(Some(table.clone())), space_bytes }
+    pub(crate) fn new(
+        table: &Arc<DataFileTable>,
+        least_bytes: u64,
+        records: u64,
+        budget: LoadBudget,
+    ) -> Loader {
+        let space_bytes = if least_bytes > budget.value_bytes { 0 } else { budget.value_bytes };
+        Loader { restore: Restore::new(Some(table.clone())), space_bytes, budget, records }
     }
 
     /// Enters the records of the next data file.
     ///
     /// # Errors
-    /// When the data file is corrupt or can't be read. The loader is then useless.
+    /// The loader is useless after any error.
     pub(crate) async fn add(
         &mut self,
         file: &Arc<DataFile>,
         hint_files: Option<&HintFiles>,
-    ) -> Result<(), StorageError> {
+    ) -> Result<(), LoadError> {
         let is_cold = file.plain_bytes() > self.space_bytes;
         self.space_bytes = self.space_bytes.saturating_sub(file.plain_bytes());
         let mut last = None;
@@ -73,14 +111,18 @@ impl Loader {
             let of_file = file.clone();
             let load = move |stored| hint_file::load(&of_file, stored);
             let records = parts(&hints, RecordRevision::default(), PARTS_AHEAD.get(), load);
-            if let Err(error) = enter(&mut self.restore, records, &mut last, is_cold).await {
-                tracing::warn!(%error, "a hint file can't be used; reading the values themselves");
+            match self.enter(records, &mut last, is_cold).await {
+                Err(LoadError::Storage(error)) => {
+                    let text = "a hint file can't be used; reading the values themselves";
+                    tracing::warn!(%error, "{text}");
+                }
+                entered => entered?,
             }
         }
         if last != Some(file.meta().last) {
             let load = |stored| Ok(Loaded::new(stored));
             let records = parts(file, last.unwrap_or_default(), PARTS_AHEAD.get(), load);
-            enter(&mut self.restore, records, &mut last, is_cold).await?;
+            self.enter(records, &mut last, is_cold).await?;
         }
         Ok(())
     }
@@ -89,26 +131,41 @@ impl Loader {
     pub(crate) fn finish(self, restored: Restored) -> Store {
         self.restore.finish(restored)
     }
-}
 
-/// Enters the records after `last`, and keeps `last` at the one that was entered last.
-async fn enter(
-    restore: &mut Restore,
-    parts: impl Stream<Item = Result<Vec<Loaded>, StorageError>>,
-    last: &mut Option<RecordRevision>,
-    is_cold: bool,
-) -> Result<(), StorageError> {
-    let mut parts = pin!(parts);
-    while let Some(part) = parts.next().await {
-        for Loaded { record, location, digest } in part? {
-            if Some(record.revision()) > *last {
-                *last = Some(record.revision());
-                restore.take(to_borrowed(&record), digest, location.filter(|_| is_cold));
+    /// Enters the records after `last`, and keeps `last` at the one that was entered last.
+    async fn enter(
+        &mut self,
+        parts: impl Stream<Item = Result<Vec<Loaded>, StorageError>>,
+        last: &mut Option<RecordRevision>,
+        is_cold: bool,
+    ) -> Result<(), LoadError> {
+        let mut parts = pin!(parts);
+        while let Some(part) = parts.next().await {
+            for Loaded { record, location, digest } in part? {
+                if Some(record.revision()) > *last {
+                    *last = Some(record.revision());
+                    self.restore.take(to_borrowed(&record), digest, location.filter(|_| is_cold));
+                }
             }
+            self.check_memory()?;
+            yield_now().await;
         }
-        yield_now().await;
+        Ok(())
     }
-    Ok(())
+
+    /// Gives up before the kernel would kill the process, which tells an operator nothing.
+    fn check_memory(&self) -> Result<(), LoadError> {
+        let LoadBudget { limit, old_key_bytes, .. } = self.budget;
+        let loaded_bytes = self.restore.key_memory_bytes();
+        if old_key_bytes + loaded_bytes <= limit.loadable_bytes() {
+            return Ok(());
+        }
+
+        // The other records are taken to be like those so far.
+        let record_bytes = loaded_bytes.div_ceil(self.restore.records().max(1));
+        let key_bytes = record_bytes.saturating_mul(self.records as usize).max(old_key_bytes);
+        Err(LoadError::Memory(KeysDoNotFit { limit, key_bytes }))
+    }
 }
 
 #[cfg(test)]
@@ -188,14 +245,21 @@ mod tests {
         }
 
         /// The state hash after a start that may use the hint files of these data files.
-        async fn start(&self, files: &[u64]) -> Result<u64, StorageError> {
+        async fn start(&self, files: &[u64]) -> Result<u64, LoadError> {
             let (disk, checkpoint_dir) = (Arc::new(self.disk.clone()), self.dir.clone());
             let hint_files =
                 HintFiles { disk, checkpoint_dir, files: files.iter().copied().collect() };
             let file = DataFile::open(&self.disk, &self.dir, self.file.meta().id).await?;
             let table = Arc::new(DataFileTable::new(vec![file]));
             let restored = Restored { revision: LAST, compact_revision: -1 };
-            let store = restore(&table, &table.metas(), restored, 0, Some(&hint_files)).await?;
+            let store = restore(
+                &table,
+                &table.metas(),
+                restored,
+                LoadBudget::for_values(0),
+                Some(&hint_files),
+            )
+            .await?;
             assert_eq!(store.resident_bytes(), 0);
             for record in records().filter(|record| !record.tombstone) {
                 let found = store.value_at(&record.key, record.main).expect("it was put");
@@ -226,7 +290,7 @@ mod tests {
         table.open(member.file.clone());
         let bytes = member.file.plain_bytes();
         for (budget, is_in_memory) in [(bytes, true), (bytes - 1, false)] {
-            let mut loader = Loader::new(&table, 0, budget);
+            let mut loader = Loader::new(&table, 0, 0, LoadBudget::for_values(budget));
             loader.add(&member.file, None).await.expect("it is whole");
             let store = loader.finish(Restored { revision: LAST, compact_revision: -1 });
             assert_eq!(store.resident_bytes() > 0, is_in_memory);
@@ -263,7 +327,8 @@ mod tests {
         member.corrupt_file(Path::new(""));
         let restored = Restored { revision: LAST, compact_revision: -1 };
         let metas = table.metas();
-        let start = |hint_files| restore(&table, &metas, restored, 0, hint_files);
+        let start =
+            |hint_files| restore(&table, &metas, restored, LoadBudget::for_values(0), hint_files);
         assert!(start(None).await.is_err());
         let store = start(Some(&hint_files)).await.expect("no value is read");
         assert_eq!(store.revision(), file.meta().last.main);

@@ -135,6 +135,11 @@ impl DataFileTable {
         self.inner.lock().expect("no holder of the data files panics and goes on")
     }
 
+    /// Keeps at most so many bytes of blocks in memory.
+    pub(crate) fn limit_cache(&self, bytes: usize) {
+        self.blocks.cache.limit(bytes);
+    }
+
     /// The data files in order, each with the number of bytes that a rewrite would keep.
     pub fn metas(&self) -> Vec<DataFileMeta> {
         let inner = self.lock();
@@ -324,7 +329,13 @@ impl ColdValues for DataFileTable {
         self.reads.fetch_add(1, Ordering::Relaxed);
         let Some(number) = file.block_of(position) else { return Ok(Bytes::new()) };
         match self.blocks.now(&file, number) {
-            Ok(Some(records)) => Ok(file.value_in(position, number, &records)),
+            Ok(Some(records)) => {
+                // A short value would keep its whole block in memory, and nobody is charged for
+                // that.
+                let value = file.value_in(position, number, &records);
+                let is_short = value.len() < records.len() / 4 * 3;
+                Ok(if is_short { Bytes::copy_from_slice(&value) } else { value })
+            }
             Ok(None) => Err(Error::Unreadable),
             Err(Corrupt) => {
                 self.corruption.report(id);
@@ -345,7 +356,7 @@ pub(crate) fn to_revision(revision: RecordRevision) -> Revision {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_files::restore::restore;
+    use crate::data_files::restore::{LoadBudget, restore};
     use detcd_env::{Disk, MemDisk};
     use detcd_state::mvcc::{Restored, Store};
     use detcd_storage::data_file::{Format, file_name};
@@ -414,8 +425,9 @@ mod tests {
         let records = (2..).zip(&values).map(|(main, value)| record(main, value.clone()));
         let table = table_of(&disk, records.collect()).await;
         let restored = Restored { revision: LAST, compact_revision: -1 };
-        let store =
-            restore(&table, &table.metas(), restored, 0, None).await.expect("an intact file");
+        let store = restore(&table, &table.metas(), restored, LoadBudget::for_values(0), None)
+            .await
+            .expect("an intact file");
         disk.delay_reads(Duration::from_millis(1));
         let (read, attempts) = read_all(&table, &store, LAST).await;
         assert_eq!(read.as_ref(), Ok(&values));
@@ -434,8 +446,9 @@ mod tests {
     async fn an_empty_value_needs_no_data_file() {
         let table = table_of_one().await;
         let restored = Restored { revision: 3, compact_revision: -1 };
-        let store =
-            restore(&table, &table.metas(), restored, 0, None).await.expect("an intact file");
+        let store = restore(&table, &table.metas(), restored, LoadBudget::for_values(0), None)
+            .await
+            .expect("an intact file");
         let value = |key: &str| store.value_at(key.as_bytes(), 3).expect("it is there").value;
         assert_eq!(store.resident_bytes(), 0);
         assert_eq!((value("key 2"), value("key 3")), (Bytes::new(), Bytes::from("some")));

@@ -1,6 +1,7 @@
 //! Responds to the requests of one connection. In HTTP/2 each call is a task.
 
-use crate::admission::{Kind, Permit, Pool, Turn, Work};
+use crate::admission::charges::{CALL_BYTES, FAST_CALL_BYTES};
+use crate::admission::{Charge, Kind, Permit, Turn, Work};
 use crate::api::kv::Frequent;
 use crate::http::deadline;
 use crate::http::listener::{HttpListener, Role, counted, is_grpc, is_grpc_type};
@@ -20,13 +21,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use tonic::Status;
 use tonic::body::Body;
 
-/// The memory of an open call without its headers. It was measured for a watch stream. A call that
-/// takes the short way needs half of it.
-pub(crate) const CALL_BYTES: usize = 14 << 10;
 /// The buffers of a connection are counted in such steps, so most turns take no lock.
 const BUFFER_STEP_BYTES: usize = 16 << 10;
 /// The outcome of an evicted call is unknown.
-const EVICTED: &str = "detcd: the call was ended because its client uses more than its share";
+const EVICTED: &str = "detcd: the call was ended because the member is short of memory";
 /// Short headers take this many times their length in memory.
 const HEAD_FACTOR: usize = 4;
 /// A shorter timeout is over before the call can start. Clients send `1n` for one that has passed.
@@ -106,18 +104,53 @@ impl Client {
 pub(crate) struct ClientCalls {
     client: Arc<Client>,
     /// What is counted of the unread bytes, and of the output.
-    buffered: [usize; 2],
+    unread_bytes: usize,
+    output_bytes: usize,
     /// A connection that sends much takes turns with those of other clients.
     turn: Option<Turn>,
-    /// Its client has too many unread bytes. If all its calls wait for memory too, it is paused: it
+    /// Input has piled up while memory is scarce. If all its calls wait too, it is paused: it
     /// reads nothing, and TCP holds the rest.
-    is_over: bool,
+    is_throttled: bool,
     is_paused: bool,
 }
 
 impl ClientCalls {
     pub(crate) fn new(client: Arc<Client>) -> ClientCalls {
-        ClientCalls { client, buffered: [0; 2], turn: None, is_over: false, is_paused: false }
+        ClientCalls {
+            client,
+            unread_bytes: 0,
+            output_bytes: 0,
+            turn: None,
+            is_throttled: false,
+            is_paused: false,
+        }
+    }
+
+    /// Charges the input and the output that wait in the session, and throttles the input if need
+    /// be.
+    fn count_buffers(&mut self, session: &mut Session) {
+        let permit = &self.client.permit;
+        let (unread, output) = session.buffered();
+        let unread_bytes = unread - unread % BUFFER_STEP_BYTES;
+        let output_bytes = output - output % BUFFER_STEP_BYTES;
+
+        if unread_bytes != self.unread_bytes || output_bytes != self.output_bytes {
+            permit.set(Charge::Buffered, unread_bytes + output_bytes);
+        }
+        if output_bytes > 0 {
+            permit.await_client();
+        } else {
+            permit.await_server();
+        }
+
+        if unread == 0 {
+            self.is_throttled = false;
+        } else if unread_bytes > self.unread_bytes && permit.should_throttle() {
+            session.narrow();
+            self.is_throttled = true;
+        }
+        self.unread_bytes = unread_bytes;
+        self.output_bytes = output_bytes;
     }
 }
 
@@ -145,18 +178,9 @@ impl Calls for ClientCalls {
         {
             cx.waker().wake_by_ref();
         }
-        let (unread, output) = session.buffered();
-        let now = [(Pool::Unread, unread), (Pool::Data, output)];
-        for (counted, (pool, bytes)) in self.buffered.iter_mut().zip(now) {
-            let bytes = bytes - bytes % BUFFER_STEP_BYTES;
-            if std::mem::replace(counted, bytes) != bytes && self.client.permit.buffer(pool, bytes)
-            {
-                session.narrow();
-                self.is_over = true;
-            }
-        }
-        self.is_over &= unread > 0;
-        let is_paused = self.is_over && session.is_all_unread();
+
+        self.count_buffers(session);
+        let is_paused = self.is_throttled && session.is_all_unread();
         if std::mem::replace(&mut self.is_paused, is_paused) && !is_paused {
             cx.waker().wake_by_ref();
         }
@@ -164,7 +188,7 @@ impl Calls for ClientCalls {
 
     fn start(&mut self, head: &mut Head, call: Call) {
         let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
-        let short = |start| (start, Kind::default(), CALL_BYTES / 2);
+        let short = |start| (start, Kind::default(), FAST_CALL_BYTES);
         let (start, kind, bytes): (fn(Started, Head), _, _) = match head.path() {
             b"/etcdserverpb.KV/Range" if is_grpc => {
                 short(start_frequent::<RangeRequest> as fn(_, _))
@@ -221,21 +245,21 @@ impl Started {
     /// need not wait sets no timer.
     async fn until_ended(&self, work: Pin<&mut impl Future<Output = ()>>) {
         tokio::select! {
-                    biased;
-                    () = work => {}
-                    () = self.call.ended() => {}
-                    () = self.permit.evicted() => {
-                        let mut response = Status::unavailable(EVICTED).into_http();
-                        if !self.is_grpc {
-                            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-                        }
-                        // After `CANCEL`, etcd's client would not resume its watches.
-        self.call.abort(response, Code::Internal);
-                    }
-                    () = deadline::passed(&*self.client.listener.clock, self.deadline) => {
-                        self.call.abort(deadline::exceeded().into_http(), Code::Cancel);
-                    }
+            biased;
+            () = work => {}
+            () = self.call.ended() => {}
+            () = self.permit.evicted() => {
+                let mut response = Status::unavailable(EVICTED).into_http();
+                if !self.is_grpc {
+                    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
                 }
+                // After `CANCEL`, etcd's client would not resume its watches.
+                self.call.abort(response, Code::Internal);
+            }
+            () = deadline::passed(&*self.client.listener.clock, self.deadline) => {
+                self.call.abort(deadline::exceeded().into_http(), Code::Cancel);
+            }
+        }
     }
 }
 

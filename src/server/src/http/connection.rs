@@ -1,16 +1,15 @@
 //! Serves one connection from its first byte to its end.
 
-use crate::admission::{
-    BUFFERED_CONNECTION_BYTES, CONNECTION_BYTES, ClientId, HANDSHAKE_BYTES, Permit, Pool,
-};
+use crate::admission::charges::{CALL_BYTES, CONNECTION_BYTES, HTTP1_CONNECTION_BYTES, TLS_BYTES};
+use crate::admission::{Charge, ClientId, Permit};
 use crate::api::audit::Address;
-use crate::http::calls::{CALL_BYTES, Client, ClientCalls};
+use crate::http::calls::{Client, ClientCalls};
 use crate::http::gateway::{self, paths::behind_prefix};
 use crate::http::listener::{HttpListener, Role, is_grpc};
 use crate::http::settings;
 use crate::http::websocket::{self, Upgrade};
 use crate::member::Calls;
-use detcd_env::{Clock, Mono, Signal};
+use detcd_env::{Clock, Signal};
 use detcd_net::http2::{Driver, PREFACE, Session, lock};
 use detcd_net::{Accepted, Opened, Socket, SubjectNames};
 use detcd_proto::{Error, to_status};
@@ -35,8 +34,6 @@ use tonic::body::Body;
 /// How long the last responses may take to leave after the server has stopped, and how long a
 /// client may take to notice that its connection is closing.
 pub(crate) const DRAIN: Duration = Duration::from_secs(1);
-/// The time for the first request. An idle client can connect again when it needs to.
-const FIRST_REQUEST: Duration = Duration::from_secs(60);
 
 /// The first bytes of a TLS handshake.
 const TLS_RECORD: [u8; 2] = [22, 3];
@@ -52,7 +49,7 @@ pub(crate) async fn serve(
     let address = from.map(Address).filter(|_| listener.options.audit.is_some());
     let prefers_http2 = listener.calls() == Calls::Served;
     if accepted.may_have_tls {
-        permit.set(Pool::Calls, HANDSHAKE_BYTES);
+        permit.set(Charge::Fixed, CONNECTION_BYTES + TLS_BYTES);
     }
     let opened = tokio::select! {
         biased;
@@ -60,7 +57,8 @@ pub(crate) async fn serve(
         () = until_stopped(&stopped) => None,
     };
     let Some(Opened { socket: mut stream, is_secure, names }) = opened else { return };
-    permit.set(Pool::Calls, CONNECTION_BYTES);
+    let tls_bytes = if is_secure { TLS_BYTES } else { 0 };
+    permit.set(Charge::Fixed, CONNECTION_BYTES + tls_bytes);
     match (&listener.role, &names) {
         (Role::Peers(_), Some(_)) => permit.prove(ClientId::Member),
         (Role::Clients(..), Some(names)) if !names.common_name.is_empty() => {
@@ -69,12 +67,10 @@ pub(crate) async fn serve(
         _ => {}
     }
     let clock = listener.clock.clone();
-    let first_by = clock.now() + FIRST_REQUEST;
     let first = tokio::select! {
         biased;
         first = first_bytes(&mut stream) => first,
         () = until_stopped(&stopped) => return,
-        () = clock.sleep_until(first_by) => return,
     };
     let mut extensions = Extensions::new();
     if let Some(SubjectNames { common_name, uris }) = names {
@@ -87,7 +83,7 @@ pub(crate) async fn serve(
     let heard = Signal::new(clock.now());
     let client =
         Arc::new(Client { listener, permit: permit.clone(), extensions, is_secure, heard });
-    let ending = Ending { clock: &*clock, stopped, first_by };
+    let ending = Ending { clock: &*clock, stopped };
     if first == PREFACE {
         let admitted = tokio::select! {
             biased;
@@ -100,7 +96,7 @@ pub(crate) async fn serve(
         }
         return;
     }
-    permit.set(Pool::Calls, BUFFERED_CONNECTION_BYTES);
+    permit.set(Charge::Fixed, HTTP1_CONNECTION_BYTES + tls_bytes);
     let (reading, writing) = tokio::io::split(stream);
     Box::pin(serve_http1((first.as_slice().chain(reading), writing), &client, &ending)).await;
 }
@@ -147,7 +143,7 @@ async fn serve_http1(
     let ended = tokio::select! {
         biased;
         ended = &mut serving => ended,
-        () = ending.is_due(was_asked) => {
+        () = until_stopped(&ending.stopped) => {
             Pin::new(&mut serving).graceful_shutdown();
             tokio::select! {
                 biased;
@@ -221,7 +217,7 @@ async fn serve_http2(stream: Box<dyn Socket>, client: Arc<Client>, ending: &Endi
     let mut driver = Aborted(tokio::spawn(driver.run()));
     let (clock, was_asked) = (ending.clock, || lock(&session).was_asked());
     let close = async {
-        ending.is_due(was_asked).await;
+        until_stopped(&ending.stopped).await;
         lock(&session).begin_close();
         ending.stays_silent(was_asked).await;
     };
@@ -281,38 +277,22 @@ async fn ignores_ping(client: &Client, session: &Mutex<Session>, clock: &dyn Clo
     }
 }
 
-/// The reasons for which the server closes a connection.
+/// What a connection needs to end with its server.
 struct Ending<'a> {
     clock: &'a dyn Clock,
     stopped: Arc<Signal<bool>>,
-    /// The deadline for the first request.
-    first_by: Mono,
 }
 
 impl Ending<'_> {
-    /// Completes when the server stops, or the first request is late.
-    async fn is_due(&self, was_asked: impl Fn() -> bool) {
-        tokio::select! {
-            biased;
-            () = until_stopped(&self.stopped) => {}
-            () = silence(self.clock, self.first_by, was_asked) => {}
-        }
-    }
-
-    /// Completes if no request was on its way either. Such a request still gets a response.
+    /// Completes if the client has made no request, and none was on its way.
     async fn stays_silent(&self, was_asked: impl Fn() -> bool) {
-        silence(self.clock, self.clock.now() + DRAIN, was_asked).await;
+        self.clock.sleep(DRAIN).await;
+        if was_asked() {
+            pending().await
+        }
     }
 }
 
 async fn until_stopped(stopped: &Signal<bool>) {
     stopped.wait_for(|stopped| *stopped).await;
-}
-
-/// Completes at `until` if there was no request by then. Otherwise it never completes.
-async fn silence(clock: &dyn Clock, until: Mono, was_asked: impl Fn() -> bool) {
-    clock.sleep_until(until).await;
-    if was_asked() {
-        pending().await
-    }
 }

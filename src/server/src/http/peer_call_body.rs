@@ -5,7 +5,7 @@
 //! stranger's. The service checks that message before it reads the rest. That keeps out mistakes:
 //! only client certificates keep out an attacker (`SECURITY.md`).
 
-use crate::admission::{ClientId, Permit, Pool};
+use crate::admission::{Charge, ClientId, Permit};
 use crate::api::framing::Unfinished;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
@@ -46,7 +46,7 @@ impl First {
                 "the first message of a member has {length} bytes, and may have {FIRST_BYTES_MAX}"
             )));
         }
-        self.permit.set(Pool::Data, self.message.bytes());
+        self.permit.set(Charge::Data, self.message.bytes());
         Ok(self.message.bytes() == 0)
     }
 }

@@ -62,7 +62,7 @@ impl Request {
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Request)>, Status> {
         let Some(mut frame) = self.body.frame().await.transpose()? else { return Ok(None) };
         let mut rest = frame.data_ref().map_or(&[][..], |data| data);
-        self.permit.moved();
+        self.permit.await_client();
         while !rest.is_empty() {
             let before = rest;
             let length = self.message.take(&mut rest).filter(|n| *n <= self.bounds.bytes_max);
@@ -102,7 +102,12 @@ pub(crate) async fn hold(permit: &Permit, bytes: usize) -> Result<(), Status> {
     } else {
         permit.reserve(bytes).await
     };
-    held.map_err(to_status)
+    held.map_err(|error| match error {
+        Error::ResponseTooLarge(shortfall) => {
+            Status::resource_exhausted(format!("etcdserver: request is too large: {shortfall}"))
+        }
+        error => to_status(error),
+    })
 }
 
 /// At least the number of compares and operations that decoding this transaction would make. Each

@@ -1,6 +1,6 @@
 //! Counts a response until its client has read it.
 
-use crate::admission::{FREE_BYTES, Permit, Pool};
+use crate::admission::{Charge, FREE_BYTES, Permit, charges};
 use bytes::Bytes;
 use detcd_env::Threshold;
 
@@ -31,16 +31,23 @@ impl ResponseBody {
     /// Gets the next frame from the service.
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if std::mem::take(&mut self.is_counted) {
-            self.permit.set(Pool::Data, 0);
+            self.permit.shrink_to(0);
         }
+
         let polled = Pin::new(&mut self.body).poll_frame(cx);
-        let bytes = match &polled {
-            Poll::Ready(Some(Ok(frame))) => frame.data_ref().map_or(0, Bytes::len),
-            Poll::Ready(_) | Poll::Pending => 0,
+        let Poll::Ready(Some(Ok(frame))) = &polled else {
+            // A stream may have read requests meanwhile, but its client need not send more.
+            self.permit.await_server();
+            return polled;
         };
+
+        // The call has reserved memory for making the frame. Now only the frame is left.
+        let bytes = frame.data_ref().map_or(0, Bytes::len);
         self.is_counted = bytes > FREE_BYTES.get();
         if self.is_counted {
-            self.permit.buffer(Pool::Data, bytes);
+            self.permit.set(Charge::Data, charges::frame_bytes(bytes));
+        } else {
+            self.permit.shrink_to(0);
         }
         polled
     }
@@ -61,7 +68,7 @@ impl HttpBody for ResponseBody {
                 None => return Poll::Ready(None),
             }
         }
-        self.permit.moved();
+        self.permit.await_client();
         let bytes = CHUNK_BYTES.get().min(self.rest.len());
         let chunk = self.rest.split_to(bytes);
         // The last chunk may outlive this body, and a slice would keep all of the response.

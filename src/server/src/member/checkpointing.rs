@@ -1,6 +1,7 @@
 //! When the next checkpoint is due. The applier notes its progress here, tasks that need a
 //! checkpoint ask for it here, and `checkpoints/checkpoint_dir` takes it.
 
+use super::memory_limit::MemoryLimit;
 use detcd_env::Signal;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_raft::Index;
@@ -51,6 +52,16 @@ impl Default for CheckpointOptions {
             scrub_interval: Duration::from_secs(60),
         }
     }
+}
+
+/// How much memory the applied entries take that no checkpoint includes yet.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Backlog {
+    Normal,
+    /// The writes of this member's clients must wait for the next checkpoint.
+    Late,
+    /// So must the entries and proposals of other members.
+    Overdue,
 }
 
 pub struct Checkpointing {
@@ -131,6 +142,20 @@ impl Checkpointing {
     pub(crate) fn unwritten_bytes(&self) -> u64 {
         let progress = self.progress();
         progress.applied_bytes - progress.newest_bytes
+    }
+
+    /// A checkpoint is due whenever this is not `Normal`.
+    pub(crate) fn backlog(&self, memory: MemoryLimit) -> Backlog {
+        let bytes = self.unwritten_bytes();
+        let bytes_max = (memory.queue_bytes() as u64).max(self.options.log_bytes);
+
+        if bytes / 2 > bytes_max {
+            Backlog::Overdue
+        } else if bytes > bytes_max {
+            Backlog::Late
+        } else {
+            Backlog::Normal
+        }
     }
 
     /// Notes this member's position among `members`. They take their checkpoints in turn, so that a

@@ -8,6 +8,7 @@ mod halt_file;
 mod hash_history;
 mod lifecycle;
 mod lock_order;
+mod memory_limit;
 mod naming;
 mod pending;
 mod removal;
@@ -22,13 +23,14 @@ mod watchers;
 
 pub(crate) use authenticator::Authenticator;
 pub use checkpointing::CheckpointOptions;
-pub(crate) use checkpointing::Checkpointing;
+pub(crate) use checkpointing::{Backlog, Checkpointing};
 pub(crate) use event::Event;
 pub(crate) use event::{Installed, MemberChange, Swap};
 pub(crate) use halt_file::HaltFile;
 pub(crate) use lifecycle::Lifecycle;
 pub use lifecycle::StopReason;
 pub(crate) use lock_order::Ordered;
+pub(crate) use memory_limit::{KeysDoNotFit, MemoryLimit};
 pub(crate) use pending::PendingTable;
 pub(crate) use removal::{Removal, RemovalPin};
 pub(crate) use replicated::{

@@ -1,5 +1,6 @@
 //! The settings of a running member. They never change.
 
+use super::memory_limit::MemoryLimit;
 use detcd_config::settings::Automation;
 use detcd_config::user_limits::UserLimits;
 use detcd_raft::NodeId;
@@ -61,8 +62,6 @@ pub struct Limits {
     pub max_apply_lag: u64,
     /// The most keys read or changed in one step, while the state is locked.
     pub apply_step_keys: usize,
-    /// The most bytes of keys and values in one response.
-    pub max_response_bytes: usize,
     /// The memory that the process may use.
     pub memory_bytes: usize,
     /// The cores that it may use.
@@ -86,9 +85,9 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The memory for the open calls of clients. Their requests and responses get as much again.
-    pub fn pool_bytes(&self) -> usize {
-        self.memory_bytes / 5
+    /// How `memory_bytes` is divided.
+    pub(crate) fn memory(&self) -> MemoryLimit {
+        MemoryLimit(self.memory_bytes)
     }
 }
 
@@ -102,8 +101,6 @@ impl Default for Limits {
             max_pending_bytes: 256 << 20,
             max_waiting_reads: 100_000,
             apply_step_keys: 4_096,
-            // The longest message that etcd sends and that its clients accept.
-            max_response_bytes: i32::MAX as usize,
             max_apply_lag: 50_000,
             memory_bytes: 4 << 30,
             cores: 2,

@@ -264,6 +264,7 @@ impl Applier {
         }
         let alarmed = state.alarms.is_raised_by(self.settings.member_id, AlarmType::Nospace);
         self.space.applied(state.store.live_bytes(), alarmed);
+        self.space.keys_take(state.key_memory_bytes());
         let alarms_after = state.alarms.list(AlarmType::None);
         drop((state, hashes));
         // Not earlier: the callers may be on other threads, and would wait for the state there.

@@ -12,8 +12,8 @@ use super::rounds::Rounds;
 use super::ticker::TICKS_PER_HEARTBEAT;
 use super::violations::Violations;
 use crate::member::{
-    Change, Checkpointing, Event, Installed, LeaseDeadlines, Lifecycle, MemberChange, PendingTable,
-    RaftStatus, Settings, SharedRng, State, Writer,
+    Backlog, Change, Checkpointing, Event, Installed, LeaseDeadlines, Lifecycle, MemberChange,
+    PendingTable, RaftStatus, Settings, SharedRng, State, Writer,
 };
 use crate::metrics::Metrics;
 use crate::space::Space;
@@ -40,6 +40,8 @@ const DRAIN_EVENTS: Threshold = Threshold::new("raft-node/drain-events", 1024, 1
 const BATCH_BYTES: Threshold = Threshold::new("raft-node/batch-bytes", 1 << 20, 1024);
 /// The memory that an applied entry takes beside its data, in the log and in the store.
 const ENTRY_MEMORY_BYTES: u64 = 256;
+/// The most proposals of other members that wait for a checkpoint. Further ones are lost.
+const FORWARDED_MAX: usize = 1 << 16;
 
 /// The queues that receive the core's decisions. They have no bound of their own, but the core's
 /// limit on uncommitted data and the table of pending requests limit what they can hold.
@@ -246,6 +248,8 @@ impl Node {
             // To Raft this is a lost message. The member still follows heartbeats, and votes.
             Payload::Append { .. } | Payload::Propose { .. }
                 if !self.handles.space.admits_entries(self.log_memory_bytes()) => {}
+            Payload::Append { .. } if self.awaits_checkpoint() => {}
+            Payload::Propose { .. } if self.forwarded.len() >= FORWARDED_MAX => {}
             Payload::Propose { .. } => self.forwarded.push(message),
             _ => self.core.step(message),
         }
@@ -272,6 +276,15 @@ impl Node {
             }
             _ => false,
         }
+    }
+
+    /// Whether entries arrive faster than checkpoints free their memory. A member that can take no
+    /// checkpoint must go on, because only later entries or a snapshot can heal it.
+    fn awaits_checkpoint(&self) -> bool {
+        let NodeHandles { checkpoints, settings, space, lifecycle, .. } = &self.handles;
+        checkpoints.backlog(settings.limits.memory()) == Backlog::Overdue
+            && !space.lacks_space()
+            && !lifecycle.is_quarantined()
     }
 
     /// An estimate of the memory that only a checkpoint can free.
@@ -478,6 +491,7 @@ impl Node {
                 applied_bytes: self.handles.checkpoints.applied_bytes(),
                 timeout: self.handles.settings.election_timeout * TIMEOUT_ELECTIONS,
                 margin_bytes: 4 * self.handles.checkpoints.options.log_bytes,
+                log_bytes_max: self.handles.settings.limits.memory().usable_bytes() as u64 / 4,
             };
             for (to, reason) in transfers.review(&input, has_arrived) {
                 let name = || self.handles.state.named(to);
@@ -539,7 +553,9 @@ impl Node {
         let now = self.handles.clock.now();
         self.note_round(now);
         if !self.rounds.should_wait(now, self.unsent.len() + self.forwarded.len()) {
-            self.forwarded.drain(..).for_each(|message| self.core.step(message));
+            if !self.forwarded.is_empty() && !self.awaits_checkpoint() {
+                self.forwarded.drain(..).for_each(|message| self.core.step(message));
+            }
             self.propose_unsent();
             self.note_round(now);
         }

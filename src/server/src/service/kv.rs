@@ -16,20 +16,39 @@ use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
 use detcd_state::apply::{Response, StateMachine, admission};
 use detcd_state::auth::Identity;
-use detcd_state::mvcc::{PendingResponse, RangeCursor};
+use detcd_state::mvcc::{PendingResponse, RangeCursor, ResponseSize};
 use std::sync::Arc;
 
 /// The most keys that a read takes in one step, while the state is locked.
 const CHUNK_KEYS: Threshold = Threshold::new("kv/chunk-keys", 512, 1);
-/// About the most memory that one step adds to a response.
-const STEP_BYTES: Threshold = Threshold::new("kv/step-bytes", 2 << 20, 1 << 10);
 
-/// What a response is to. Only a whole one is refused when it gets too long; the others are cut.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Reading {
-    Whole,
-    Page,
-    Written,
+/// How far `read_on` has come.
+#[derive(PartialEq, Eq)]
+enum Progress {
+    Complete,
+    /// The call must wait until it may hold so many bytes.
+    NeedsMemory(usize),
+}
+
+/// What stays the same while a response is read in steps.
+#[derive(Clone, Copy)]
+struct Reader<'a> {
+    caller: &'a Caller,
+    /// The memory that the call holds for its request.
+    request_bytes: usize,
+    /// A read is refused once permissions have changed. The response to a write is not.
+    is_read_only: bool,
+}
+
+impl Reader<'_> {
+    fn new(caller: &Caller, is_read_only: bool) -> Reader<'_> {
+        Reader { caller, request_bytes: caller.permit.data_bytes(), is_read_only }
+    }
+
+    /// The memory that the call needs with what was read so far.
+    fn bytes_with(&self, response: &PendingResponse) -> usize {
+        self.request_bytes + self.caller.permit.response_bytes(response.size())
+    }
 }
 
 /// Reads and writes keys.
@@ -76,10 +95,7 @@ impl KvService {
             state.check_readable()?;
             PendingResponse::to_range(&state.store, request.clone())
         };
-        // A client that asks for a page goes on after its last key, however many it gets.
-        let is_page = request.limit > 0 && request.sort_order == 0 && request.sort_target == 0;
-        let reading = if is_page { Reading::Page } else { Reading::Whole };
-        match self.read(caller, open, latest, reading).await? {
+        match self.read(caller, open, latest).await? {
             (revision, response_op::Response::ResponseRange(mut response)) => {
                 response.header = Some(self.status.header_at(revision));
                 Ok(response)
@@ -90,110 +106,127 @@ impl KvService {
 
     /// Reads a response at one revision, and returns both. A read of the latest revision may start
     /// again at a later one. `open` authorizes the caller before it looks at anything else.
+    ///
+    /// A read takes memory as it goes. If there is none, it gives all back, measures its response,
+    /// waits for that much, and starts again. So reads never wait for each other's halves.
     async fn read(
         &self,
         caller: &Caller,
         open: impl Fn(&StateMachine) -> Result<PendingResponse>,
         latest: bool,
-        reading: Reading,
     ) -> Result<(i64, response_op::Response)> {
-        let (permit, mut turn) = (&caller.permit, None);
+        let reader = Reader::new(caller, true);
+        let mut turn: Option<Turn> = None;
         loop {
-            let (revision, response, read) = {
-                let state = self.state.read();
-                self.lifecycle.check_trusted()?;
-                let mut response = open(&state)?;
-                let read = response.read_on(&state.store, &mut CHUNK_KEYS.get());
-                match read {
-                    Ok(true) => {}
-                    Ok(false) | Err(Error::Unreadable) => response.pin(&state.store),
-                    Err(error) => return Err(error),
-                }
-                (state.store.revision(), response, read)
-            };
-            // A read that must wait holds nothing meanwhile, and starts again.
-            let bytes = response.memory_bytes();
-            permit.note_read(bytes);
-            if read == Ok(false)
-                && let turn = turn.get_or_insert_with(|| permit.queue(Work::Read, 1))
-                && !turn.has_begun()
-            {
-                drop(response);
-                turn.begun().await;
-            } else if !permit.try_reserve(bytes) {
-                drop((response, turn.take()));
-                Box::pin(permit.reserve(bytes)).await?;
-            } else if read == Ok(true) {
+            let (revision, mut response) = self.begin_read(&open)?;
+            if response.is_complete() && caller.permit.try_reserve(reader.bytes_with(&response)) {
                 return Ok((revision, self.finish(response, true)));
-            } else {
-                // Most reads end above. Without the box, they would all carry the memory for this.
-                match Box::pin(self.read_on(response, caller, reading, turn.take())).await {
-                    // A snapshot was installed meanwhile, and its history starts after this
-                    // revision.
-                    Err(Error::Compacted) if latest => {}
-                    response => return response.map(|response| (revision, response)),
+            }
+
+            let queued = turn.get_or_insert_with(|| caller.permit.queue(Work::Read, 1));
+            if !queued.has_begun() {
+                drop(response);
+                queued.begun().await;
+                continue;
+            }
+
+            // Most reads end above. Without the boxes, they would all carry the memory for this.
+            let outcome = match Box::pin(self.read_on(&mut response, reader)).await {
+                Ok(Progress::Complete) => return Ok((revision, self.finish(response, true))),
+                Ok(Progress::NeedsMemory(bytes)) => {
+                    drop(response);
+                    Box::pin(self.reserve_whole(reader, &open, bytes, turn.take())).await
                 }
+                Err(error) => Err(error),
+            };
+            match outcome {
+                // A snapshot was installed meanwhile, and its history starts after this revision.
+                Err(Error::Compacted) if latest => {}
+                outcome => outcome?,
             }
         }
     }
 
-    /// Reads the rest of a response, in steps between which other tasks run. A read is refused once
-    /// permissions have changed.
-    ///
-    /// The response to a write is cut when it gets too long, never refused: after an error the
-    /// client would believe that its write was not applied.
+    /// Makes the first step of a read. Returns its revision, and the response, complete or pinned.
+    fn begin_read(
+        &self,
+        open: impl Fn(&StateMachine) -> Result<PendingResponse>,
+    ) -> Result<(i64, PendingResponse)> {
+        let state = self.state.read();
+        self.lifecycle.check_trusted()?;
+
+        let mut response = open(&state)?;
+        match response.read_on(&state.store, &mut CHUNK_KEYS.get()) {
+            Ok(true) => {}
+            Ok(false) | Err(Error::Unreadable) => response.pin(&state.store),
+            Err(error) => return Err(error),
+        }
+        Ok((state.store.revision(), response))
+    }
+
+    /// Waits for the memory of a whole response, after an attempt has failed to get
+    /// `reached_bytes`.
+    async fn reserve_whole(
+        &self,
+        reader: Reader<'_>,
+        open: impl Fn(&StateMachine) -> Result<PendingResponse>,
+        reached_bytes: usize,
+        turn: Option<Turn>,
+    ) -> Result<()> {
+        let permit = &reader.caller.permit;
+        permit.shrink_to(reader.request_bytes);
+
+        let (_, mut measured) = self.begin_read(|state| {
+            let mut response = open(state)?;
+            response.measure_only();
+            Ok(response)
+        })?;
+        while !measured.is_complete() {
+            self.step(&mut measured, reader).await?;
+        }
+
+        // Sorting takes more than the response itself, and can't be measured.
+        let whole_bytes = reader.bytes_with(&measured);
+        let bytes = if whole_bytes >= reached_bytes { whole_bytes } else { reached_bytes / 4 * 5 };
+
+        // Whoever has the memory may need this turn to get done.
+        drop(turn);
+        drop(measured);
+        permit.reserve(bytes.max(reached_bytes)).await
+    }
+
+    /// Reads a response in steps, for as long as it gets memory without waiting.
     async fn read_on(
         &self,
-        mut response: PendingResponse,
-        caller: &Caller,
-        reading: Reading,
-        mut turn: Option<Turn>,
-    ) -> Result<response_op::Response> {
-        let (permit, mut is_first) = (&caller.permit, true);
-        let is_read = reading != Reading::Written;
+        response: &mut PendingResponse,
+        reader: Reader<'_>,
+    ) -> Result<Progress> {
         loop {
-            detcd_env::yield_now().await;
-            let mut bytes = response.memory_bytes() + STEP_BYTES.get();
-            permit.note_read(bytes);
-            let step = |state: &StateMachine| {
-                self.lifecycle.check_trusted()?;
-                if is_read {
-                    state.auth.is_unchanged(&caller.who)?;
-                }
-                // Under pressure, a step that may be long gets its memory beforehand.
-                if !std::mem::take(&mut is_first)
-                    && permit.is_scarce()
-                    && !permit.try_reserve(bytes)
-                {
-                    return Ok(None);
-                }
-                response.read_on(&state.store, &mut CHUNK_KEYS.get()).map(Some)
-            };
-            let is_done = self.when_readable(step).await?;
-            self.state.cache_queues(response.take_creations());
-            bytes = is_done.map_or(bytes, |_| response.memory_bytes());
-            if !permit.try_reserve(bytes) {
-                // Whoever has the memory may need this turn to get done.
-                turn = None;
-                if is_read { permit.reserve(bytes).await? } else { permit.wait_for(bytes).await }
+            let bytes = reader.bytes_with(response);
+            if !reader.caller.permit.try_reserve(bytes) {
+                return Ok(Progress::NeedsMemory(bytes));
             }
-            if is_done == Some(true) {
-                return Ok(self.finish(response, is_read));
+            if response.is_complete() {
+                return Ok(Progress::Complete);
             }
-            // JSON takes several times the memory.
-            let is_json = permit.kind().is_json;
-            let weight = if is_json { 2 * response.memory_bytes() } else { response.bytes() };
-            // A shorter page costs only another call.
-            let weight = if reading == Reading::Page { 2 * weight } else { weight };
-            if weight > self.settings.limits.max_response_bytes {
-                if reading == Reading::Whole {
-                    permit.note_refusal();
-                    return Err(Error::ResponseTooLarge);
-                }
-                response.cut();
-            }
-            turn.get_or_insert_with(|| permit.queue(Work::Read, 1)).begun().await;
+            self.step(response, reader).await?;
         }
+    }
+
+    /// Lets other tasks run, and then reads some more of a response.
+    async fn step(&self, response: &mut PendingResponse, reader: Reader<'_>) -> Result<()> {
+        detcd_env::yield_now().await;
+        self.when_readable(|state| {
+            self.lifecycle.check_trusted()?;
+            if reader.is_read_only {
+                state.auth.is_unchanged(&reader.caller.who)?;
+            }
+            response.read_on(&state.store, &mut CHUNK_KEYS.get())
+        })
+        .await?;
+
+        self.state.cache_queues(response.take_creations());
+        Ok(())
     }
 
     /// Takes a complete response, and counts the reads of a transaction. The applier has counted
@@ -240,14 +273,27 @@ impl KvService {
         max_keys: usize,
         max_bytes: usize,
     ) -> Result<Option<Vec<mvccpb::KeyValue>>> {
-        // Other tasks run before the state is locked again.
-        caller.permit.pace(Work::Read).await;
-        self.when_readable(|state| {
-            self.lifecycle.check_trusted()?;
-            state.auth.may_read(&caller.who.for_long(), &request.key, &request.range_end)?;
-            state.store.next_chunk(cursor, max_keys, max_bytes)
-        })
-        .await
+        loop {
+            // Other tasks run before the state is locked again.
+            caller.permit.pace(Work::Read).await;
+            let before = cursor.clone();
+            let chunk = self.when_readable(|state| {
+                self.lifecycle.check_trusted()?;
+                state.auth.may_read(&caller.who.for_long(), &request.key, &request.range_end)?;
+                state.store.next_chunk(cursor, max_keys, max_bytes)
+            });
+            let Some(chunk) = chunk.await? else { return Ok(None) };
+
+            let bytes = caller.permit.response_bytes(ResponseSize::of(&chunk));
+            if caller.permit.try_reserve(bytes) {
+                return Ok(Some(chunk));
+            }
+
+            // It holds no chunk while it waits, and reads this one again.
+            drop(chunk);
+            *cursor = before;
+            caller.permit.wait_for(bytes).await?;
+        }
     }
 
     /// Repeats `read` until all values that it needs are readable, for at most the request timeout.
@@ -375,7 +421,7 @@ impl KvService {
                     self.proposer.check_compares(state, &request)?;
                     Ok(PendingResponse::to_txn(&state.store, request.clone()))
                 };
-                let response = self.read(caller, open, latest, Reading::Whole).await;
+                let response = self.read(caller, open, latest).await;
                 self.proposer.observe("ReadonlyTxn", begun, response.is_ok());
                 response?.1
             }
@@ -392,19 +438,37 @@ impl KvService {
 
     /// Writes keys, and reads the previous or current values that the response contains.
     async fn write(&self, caller: &Caller, op: Op) -> Result<response_op::Response> {
-        let Response::Written(response) = self.proposer.propose(caller, op).await? else {
+        let reader = Reader::new(caller, false);
+        let Response::Written(mut response) = self.proposer.propose(caller, op).await? else {
             unreachable!("a write of keys gets the response of one")
         };
-        if response.is_complete() {
-            return Ok(self.finish(*response, false));
+
+        if !response.is_complete() {
+            // The write is applied, so no error may look like a refusal.
+            Box::pin(self.read_written(&mut response, reader)).await.map_err(
+                |error| match error {
+                    Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,
+                    Error::ResponseTooLarge(_) | Error::OverLimit => Error::AppliedWithoutResponse,
+                    error => error,
+                },
+            )?;
         }
-        Box::pin(self.read_on(*response, caller, Reading::Written, None)).await.map_err(|error| {
-            match error {
-                // The write is applied, but this member can't read its result.
-                Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,
-                error => error,
-            }
-        })
+        Ok(self.finish(*response, false))
+    }
+
+    /// Reads the rest of the response to a write. Its memory was reserved before the proposal, but
+    /// other writes may have made it larger since.
+    async fn read_written(&self, response: &mut PendingResponse, reader: Reader<'_>) -> Result<()> {
+        // Most are short, and were only left over at the end of a step of apply.
+        self.step(response, reader).await?;
+
+        let permit = &reader.caller.permit;
+        while !response.is_complete() {
+            permit.wait_for(reader.bytes_with(response)).await?;
+            let _turn = permit.turn(Work::Read).await;
+            self.read_on(response, reader).await?;
+        }
+        Ok(())
     }
 
     /// Compacts the history up to a revision. With `physical`, waits until the records are removed.

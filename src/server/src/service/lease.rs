@@ -19,6 +19,7 @@ use detcd_raft::NodeId;
 use detcd_state::apply::Response;
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
+use detcd_state::mvcc::ResponseSize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -160,7 +161,7 @@ impl LeaseService {
                 state.authorizer(&caller.who).check_lease_keys(request.id)?;
                 let keys = state.lessor.time_to_live(request.id, Duration::ZERO).map(|it| it.keys);
                 let bytes = keys.iter().flatten().map(|key| size_of_val(key) + key.len()).sum();
-                Ok((keys, bytes))
+                Ok((keys, ResponseSize { keys: 0, bytes }))
             };
             match caller.permit.make(found).await? {
                 Some(keys) => response.keys = keys,
@@ -202,8 +203,8 @@ impl LeaseService {
             // Nobody needs to be asked about each lease if permissions are not checked.
             let asked = if state.auth.is_enabled() { &ids[..] } else { &[] };
             asked.iter().try_for_each(|id| authorizer.check_lease_keys(*id))?;
-            let bytes = 3 * size_of_val(&ids[..]);
-            Ok((ids, bytes))
+            let bytes = 2 * size_of_val(&ids[..]);
+            Ok((ids, ResponseSize { keys: 0, bytes }))
         };
         let ids = caller.permit.make(ids).await?;
         let leases = ids.into_iter().map(|id| api::LeaseStatus { id }).collect();

@@ -19,6 +19,7 @@ mod permissions;
 mod proposer;
 mod queue_key;
 mod watch;
+mod write_memory;
 
 pub use auth::AuthService;
 pub(crate) use backup::{BackupChunk, BackupChunks, Backups};

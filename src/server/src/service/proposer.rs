@@ -5,8 +5,11 @@
 
 use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions, next_step};
+use super::write_memory;
 use crate::admission::{Turn, WRITE_COST_MIN, Work};
-use crate::member::{Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Settings, State};
+use crate::member::{
+    Backlog, Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Settings, State,
+};
 use crate::metrics::Metrics;
 use crate::space::Space;
 use crate::transport::source::Source;
@@ -81,16 +84,19 @@ impl Proposer {
             if is_of_keys { authorizer.check(&Needs::User) } else { Ok(()) }
         };
         self.permissions.check(caller, is_permitted).await?;
+
+        if write_memory::may_need_memory(&op) && !caller.permit.is_internal() {
+            Box::pin(write_memory::reserve(&self.state, &caller.permit, &op)).await?;
+        }
         let cost = op.encoded_len().max(WRITE_COST_MIN);
         let mut turn = caller.permit.queue(Work::Write, cost);
         if !turn.has_begun() {
             Box::pin(self.await_turn(&mut turn)).await?;
         }
-        if cost > WRITE_COST_MIN && self.is_checkpoint_late() {
-            let next = self.checkpoints.wait_for(self.checkpoints.newest() + 1);
-            // A disk that stalls slows long writes down, and does not fail them.
-            Box::pin(self.clock.within(self.settings.election_timeout, next)).await;
+        if operation.cost.bytes() > 0 && self.is_checkpoint_late() {
+            Box::pin(self.await_checkpoint()).await?;
         }
+
         next_step(&*self.clock, &caller.who).await;
         if self.source.is_some() {
             Box::pin(self.admit_beside_source(caller, &op)).await?;
@@ -105,9 +111,19 @@ impl Proposer {
 
     /// Whether the values that only a checkpoint lets out of memory take too much of it.
     fn is_checkpoint_late(&self) -> bool {
-        let most = self.settings.limits.memory_bytes as u64 / 8;
-        self.checkpoints.unwritten_bytes() > most.max(self.checkpoints.options.log_bytes)
+        self.checkpoints.backlog(self.settings.limits.memory()) >= Backlog::Late
             && !self.space.is_disk_full()
+    }
+
+    /// Slows writes down to the pace of the checkpoints.
+    async fn await_checkpoint(&self) -> Result<()> {
+        while self.is_checkpoint_late() {
+            self.lifecycle.check_running()?;
+            self.lifecycle.check_trusted()?;
+            let next = self.checkpoints.wait_for(self.checkpoints.newest() + 1);
+            self.clock.within(self.settings.election_timeout, next).await;
+        }
+        Ok(())
     }
 
     /// Waits for the turn of a write, for as long as there is a leader.

@@ -1,16 +1,17 @@
 //! A client's stream of watchers, and the task that sends events to watchers that lag behind.
 
+use crate::admission::Admission;
 use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
 use crate::member::{Lifecycle, Ordered, RaftStatus, Settings, State, Watchers};
 use crate::metrics::Metrics;
 use detcd_env::Threshold;
 use detcd_env::locks::MutexGuard;
-use detcd_env::{Clock, Mono, Pace, yield_now};
+use detcd_env::{Clock, Mono, Pace, RateLimiter, yield_now};
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::{Error, Result};
 use detcd_state::auth::Identity;
-use detcd_state::watch::{Hub, HubStats, Owner, StepBudget, StreamId, refusal};
+use detcd_state::watch::{Batch, Hub, HubStats, Owner, StepBudget, StreamId, refusal};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -47,6 +48,9 @@ pub struct WatchService {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) files: Arc<DataFileTable>,
+    pub(crate) admission: Arc<Admission>,
+    /// Limits the log lines about watchers that were cancelled for lack of memory.
+    pub(crate) cancellations: RateLimiter,
 }
 
 impl WatchService {
@@ -145,7 +149,10 @@ impl WatchService {
     fn step(&self) -> bool {
         let state = self.state.read();
         let changes = self.settings.limits.catch_up_changes;
-        self.watchers.hub().catch_up(&state.store, StepBudget { changes, ..StepBudget::default() })
+        // The values are in memory once more while they are encoded.
+        let prev_bytes = self.admission.call_bytes_max() / 2;
+        let budget = StepBudget { changes, prev_bytes, ..StepBudget::default() };
+        self.watchers.hub().catch_up(&state.store, budget)
     }
 }
 
@@ -199,6 +206,13 @@ impl WatchSession {
         }
     }
 
+    /// Ends the watcher of events that have found no memory. The stream gives that reason.
+    pub(crate) fn cancel_for_memory(&self, batch: Batch) {
+        if let Some(mut hub) = self.hub() {
+            hub.cancel_for_memory(self.stream, batch.watch_id, batch.revision);
+        }
+    }
+
     /// Asks for a progress notification.
     pub fn request_progress(&self) {
         if let Some(mut hub) = self.hub() {
@@ -211,16 +225,18 @@ impl WatchSession {
         self.hub().is_some_and(|hub| hub.is_congested(self.stream))
     }
 
-    /// The next response. There are none after an error.
+    /// The next response. There are none after an error. See `Hub::poll_next` for `has_memory`.
     pub(crate) fn poll_next(
         &mut self,
         cx: &mut Context<'_>,
+        has_memory: &mut dyn FnMut(Batch) -> bool,
     ) -> Poll<Option<Result<WatchResponse>>> {
         if self.ended {
             return Poll::Ready(None);
         }
-        let polled =
-            self.hub().map(|mut hub| (hub.poll_next(self.stream, cx.waker()), hub.is_behind()));
+        let polled = self
+            .hub()
+            .map(|mut hub| (hub.poll_next(self.stream, cx.waker(), has_memory), hub.is_behind()));
         let Some((response, behind)) = polled else {
             self.ended = true;
             return Poll::Ready(Some(Err(Error::NotServing)));
@@ -230,6 +246,14 @@ impl WatchSession {
             self.service.watchers.wake();
         }
         if let Some(mut response) = response {
+            // Most clients would only say "compacted"; see `Hub::cancel_for_memory`.
+            if response.compact_revision > 0
+                && !response.cancel_reason.is_empty()
+                && let Some(others) = self.service.cancellations.allows(self.service.clock.now())
+            {
+                tracing::warn!(reason = response.cancel_reason, others, "cancelled a watch");
+            }
+
             let revision = response.header.map_or(0, |header| header.revision);
             response.header = Some(self.service.status.header_at(revision));
             return Poll::Ready(Some(Ok(response)));
@@ -241,7 +265,7 @@ impl WatchSession {
 
     /// The next response, for callers that do not need a `Stream`.
     pub async fn next(&mut self) -> Option<Result<WatchResponse>> {
-        std::future::poll_fn(|cx| self.poll_next(cx)).await
+        std::future::poll_fn(|cx| self.poll_next(cx, &mut |_| true)).await
     }
 }
 

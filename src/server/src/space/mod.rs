@@ -28,6 +28,10 @@ use volume::Volume;
 const BACKLOG_MARGIN_BYTES: Threshold =
     Threshold::new("space/backlog-margin-bytes", 16 << 20, 1 << 20);
 
+/// The memory of the keys is checked whenever it has changed by so much.
+const KEY_MEMORY_STEP_BYTES: Threshold =
+    Threshold::new("space/key-memory-step-bytes", 256 << 10, 1 << 10);
+
 /// One way in which space can be short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Shortage {
@@ -79,6 +83,8 @@ struct Usage {
     is_alarm_due: bool,
     /// The size of the live data after the last applied entry.
     live_bytes: u64,
+    /// The memory of the keys when `alarm_outdated` was last notified of it.
+    key_memory_bytes: usize,
     /// The size of the next segment of the log.
     next_segment_bytes: u64,
 }
@@ -101,6 +107,7 @@ impl Space {
             disk_state: DiskState::HasSpace,
             is_alarm_due: false,
             live_bytes: 0,
+            key_memory_bytes: 0,
             next_segment_bytes,
         };
         Space {
@@ -182,6 +189,16 @@ impl Space {
         usage.is_alarm_due |= has_outgrown;
 
         if has_outgrown || (is_raised && quota.may_disarm(live_bytes)) {
+            self.alarm_outdated.notify_one();
+        }
+    }
+
+    /// Records the memory of the keys after some entries. It can grow by 100 MB a second, so the
+    /// task of the alarm must not wait for its timer.
+    pub(crate) fn keys_take(&self, bytes: usize) {
+        let mut usage = self.lock();
+        if bytes.abs_diff(usage.key_memory_bytes) >= KEY_MEMORY_STEP_BYTES.get() {
+            usage.key_memory_bytes = bytes;
             self.alarm_outdated.notify_one();
         }
     }

@@ -7,7 +7,7 @@ use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use super::{damaged_log, identity, other_volumes};
 use crate::data_files::hint_file::HintFiles;
-use crate::data_files::restore::restore;
+use crate::data_files::restore::{LoadBudget, restore};
 use crate::data_files::table::DataFileTable;
 use crate::integrity::saved_copies;
 use crate::member::HaltFile;
@@ -419,7 +419,11 @@ async fn load(
 ) -> Result<StateMachine, StartError> {
     let Manifest { revision, compact_revision, .. } = *manifest;
     let restored = Restored { revision, compact_revision };
-    let budget = config.checkpoints.resident_bytes;
+    let budget = LoadBudget {
+        value_bytes: config.checkpoints.resident_bytes,
+        limit: config.limits.memory(),
+        old_key_bytes: 0,
+    };
     let store = restore(files, &manifest.files, restored, budget, Some(hint_files)).await?;
     let applied = Position { index: manifest.applied_index, term: manifest.applied_term };
     let min_ttl = config.lease_ttl_secs_min();

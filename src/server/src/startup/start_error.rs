@@ -1,5 +1,7 @@
 //! Why a server does not start.
 
+use crate::data_files::restore::LoadError;
+use crate::member::KeysDoNotFit;
 use detcd_storage::StorageError;
 use std::fmt;
 
@@ -14,6 +16,8 @@ pub enum StartError {
     OfEtcd(String),
     /// The member has halted earlier, because it saw another history.
     Halted(String),
+    /// The memory limit is too low for the keys in the data directory.
+    Memory(KeysDoNotFit),
 }
 
 impl StartError {
@@ -21,7 +25,7 @@ impl StartError {
     pub fn spares_data(&self) -> bool {
         use StorageError::{Locked, Newer, NoSpace};
         match self {
-            StartError::OfEtcd(_) | StartError::Halted(_) => true,
+            StartError::OfEtcd(_) | StartError::Halted(_) | StartError::Memory(_) => true,
             StartError::Storage(error) => {
                 matches!(error, Locked { .. } | Newer { .. } | NoSpace { .. })
             }
@@ -34,6 +38,7 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             StartError::Storage(error) => error.fmt(f),
+            StartError::Memory(error) => error.fmt(f),
             StartError::Config(what) | StartError::OfEtcd(what) | StartError::Halted(what) => {
                 f.write_str(what)
             }
@@ -46,5 +51,14 @@ impl std::error::Error for StartError {}
 impl From<StorageError> for StartError {
     fn from(error: StorageError) -> StartError {
         StartError::Storage(error)
+    }
+}
+
+impl From<LoadError> for StartError {
+    fn from(error: LoadError) -> StartError {
+        match error {
+            LoadError::Storage(error) => StartError::Storage(error),
+            LoadError::Memory(error) => StartError::Memory(error),
+        }
     }
 }

@@ -85,6 +85,8 @@ pub(crate) struct ReviewInput {
     pub(crate) applied_bytes: u64,
     pub(crate) timeout: Duration,
     pub(crate) margin_bytes: u64,
+    /// The most bytes of entries that may stay in memory for a transfer.
+    pub(crate) log_bytes_max: u64,
 }
 
 impl Transfers {
@@ -190,6 +192,9 @@ impl Transfers {
                 given_up.push((*to, "it has taken nothing for too long"));
             } else if is_behind {
                 given_up.push((*to, "it receives less than is written meanwhile"));
+            } else if written > input.log_bytes_max {
+                given_up.push((*to, "what is written meanwhile exceeds the memory limit"));
+                return false;
             }
             !is_stuck && !is_behind
         });
@@ -219,7 +224,13 @@ mod tests {
 
     fn input(secs: u64, applied_bytes: u64) -> ReviewInput {
         let timeout = Duration::from_secs(15);
-        ReviewInput { now: at(secs), applied_bytes, timeout, margin_bytes: 100 }
+        ReviewInput {
+            now: at(secs),
+            applied_bytes,
+            timeout,
+            margin_bytes: 100,
+            log_bytes_max: u64::MAX,
+        }
     }
 
     #[test]

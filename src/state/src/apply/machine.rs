@@ -95,6 +95,12 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
+    /// The bytes that must stay in memory: keys, versions and leases, but no values. The figure is
+    /// local to this member, so apply never reads it.
+    pub fn key_memory_bytes(&self) -> usize {
+        self.store.key_memory_bytes() + self.lessor.memory_bytes()
+    }
+
     /// A state machine that has applied no entry.
     pub fn new(store: Store, lessor: Lessor, members: Members, alarms: Alarms) -> StateMachine {
         StateMachine::at(Position::default(), store, lessor, members, alarms)

@@ -34,7 +34,7 @@ enum Older {
 }
 
 /// The longest key that is copied into responses and events.
-const SHORT_KEY_BYTES: usize = 256;
+pub(super) const SHORT_KEY_BYTES: usize = 256;
 
 /// The bytes of a key. A short key has no reference count, which saves memory. A long key is shared
 /// with its readers, so that no step has to copy much.
@@ -144,10 +144,24 @@ const PIECE_KEYS: usize = 1024;
 pub(super) struct Keys {
     pieces: Vec<Vec<KeyEntry>>,
     free: Vec<KeyId>,
+    len: usize,
+    name_bytes: usize,
 }
 
 impl Keys {
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The sum of the lengths of all keys.
+    pub(super) fn name_bytes(&self) -> usize {
+        self.name_bytes
+    }
+
     pub(super) fn add(&mut self, key: &[u8], newest: Mark) -> KeyId {
+        self.len += 1;
+        self.name_bytes += key.len();
+
         let key = match key.len() {
             ..=SHORT_KEY_BYTES => Key::Short(key.into()),
             _ => Key::Long(Box::new(owned(key))),
@@ -168,6 +182,8 @@ impl Keys {
     }
 
     pub(super) fn remove(&mut self, id: KeyId) {
+        self.len -= 1;
+        self.name_bytes -= self.key(id).len();
         self.entry_mut(id).forget_all();
         self.free.push(id);
     }

@@ -15,6 +15,7 @@
 //!   read.
 //! - `copy` writes the records of another cluster.
 //! - `work` counts the records and keys that all this looks at, for the simulator.
+//! - `memory` says how much memory the keys take, and how much a request would.
 //! - `crc` combines checksums, so that `hash` needs no value from disk.
 //! - Values may be in memory or on disk (`record`); callers of `store` see no difference.
 //!
@@ -34,6 +35,7 @@ mod index;
 mod key_index;
 mod leaf;
 mod log;
+mod memory;
 mod numbers;
 mod owned;
 pub(crate) mod pins;
@@ -60,6 +62,7 @@ mod work;
 
 pub use change::{Change, HistoryChunk, RangeResult};
 pub use hash_cursor::{HashCursor, HashResult};
+pub use memory::ResponseSize;
 pub use range::{Creations, RangeCursor};
 pub use recheck::Rechecked;
 pub use record::{ColdValues, Location, Record, RecordRef, Swept, Value};

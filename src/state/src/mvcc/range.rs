@@ -39,6 +39,8 @@ pub struct RangeCursor {
     queue: Option<Vec<(i64, KeyId)>>,
     /// Keys returned so far.
     returned: i64,
+    /// The length of their values, even if the request is for keys only.
+    pub(super) value_bytes: usize,
     /// Keys looked at so far.
     pub(super) visited: usize,
     /// The number of keys in the range, whatever the limit.
@@ -64,14 +66,9 @@ impl RangeCursor {
         self.pin = None;
     }
 
-    /// Returns no further keys, but still completes the count.
-    pub(super) fn cut(&mut self) {
-        self.phase = match &self.phase {
-            Phase::Done => return,
-            Phase::Walk | Phase::Gather(_) | Phase::Count if !self.counted => Phase::Count,
-            Phase::Walk | Phase::Gather(_) | Phase::Count | Phase::Emit(_) => Phase::Done,
-        };
-        self.more |= !self.request.count_only;
+    /// The memory of the keys that wait to be sorted.
+    pub(super) fn unsorted_bytes(&self) -> usize {
+        if let Phase::Gather(best) = &self.phase { best.bytes() } else { 0 }
     }
 
     /// The keys in the order of their creation, once all of them have been visited.
@@ -320,6 +317,7 @@ impl Store {
             counted: known.is_some(),
             queue: visits.then(Vec::new),
             returned: 0,
+            value_bytes: 0,
             visited: 0,
             count: known.unwrap_or(0),
             more,
@@ -476,6 +474,7 @@ impl Store {
                         Ok(kv) => {
                             bytes = bytes.saturating_add(kv.key.len() + kv.value.len() + 32);
                             cursor.returned += 1;
+                            cursor.value_bytes += record.value.len();
                             kvs.push(kv);
                         }
                         Err(error) => {
@@ -513,6 +512,7 @@ impl Store {
         let offers_max = cut_before_sort(&cursor.request);
         let (mut failure, mut asked_bytes) = (None, 0);
         let mut cut = false;
+        let step_bytes_max = best.bytes() + ASKED_BYTES_MAX.get();
         let ended = self.advance(cursor, max_keys, &mut |cursor, record| {
             if failure.is_some() {
                 return self.ask(record, &mut asked_bytes, ASKED_BYTES_MAX.get());
@@ -539,7 +539,7 @@ impl Store {
             if let Some(queue) = &mut cursor.queue {
                 queue.push((self.log.numbers(record).create_revision, record.key));
             }
-            if cut { Next::Stop } else { Next::GoOn }
+            if cut || best.bytes() > step_bytes_max { Next::Stop } else { Next::GoOn }
         });
         if ended || cut {
             let (picked, more) = best.finish();
@@ -573,8 +573,11 @@ impl Store {
                 Ok(kv) => kv,
                 Err(error) if kvs.is_empty() => {
                     for next in picked.as_slice().iter().take(max_keys) {
-                        let record = self.log.find(next.revision.0, next.revision.1);
-                        record.map(|record| self.ask(record, &mut bytes, max_bytes));
+                        if let Some(record) = self.log.find(next.revision.0, next.revision.1)
+                            && self.ask(record, &mut bytes, max_bytes) != Next::Ask
+                        {
+                            break;
+                        }
                     }
                     return Err(error);
                 }
@@ -584,6 +587,7 @@ impl Store {
                 unreachable!("the caller matched the phase")
             };
             picked.next();
+            cursor.value_bytes += record.value.len();
             bytes = bytes.saturating_add(kv.key.len() + kv.value.len() + 32);
             kvs.push(kv);
         }

@@ -6,12 +6,14 @@
 
 use crate::mvcc::change::Change;
 use crate::mvcc::compare::Compares;
+use crate::mvcc::memory::ResponseSize;
 use crate::mvcc::pins::Pin;
 use crate::mvcc::range::{Creations, RangeCursor, point_named};
 use crate::mvcc::revision::Point;
 use crate::mvcc::store::Store;
 use detcd_env::Threshold;
 use detcd_proto::Result;
+use detcd_proto::etcdserverpb::range_request::SortTarget;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::etcdserverpb::{
@@ -28,8 +30,6 @@ use std::vec::IntoIter;
 const OPEN_KEYS: Threshold = Threshold::new("response/open-keys", 256, 1);
 /// Limit for the keys and values that are read at once.
 const CHUNK_BYTES: Threshold = Threshold::new("response/chunk-bytes", 1 << 20, 64);
-/// The approximate size of a key in a response, apart from its name and its value.
-const KEY_OVERHEAD_BYTES: usize = 32;
 /// So many bytes cost a step as much as a key does.
 const BYTES_PER_KEY: usize = 2 << 10;
 
@@ -131,9 +131,9 @@ pub struct PendingResponse {
     prev_kvs: Vec<KeyValue>,
     pin: Option<Pin>,
     creations: Vec<Creations>,
-    bytes: usize,
-    keys: usize,
-    is_cut: bool,
+    size: ResponseSize,
+    /// See `measure_only`.
+    is_measuring: bool,
     finished: Option<Response>,
 }
 
@@ -155,9 +155,8 @@ impl PendingResponse {
             prev_kvs: Vec::new(),
             pin: None,
             creations: Vec::new(),
-            bytes: 0,
-            keys: 0,
-            is_cut: false,
+            size: ResponseSize::default(),
+            is_measuring: false,
             finished: None,
         }
     }
@@ -235,20 +234,16 @@ impl PendingResponse {
         self.pin = oldest.map(|revision| store.pins.pin(revision));
     }
 
-    /// Returns no further keys, because the response would become too large. The remaining ranges
-    /// return their count and set `more`.
-    pub fn cut(&mut self) {
-        self.is_cut = true;
+    /// Makes `read_on` find only the `size` of the ranges. It then reads none of their values and
+    /// keeps none of their keys, so the response must not be sent.
+    pub fn measure_only(&mut self) {
+        self.is_measuring = true;
     }
 
-    /// The bytes of keys and values read so far.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// The memory for what was read so far, once as messages and once encoded.
-    pub fn memory_bytes(&self) -> usize {
-        2 * self.bytes + self.keys * size_of::<KeyValue>()
+    /// The size of what was read so far.
+    pub fn size(&self) -> ResponseSize {
+        let unsorted = self.reading.as_ref().map_or(0, |reading| reading.0.unsorted_bytes());
+        ResponseSize { bytes: self.size.bytes + unsorted, ..self.size }
     }
 
     /// The order of keys that the ranges found, for `Store::keep_queue`.
@@ -288,6 +283,7 @@ impl PendingResponse {
 
     /// The complete response. As in etcd, its header and the headers inside have only the revision.
     pub fn finish(self) -> Response {
+        assert!(!self.is_measuring, "a response that was only measured lacks its keys");
         self.finished.expect("the response was read to its end")
     }
 
@@ -326,15 +322,13 @@ impl PendingResponse {
             Part::Delete { revision, ref changes, prev_kvs } => {
                 let changes = changes.clone();
                 let deleted = i64::try_from(changes.len()).expect("changes fit into memory");
-                while prev_kvs && !self.is_cut && self.prev_kvs.len() < changes.len() {
+                while prev_kvs && self.prev_kvs.len() < changes.len() {
                     if *budget == 0 {
                         return Ok(None);
                     }
                     let change = changes.start + self.prev_kvs.len();
                     let prev = self.prev(store, change, budget).inspect_err(|_| {
-                        // Request all the values that must be fetched from disk together.
-                        let ahead = self.changes[change..changes.end].iter().take(*budget);
-                        ahead.for_each(|change| drop(store.read_prev(change)));
+                        request_previous(store, &self.changes[change..changes.end]);
                     })?;
                     self.prev_kvs.push(prev.expect("a deletion ends a version"));
                     *budget = budget.saturating_sub(1);
@@ -343,6 +337,7 @@ impl PendingResponse {
                 let response = DeleteRangeResponse { header, deleted, prev_kvs };
                 Ok(Some(Response::ResponseDeleteRange(response)))
             }
+            Part::Range { .. } if self.is_measuring => self.measure_range(store, budget),
             Part::Range { .. } => self.read_range(store, budget),
         }
     }
@@ -356,7 +351,7 @@ impl PendingResponse {
     ) -> Result<Option<KeyValue>> {
         let change = &self.changes[change];
         let prev = if change.prev_is_cold { store.read_prev(change)? } else { change.prev.clone() };
-        count((&mut self.keys, &mut self.bytes), prev.as_slice(), budget);
+        count(&mut self.size, prev.as_slice(), budget);
         Ok(prev)
     }
 
@@ -370,7 +365,7 @@ impl PendingResponse {
         };
         if request.range_end.is_empty() {
             let found = store.range_one(request, *point)?;
-            count((&mut self.keys, &mut self.bytes), &found.kvs, budget);
+            count(&mut self.size, &found.kvs, budget);
             return response(found.kvs, found.more, found.count);
         }
         let reading = self.reading.get_or_insert_with(|| {
@@ -380,24 +375,64 @@ impl PendingResponse {
             Box::new((store.open_range_at(request, *point), Vec::new()))
         });
         let (cursor, kvs) = &mut **reading;
-        if self.is_cut {
-            cursor.cut();
-        }
         while *budget > 0 {
             let visited = cursor.visited;
+            let unsorted_bytes = cursor.unsorted_bytes();
             let Some(mut chunk) = store.next_chunk(cursor, *budget, CHUNK_BYTES.get())? else {
                 self.creations.extend(cursor.take_creations());
                 let (count, kvs) = (cursor.count, std::mem::take(kvs));
-                // The range may have ended exactly where it was cut.
-                let more = cursor.more && count > kvs.len() as i64;
+                let more = cursor.more;
                 self.reading = None;
                 return response(kvs, more, count);
             };
-            *budget = budget.saturating_sub(cursor.visited - visited + chunk.len());
-            count((&mut self.keys, &mut self.bytes), &chunk, budget);
+            let sorting = cursor.unsorted_bytes().saturating_sub(unsorted_bytes) / BYTES_PER_KEY;
+            *budget = budget.saturating_sub(cursor.visited - visited + chunk.len() + sorting);
+            count(&mut self.size, &chunk, budget);
             if kvs.is_empty() { *kvs = chunk } else { kvs.append(&mut chunk) }
         }
         Ok(None)
+    }
+
+    fn measure_range(&mut self, store: &Store, budget: &mut usize) -> Result<Option<Response>> {
+        let Some(Part::Range { request, point, .. }) = self.parts.as_slice().first() else {
+            unreachable!("the caller matched the part")
+        };
+        let reading = self.reading.get_or_insert_with(|| {
+            let mut keys = RangeRequest { keys_only: true, ..request.clone() };
+            // Sorting would take memory, and without a limit it does not change the size.
+            if keys.limit <= 0 || keys.sort_target() == SortTarget::Value {
+                keys.set_sort_target(SortTarget::Key);
+            }
+            *budget = budget.saturating_sub(OPEN_KEYS.get()).max(1);
+            Box::new((store.open_range_at(&keys, *point), Vec::new()))
+        });
+
+        let cursor = &mut reading.0;
+        while *budget > 0 {
+            let visited = cursor.visited;
+            let Some(keys) = store.next_chunk(cursor, *budget, CHUNK_BYTES.get())? else {
+                if !request.keys_only {
+                    self.size.bytes += cursor.value_bytes;
+                }
+                self.reading = None;
+                return Ok(Some(Response::ResponseRange(RangeResponse::default())));
+            };
+            *budget = budget.saturating_sub(cursor.visited - visited + keys.len());
+            self.size += ResponseSize::of(&keys);
+        }
+        Ok(None)
+    }
+}
+
+/// Requests the next previous values, so that those on disk are fetched together.
+fn request_previous(store: &Store, changes: &[Change]) {
+    let mut bytes = 0;
+    for change in changes.iter().take(OPEN_KEYS.get()) {
+        let _requested = store.read_prev(change);
+        bytes += store.cold_prev_bytes(change);
+        if bytes >= CHUNK_BYTES.get() {
+            break;
+        }
     }
 }
 
@@ -406,8 +441,8 @@ fn header(revision: i64) -> Option<ResponseHeader> {
 }
 
 /// Adds keys to the totals of a response, and takes long values from the budget of the step.
-fn count((keys, bytes): (&mut usize, &mut usize), kvs: &[KeyValue], budget: &mut usize) {
-    let more: usize = kvs.iter().map(|kv| kv.key.len() + kv.value.len() + KEY_OVERHEAD_BYTES).sum();
-    (*keys, *bytes) = (*keys + kvs.len(), *bytes + more);
-    *budget = budget.saturating_sub((more / BYTES_PER_KEY).saturating_sub(kvs.len()));
+fn count(size: &mut ResponseSize, kvs: &[KeyValue], budget: &mut usize) {
+    let more = ResponseSize::of(kvs);
+    *size += more;
+    *budget = budget.saturating_sub((more.bytes / BYTES_PER_KEY).saturating_sub(more.keys));
 }

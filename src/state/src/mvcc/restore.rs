@@ -127,6 +127,16 @@ impl Restore {
         store.enter(Version::new((main, sub), id, value, digest), record.numbers());
     }
 
+    /// See `Store::key_memory_bytes`.
+    pub fn key_memory_bytes(&self) -> usize {
+        self.store.key_memory_bytes()
+    }
+
+    /// The number of records so far.
+    pub fn records(&self) -> usize {
+        self.store.record_count()
+    }
+
     /// Returns the store, compacted and at the revision that `restored` names.
     pub fn finish(mut self, restored: Restored) -> Store {
         let store = &mut self.store;

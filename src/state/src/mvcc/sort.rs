@@ -19,6 +19,13 @@ pub(super) struct Picked {
 }
 
 impl Picked {
+    fn bytes(&self) -> usize {
+        match &self.key {
+            SortKey::Number(_) => size_of::<Picked>(),
+            SortKey::Value(value) => size_of::<Picked>() + value.len(),
+        }
+    }
+
     /// A record that is the whole response.
     pub(super) fn alone(revision: (i64, u32)) -> Picked {
         Picked { key: SortKey::Number(0), position: 0, revision }
@@ -32,11 +39,17 @@ pub(super) struct Best {
     descending: bool,
     offered: u64,
     kept: Vec<Picked>,
+    /// The memory of `kept`.
+    bytes: usize,
 }
 
 impl Best {
     pub(super) fn new(limit: usize, descending: bool) -> Best {
-        Best { limit, descending, offered: 0, kept: Vec::new() }
+        Best { limit, descending, offered: 0, kept: Vec::new(), bytes: 0 }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The number of records offered.
@@ -45,7 +58,9 @@ impl Best {
     }
 
     pub(super) fn offer(&mut self, key: SortKey, revision: (i64, u32)) {
-        self.kept.push(Picked { key, position: self.offered, revision });
+        let picked = Picked { key, position: self.offered, revision };
+        self.bytes += picked.bytes();
+        self.kept.push(picked);
         self.offered += 1;
         // Drop records only at twice the limit, so that the total work is linear in the number
         // offered.
@@ -61,6 +76,7 @@ impl Best {
         let descending = self.descending;
         self.kept.select_nth_unstable_by(self.limit - 1, |a, b| order(a, b, descending));
         self.kept.truncate(self.limit);
+        self.bytes = self.kept.iter().map(Picked::bytes).sum();
     }
 
     /// The sorted response, and whether the limit cut records off.

@@ -211,11 +211,22 @@ impl Store {
     /// Reads the version that a change ended, with its value. The revision before the change must
     /// not be compacted, or the caller must have pinned it.
     pub(super) fn read_prev(&self, change: &Change) -> Result<Option<KeyValue>> {
+        self.record_before(change).map(|record| self.key_value(record)).transpose()
+    }
+
+    /// The bytes that `fill_prev` would read for a change.
+    pub(crate) fn cold_prev_bytes(&self, change: &Change) -> usize {
+        if !change.prev_is_cold {
+            return 0;
+        }
+        self.record_before(change).map_or(0, |record| record.value.len())
+    }
+
+    fn record_before(&self, change: &Change) -> Option<&Version> {
         let sub = u32::try_from(change.sub).expect("a transaction fits into memory");
         let point = Point { main: change.kv.mod_revision, sub };
         let id = self.index.get(&self.keys, &change.kv.key);
-        let record = id.and_then(|id| self.visible_at(id, point));
-        record.map(|record| self.key_value(record)).transpose()
+        id.and_then(|id| self.visible_at(id, point))
     }
 
     /// The record of key `id` that a reader at `point` sees.
@@ -336,7 +347,8 @@ impl Store {
         self.index.set_live(&self.keys, id, false);
         self.queues.deleted(self.keys.key(id), created, id);
         self.append((main, sub), id, Numbers::default(), Bytes::new());
-        let kv = KeyValue { key: self.keys.bytes(id), mod_revision: main, ..KeyValue::default() };
+        let key = prev.as_ref().expect("the key was live").key.clone();
+        let kv = KeyValue { key, mod_revision: main, ..KeyValue::default() };
         Change { kv, prev, prev_is_cold, deleted: true, sub: i64::from(sub) }
     }
 

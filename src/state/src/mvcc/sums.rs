@@ -43,9 +43,20 @@ pub(super) struct GarbageTotals {
     pieces: VecDeque<Vec<GarbageTotal>>,
     /// The sum before the first total.
     before: Sum,
+    /// The tombstones that the last compaction has spared.
+    spared: Sum,
 }
 
 impl GarbageTotals {
+    pub(super) fn spared(&self) -> Sum {
+        self.spared
+    }
+
+    /// The memory of the totals.
+    pub(super) fn bytes(&self) -> usize {
+        self.pieces.len() * PIECE_TOTALS * size_of::<GarbageTotal>()
+    }
+
     /// The total of `main`, which must be the newest revision.
     pub(super) fn at(&mut self, main: i64) -> &mut GarbageTotal {
         let last = self.pieces.back().and_then(|piece| piece.last());
@@ -73,6 +84,7 @@ impl GarbageTotals {
             }
             self.pieces.pop_front_if(|piece| piece.is_empty());
         }
+        self.spared = spared;
         let mut garbage = self.before;
         garbage.sub(spared);
         garbage

@@ -1,11 +1,12 @@
 //! Brings watchers that are behind up to date from history, in bounded steps.
 
-use super::history::{History, Revision};
+use super::history::{History, Revision, STRETCH_BYTES_MAX};
 use super::hub::Hub;
 use super::ranges::Slot;
 use super::stream::Turn;
 use super::watcher::State;
 use detcd_env::Threshold;
+use std::sync::Arc;
 
 /// Limit for the watchers that take part in one step.
 const STEP_WATCHERS_MAX: Threshold = Threshold::new("catch-up/step-watchers-max", 4096, 1);
@@ -21,11 +22,14 @@ pub struct StepBudget {
     pub changes: usize,
     /// Limit for the queued items. The current revision is completed even beyond it.
     pub items: usize,
+    /// Limit for the previous values that are read for one watcher and one revision. A watcher
+    /// that needs more is cancelled.
+    pub prev_bytes: usize,
 }
 
 impl Default for StepBudget {
     fn default() -> StepBudget {
-        StepBudget { changes: 1000, items: 20_000 }
+        StepBudget { changes: 1000, items: 20_000, prev_bytes: usize::MAX }
     }
 }
 
@@ -55,9 +59,18 @@ impl Hub {
         assert!(from <= self.revision, "behind at {from}, published {}", self.revision);
 
         let stretch = history.history(from, self.revision, budget.changes);
-        let Ok(stretch) = stretch else { return false };
+        let Ok(mut stretch) = stretch else { return false };
         let last = stretch.last().map_or(self.revision, |revision| revision.main);
-        let step = self.take_step(from, last);
+        let mut step = self.take_step(from, last);
+        if let [only] = &mut stretch[..]
+            && only.changes.iter().any(|change| change.prev_is_cold)
+        {
+            self.read_previous_values(history, only, &mut step, budget.prev_bytes);
+            if step.is_empty() {
+                return false;
+            }
+        }
+
         let upto = self.hand_out(&stretch, last, &step, budget.items);
         self.finish_step(&step, upto);
         self.is_behind()
@@ -91,6 +104,51 @@ impl Hub {
             watcher.in_step = true;
         }
         taken.into_iter().map(|(_, slot)| slot).collect()
+    }
+
+    /// Reads those previous values of a large revision that the watchers of a step need. Watchers
+    /// whose values are left for later leave the step. One that needs more than `bytes_max` gets an
+    /// incomplete item, and is cancelled when its stream reaches that.
+    fn read_previous_values<H: History + ?Sized>(
+        &mut self,
+        history: &H,
+        revision: &mut Revision,
+        step: &mut Vec<Slot>,
+        bytes_max: usize,
+    ) {
+        let mut touched = Vec::new();
+        self.find(revision, step, &mut touched);
+        let changes = Arc::make_mut(&mut revision.changes);
+
+        let mut read_bytes = 0;
+        for slot in touched {
+            let watcher = self.watchers[slot as usize].as_mut().expect("a watcher with hits");
+            let hits = std::mem::take(&mut watcher.hits);
+            if !watcher.prev_kv {
+                continue;
+            }
+            let bytes: usize =
+                hits.iter().map(|hit| history.missing_bytes(&changes[*hit as usize])).sum();
+            if bytes > bytes_max {
+                continue;
+            }
+
+            let mut is_complete =
+                bytes == 0 || read_bytes == 0 || read_bytes + bytes <= STRETCH_BYTES_MAX.get();
+            if is_complete {
+                read_bytes += bytes;
+                // It goes on after a failure, so that all values are fetched from disk together.
+                for hit in hits {
+                    is_complete &= history.complete(&mut changes[hit as usize]).is_ok();
+                }
+            }
+            if !is_complete {
+                watcher.in_step = false;
+                self.behind.insert((watcher.next, slot));
+            }
+        }
+
+        step.retain(|slot| self.watchers[*slot as usize].as_ref().is_some_and(|it| it.in_step));
     }
 
     /// Queues a part of the history. Returns the last revision that was queued completely.

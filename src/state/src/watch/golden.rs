@@ -55,7 +55,7 @@ impl Story {
 
     fn next(&mut self, stream: &str) -> Option<WatchResponse> {
         let reader = Reader { name: stream.to_owned(), woken: Arc::clone(&self.woken) };
-        self.hub.poll_next(self.streams[stream], &Waker::from(Arc::new(reader)))
+        self.hub.poll_next(self.streams[stream], &Waker::from(Arc::new(reader)), &mut |_| true)
     }
 }
 
@@ -82,7 +82,11 @@ impl goldenscript::Runner for Story {
             Command::Install => self.hub.snapshot_installed(self.store.revision()),
             Command::Compact(revision) => self.store.compact(*revision),
             Command::Step(changes) => {
-                let budget = StepBudget { changes: changes.unwrap_or(1000), items: 1000 };
+                let budget = StepBudget {
+                    changes: changes.unwrap_or(1000),
+                    items: 1000,
+                    ..StepBudget::default()
+                };
                 out = format!("more={}", self.hub.catch_up(&self.store, budget));
             }
             Command::Tick(seconds) => {

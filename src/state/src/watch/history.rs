@@ -7,7 +7,8 @@ use detcd_proto::Result;
 use std::sync::Arc;
 
 /// Once the values of a part of the history have this many bytes, it ends.
-const STRETCH_BYTES_MAX: Threshold = Threshold::new("history/stretch-bytes-max", 4 << 20, 64);
+pub(super) const STRETCH_BYTES_MAX: Threshold =
+    Threshold::new("history/stretch-bytes-max", 4 << 20, 64);
 
 /// All changes of one revision, in the order in which they were made.
 #[derive(Clone, Debug)]
@@ -26,9 +27,25 @@ pub trait History {
     /// The complete revisions from `from` to `to`, in order. Returns about `max_changes` changes,
     /// and at least one revision if there is any.
     ///
+    /// A short request can delete gigabytes. A revision with too many previous values on disk is
+    /// returned alone and without them: its changes have `prev_is_cold`.
+    ///
     /// # Errors
     /// `Unreadable` when a value of the first revision can't be read now.
     fn history(&self, from: i64, to: i64, max_changes: usize) -> Result<Vec<Revision>>;
+
+    /// The length of the previous value that a change lacks.
+    fn missing_bytes(&self, _change: &Change) -> usize {
+        0
+    }
+
+    /// Reads the previous value that a change lacks.
+    ///
+    /// # Errors
+    /// `Unreadable` when it can't be read now.
+    fn complete(&self, _change: &mut Change) -> Result<()> {
+        Ok(())
+    }
 }
 
 impl History for Store {
@@ -39,10 +56,20 @@ impl History for Store {
     fn history(&self, from: i64, to: i64, max_changes: usize) -> Result<Vec<Revision>> {
         let chunk = Store::history(self, from, max_changes, STRETCH_BYTES_MAX.get())?;
         let mut stretch = Vec::with_capacity(chunk.revisions.len());
+        let mut prev_bytes = 0;
         for (main, mut changes) in chunk.revisions {
             if main > to {
                 break;
             }
+
+            prev_bytes += changes.iter().map(|change| self.cold_prev_bytes(change)).sum::<usize>();
+            if prev_bytes > STRETCH_BYTES_MAX.get() {
+                if stretch.is_empty() {
+                    stretch.push(Revision { main, changes: Arc::new(changes) });
+                }
+                break;
+            }
+
             let filled = changes.iter_mut().try_for_each(|change| self.fill_prev(change));
             match filled {
                 Ok(()) => stretch.push(Revision { main, changes: Arc::new(changes) }),
@@ -51,5 +78,13 @@ impl History for Store {
             }
         }
         Ok(stretch)
+    }
+
+    fn missing_bytes(&self, change: &Change) -> usize {
+        self.cold_prev_bytes(change)
+    }
+
+    fn complete(&self, change: &mut Change) -> Result<()> {
+        self.fill_prev(change)
     }
 }

@@ -7,11 +7,11 @@
 use super::owner::{Owner, refusal};
 use super::ranges::{KeyRange, RangeIndex, Slot};
 use super::stream::{PROGRESS_IN_LINE_MAX, Stream, Turn};
-use super::watcher::{Item, State, Watcher};
+use super::watcher::{Batch, State, Watcher};
 use crate::auth::identity::Identity;
 use crate::auth::users::AuthStore;
 use crate::mix::mix;
-use crate::mvcc::change::Change;
+use crate::mvcc::{Change, ResponseSize};
 use detcd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -275,7 +275,20 @@ impl Hub {
 
     /// Cancels a watcher. A watcher that does not exist is ignored without a reply.
     pub fn cancel(&mut self, id: StreamId, watch_id: i64) {
-        self.end_watcher(id, watch_id, String::new());
+        self.end_watcher(id, watch_id, String::new(), 0);
+    }
+
+    /// Cancels a watcher because there is no memory for its events of `revision`.
+    ///
+    /// The reply also has a compact revision. Without one, etcd's Go client closes its channel and
+    /// reports no error, so that its caller would watch from the same revision again, for ever.
+    pub fn cancel_for_memory(&mut self, id: StreamId, watch_id: i64, revision: i64) {
+        let reason = format!(
+            "rpc error: code = ResourceExhausted desc = etcdserver: the events of revision \
+             {revision} are too large for the memory of this member. Read the keys again and watch \
+             from there, watch without prev_kv, or raise the memory limit"
+        );
+        self.end_watcher(id, watch_id, reason, revision + 1);
     }
 
     /// Permissions have changed: ends the watchers whose owners may no longer read their keys.
@@ -290,11 +303,17 @@ impl Hub {
         };
         let refused: Vec<_> = self.watchers.iter().flatten().filter_map(refused).collect();
         for (id, watch_id, reason) in refused {
-            self.end_watcher(id, watch_id, reason);
+            self.end_watcher(id, watch_id, reason, 0);
         }
     }
 
-    fn end_watcher(&mut self, id: StreamId, watch_id: i64, cancel_reason: String) {
+    fn end_watcher(
+        &mut self,
+        id: StreamId,
+        watch_id: i64,
+        cancel_reason: String,
+        compact_revision: i64,
+    ) {
         let Some(&slot) = self.stream(id.0).ids.get(&watch_id) else { return };
         self.remove_watcher(slot);
         // This watcher's events are gone, so a parked watcher may have space now. If the line is
@@ -302,6 +321,7 @@ impl Hub {
         self.unpark(id);
         let mut reply = self.response(watch_id, self.revision);
         (reply.canceled, reply.cancel_reason) = (true, cancel_reason);
+        reply.compact_revision = compact_revision;
         let stream = self.stream(id.0);
         stream.reply(reply);
         stream.delay_progress();
@@ -445,8 +465,16 @@ impl Hub {
     // --- responses ---
 
     /// The next response of a stream. If there is none, `waker` is woken when there is one.
-    pub fn poll_next(&mut self, id: StreamId, waker: &Waker) -> Option<WatchResponse> {
-        let response = self.next(id);
+    ///
+    /// Events are taken only if `has_memory` agrees. Otherwise they stay first in line, the result
+    /// is `None`, and the caller must poll again once it has the memory.
+    pub fn poll_next(
+        &mut self,
+        id: StreamId,
+        waker: &Waker,
+        has_memory: &mut dyn FnMut(Batch) -> bool,
+    ) -> Option<WatchResponse> {
+        let response = self.next_if(id, has_memory);
         if response.is_none() {
             let stream = self.stream(id.0);
             match &mut stream.waker {
@@ -462,6 +490,14 @@ impl Hub {
     /// Only the revision of the header is set. All events of the watcher up to that revision were
     /// sent before or are in this response.
     pub fn next(&mut self, id: StreamId) -> Option<WatchResponse> {
+        self.next_if(id, &mut |_| true)
+    }
+
+    fn next_if(
+        &mut self,
+        id: StreamId,
+        has_memory: &mut dyn FnMut(Batch) -> bool,
+    ) -> Option<WatchResponse> {
         loop {
             let stream = self.stream(id.0);
             if let Some(fragment) = stream.fragments.pop_front() {
@@ -473,7 +509,14 @@ impl Hub {
                     stream.replies -= 1;
                     Some(*response)
                 }
-                Turn::Events(slot, serial) => self.take_events(id, slot, serial),
+                Turn::Events(slot, serial) => {
+                    let Some(batch) = self.next_batch(id, slot, serial) else { continue };
+                    if !has_memory(batch) {
+                        self.stream(id.0).line.push_front(Turn::Events(slot, serial));
+                        return None;
+                    }
+                    Some(self.take_events(id, slot, batch))
+                }
                 Turn::WatcherProgress(slot, serial) => self.watcher_progress(slot, serial),
                 Turn::Progress(at_least) => self.stream_progress(id, at_least),
                 Turn::End(slot, serial) => self.end(id, slot, serial),
@@ -484,19 +527,25 @@ impl Hub {
         }
     }
 
-    /// Builds a response from as many complete revisions as fit.
-    fn take_events(&mut self, id: StreamId, slot: Slot, serial: u64) -> Option<WatchResponse> {
-        let watcher = self.watchers[slot as usize].as_mut().filter(|w| w.serial == serial)?;
-        let stream = self.streams[id.0 as usize].as_mut().expect("the stream is open");
-        let (mut size, mut revision) = (0, 0);
-        let mut items = 0;
-        for item in &watcher.pending {
-            if items > 0 && size + item.size_bytes > self.options.response_bytes {
-                break;
-            }
-            (size, revision, items) = (size + item.size_bytes, item.revision, items + 1);
+    /// As many complete revisions of a watcher as fit into a response. `None` if it has ended.
+    fn next_batch(&mut self, id: StreamId, slot: Slot, serial: u64) -> Option<Batch> {
+        let watcher = self.watchers[slot as usize].as_ref().filter(|w| w.serial == serial)?;
+        if let Some(first) = watcher.pending.front()
+            && first.is_incomplete
+        {
+            self.cancel_for_memory(id, watcher.id, first.revision);
+            return None;
         }
-        let count = watcher.pending.iter().take(items).map(Item::len).sum();
+        Some(watcher.next_batch(self.options.response_bytes))
+    }
+
+    fn take_events(&mut self, id: StreamId, slot: Slot, batch: Batch) -> WatchResponse {
+        let watcher = self.watchers[slot as usize].as_mut().expect("it has a batch");
+        let stream = self.streams[id.0 as usize].as_mut().expect("the stream is open");
+        let Batch { revision, items, .. } = batch;
+        let ResponseSize { keys: count, bytes: size } = batch.size;
+        let serial = watcher.serial;
+
         let mut events = Vec::with_capacity(count);
         for _ in 0..items {
             let item = watcher.pending.pop_front().expect("it was counted above");
@@ -516,9 +565,9 @@ impl Hub {
         let mut response = self.response(watch_id, revision);
         response.events = events;
         if fragment && size > self.options.fragment_bytes && response.events.len() > 1 {
-            return Some(self.cut(id, response));
+            return self.cut(id, response);
         }
-        Some(response)
+        response
     }
 
     /// Splits a response into fragments. Queues all but the first, and returns that one.

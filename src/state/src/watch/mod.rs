@@ -36,3 +36,4 @@ pub use catch_up::StepBudget;
 pub use history::{History, Revision};
 pub use hub::{Hub, HubOptions, HubStats, StreamId};
 pub use owner::{Owner, refusal};
+pub use watcher::Batch;

@@ -166,7 +166,8 @@ impl World {
             }
             Step::Compact(behind) => self.store.compact(self.hub.revision() - behind),
             Step::CatchUp { changes, items } => {
-                self.hub.catch_up(&self.store, StepBudget { changes, items });
+                self.hub
+                    .catch_up(&self.store, StepBudget { changes, items, ..StepBudget::default() });
             }
             Step::Read { stream, count } => {
                 (0..count).all(|_| self.read(stream));
@@ -227,7 +228,7 @@ impl World {
     fn settle(&mut self) {
         for round in 0.. {
             assert!(round < 10_000, "Reliable: never comes to rest");
-            let budget = StepBudget { changes: 3, items: 3 };
+            let budget = StepBudget { changes: 3, items: 3, ..StepBudget::default() };
             self.hub.catch_up(&self.store, budget);
             let mut any = false;
             for n in 0..3 {

@@ -2,7 +2,7 @@
 
 use super::owner::Owner;
 use super::ranges::KeyRange;
-use crate::mvcc::change::Change;
+use crate::mvcc::{Change, ResponseSize};
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 use detcd_proto::etcdserverpb::watch_create_request::FilterType;
 use detcd_proto::mvccpb::event::EventType;
@@ -45,6 +45,22 @@ pub(crate) struct Item {
     pub(crate) hits: Hits,
     /// The size of the events in a response.
     pub(crate) size_bytes: usize,
+    /// Its previous values were too many to be read, so it must never be sent.
+    pub(crate) is_incomplete: bool,
+}
+
+/// The events that a stream is about to send in one response.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Batch {
+    /// The watcher that gets them.
+    pub watch_id: i64,
+    /// The revision of the last event.
+    pub revision: i64,
+    /// The number of events, and their length.
+    pub size: ResponseSize,
+    /// The part of that length which no other watcher keeps in memory.
+    pub unshared_bytes: usize,
+    pub(crate) items: usize,
 }
 
 /// One watcher of one stream.
@@ -137,9 +153,35 @@ impl Watcher {
         };
         self.hits.clear();
         self.hits.shrink_to(8);
-        let mut item = Item { revision, changes: Arc::clone(changes), hits, size_bytes: 0 };
+        let mut item = Item {
+            revision,
+            changes: Arc::clone(changes),
+            hits,
+            size_bytes: 0,
+            is_incomplete: false,
+        };
+        item.is_incomplete = self.prev_kv && item.iter().any(|change| change.prev_is_cold);
         item.size_bytes = item.iter().map(|change| self.size_of(change)).sum();
         item
+    }
+
+    /// The first pending items, as many as belong into one response of about `bytes_max`.
+    pub(crate) fn next_batch(&self, bytes_max: usize) -> Batch {
+        let mut batch = Batch { watch_id: self.id, ..Batch::default() };
+        for item in &self.pending {
+            let is_full = batch.items > 0 && batch.size.bytes + item.size_bytes > bytes_max;
+            if is_full || item.is_incomplete {
+                break;
+            }
+
+            batch.items += 1;
+            batch.revision = item.revision;
+            batch.size += ResponseSize { keys: item.len(), bytes: item.size_bytes };
+            if Arc::strong_count(&item.changes) == 1 {
+                batch.unshared_bytes += item.size_bytes;
+            }
+        }
+        batch
     }
 
     fn size_of(&self, change: &Change) -> usize {

@@ -52,7 +52,7 @@ impl Kind {
     /// Converts a gRPC message to JSON, as in [`json`]. A long one does not block this thread.
     pub(crate) async fn to_json(&self, message: Bytes) -> Result<Vec<u8>, Status> {
         let (kind, is_long) = (self.message.clone(), message.len() > HERE_BYTES_MAX.get());
-        self.translate(is_long, move || json(&kind, &message)).await
+        self.translate(is_long, move || json(&kind, message)).await
     }
 
     async fn translate<T: Send + 'static>(
@@ -96,12 +96,13 @@ fn frame(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
 
 /// Converts a message to JSON: protobuf field names, no zero values, 64-bit numbers as strings,
 /// bytes as base64.
-fn json(kind: &MessageDescriptor, message: &[u8]) -> Result<Vec<u8>, Status> {
+fn json(kind: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
     let broken = |error: String| Status::internal(error);
+    // Base64 takes a third more. A buffer that had to grow would be in memory twice.
+    let mut text = Vec::with_capacity(message.len() + message.len() / 2);
     let message = DynamicMessage::decode(kind.clone(), message);
     let message = message.map_err(|error| broken(error.to_string()))?;
     let options = SerializeOptions::new().use_proto_field_name(true);
-    let mut text = Vec::new();
     let mut writer = serde_json::Serializer::new(&mut text);
     let written = message.serialize_with_options(&mut writer, &options);
     written.map_err(|error| broken(error.to_string()))?;
@@ -213,7 +214,8 @@ where
     }
 
     fn checked(&self, text: Bytes) -> Result<Bytes, Status> {
-        let values = text.iter().filter(|byte| **byte == b',').count();
+        // Each value follows one of these. Nested objects need no comma.
+        let values = text.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
         if values > self.values_max { Err(to_status(Error::TooManyOps)) } else { Ok(text) }
     }
 
@@ -228,7 +230,7 @@ where
             let rest = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
             let bytes = (self.objects.text.len() + data.len()).saturating_add(rest);
             hold(&self.permit, 2 * bytes.min(self.bytes_max)).await?;
-            self.permit.moved();
+            self.permit.await_client();
             self.objects.push(&data);
         }
         let (found, most) = (self.objects.text.len(), self.bytes_max);
@@ -274,6 +276,7 @@ impl Responses {
                 None => self.status = Some(Status::internal("the call ended without a status")),
                 Some(Err(status)) => self.status = Some(status),
                 Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) if self.bytes.is_empty() => self.bytes = data.into(),
                     Ok(data) => self.bytes.extend_from_slice(&data),
                     Err(frame) => {
                         let trailers = frame.into_trailers().unwrap_or_default();

@@ -12,7 +12,6 @@
 mod messages;
 pub(crate) mod paths;
 
-use crate::admission::{FREE_BYTES, Permit};
 use crate::api::audit::Origin;
 use crate::api::interceptor::permit;
 use crate::api::max_message_bytes;
@@ -46,8 +45,6 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 /// The longest JSON request, as a multiple of the longest message. Base64 and field names make JSON
 /// longer.
 const JSON_PER_BYTE: usize = 2;
-/// The memory for a response while it becomes JSON, as a multiple of its length.
-const RESPONSE_COPIES: usize = 6;
 
 /// The calls that can be made in JSON.
 pub(crate) struct Gateway {
@@ -145,7 +142,7 @@ impl Gateway {
         *request.method_mut() = Method::POST;
         *request.headers_mut() = metadata(&head.headers);
         request.extensions_mut().insert(Origin::new(&head.extensions));
-        request.extensions_mut().insert(permit.clone());
+        request.extensions_mut().insert(permit);
         let response = tokio::select! {
             biased;
             () = &mut passed => return Err(deadline::exceeded()),
@@ -153,12 +150,11 @@ impl Gateway {
         };
         let mut responses = Responses::new(response, passed);
         if method.is_server_streaming() {
-            return Ok(lines(responses, from, permit).await);
+            return Ok(lines(responses, from).await);
         }
         let message = responses.next().await?.unwrap_or_default();
         // The status follows the message.
         while responses.next().await?.is_some() {}
-        permit.wait_for(RESPONSE_COPIES * message.len()).await;
         let text = from.to_json(message).await?;
         Ok(respond(StatusCode::OK, Body::new(Full::new(text.into()))))
     }
@@ -192,34 +188,28 @@ async fn next(requests: Requests) -> Option<(Result<Frame<Bytes>, Status>, Reque
 
 /// Returns one line per message. An error is the last line. If the call is refused at once, the
 /// HTTP status shows the error too.
-async fn lines(mut responses: Responses, kind: Kind, permit: Permit) -> Response<Body> {
+async fn lines(mut responses: Responses, kind: Kind) -> Response<Body> {
     let first = responses.next().await;
     let code = match &first {
         Ok(_) => StatusCode::OK,
         Err(status) => status_code(status.code()),
     };
-    let lines = Some((Some(first), responses, kind, permit));
+    let lines = Some((Some(first), responses, kind));
     let lines = stream::unfold(lines, |lines| async {
-        let (ready, mut responses, kind, permit) = lines?;
+        let (ready, mut responses, kind) = lines?;
         let message = match ready {
             Some(first) => first,
             None => responses.next().await,
         };
         let text = match message {
-            Ok(Some(message)) => {
-                // The response body gives back the memory of a long line.
-                if message.len() > FREE_BYTES.get() {
-                    permit.wait_for(RESPONSE_COPIES * message.len()).await;
-                }
-                kind.to_json(message).await
-            }
+            Ok(Some(message)) => kind.to_json(message).await,
             Ok(None) => return None,
             Err(status) => Err(status),
         };
         Some(match text {
             Ok(text) => {
                 let line = [b"{\"result\":", &text[..], b"}\n"].concat();
-                (line, Some((None, responses, kind, permit)))
+                (line, Some((None, responses, kind)))
             }
             Err(status) => (error_line(&status), None),
         })

@@ -45,7 +45,7 @@ impl Meter {
     }
 }
 
-/// A reader that fails with `OutOfMemory` when its client is beyond its share.
+/// A reader that fails with `OutOfMemory` when there is no memory for its message.
 pub(super) struct Metered<'a, R> {
     reader: R,
     meter: &'a Meter,

@@ -1,0 +1,532 @@
+//! Decides who gets memory, who waits for it, and who is evicted. It has no clock.
+//!
+//! All clients share one budget. The fuller it is, the fewer demands are met:
+//!
+//! | up to | is for | so that |
+//! |---|---|---|
+//! | 70 % | everything | nobody is limited while memory is plentiful |
+//! | 80 % | one waiting call at a time (the overcommit) | calls never wait for each other |
+//! | 90 % | short calls | a client's lists do not hold up its puts |
+//! | 100 % | clients that hold far less than the largest | a flood starves nobody else |
+//!
+//! A call waits for `Charge::Data`. It can't wait for `Charge::Fixed`, which may never be freed, so
+//! it is refused.
+
+use super::client::{ClientId, Flow, Port};
+use super::ledger::{Charge, Ledger, Shared, Slot, SlotId, SlotKind};
+use detcd_env::Threshold;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::oneshot;
+
+/// The most data of a short call.
+const SHORT_BYTES: Threshold = Threshold::new("budget/short-bytes", 64 << 10, 1 << 10);
+/// A client holds "far less" than another if the other holds this many times as much.
+const FAR_FACTOR: usize = 4;
+/// How long a client may make no progress, and a call may wait, before somebody is evicted.
+const PATIENCE_SECS: u32 = 3;
+/// The most clients that are remembered as limited within a second.
+const LIMITED_MAX: usize = 16;
+
+/// How full the budget may get, in percent.
+#[derive(Clone, Copy)]
+pub(super) enum Level {
+    Plentiful = 70,
+    Overcommit = 80,
+    Short = 90,
+    Full = 100,
+}
+
+/// What was done to a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Action {
+    Delayed,
+    Refused,
+    Evicted,
+}
+
+/// How a wait for memory has ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Wakeup {
+    /// The call has the memory, or belongs to another flow now.
+    TryAgain,
+    /// The memory is held by watchers, connections and other waiting calls. Waiting is useless.
+    Refused,
+}
+
+/// The order of waiting calls: the smallest demand first, and then the oldest call.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    is_unauthenticated: bool,
+    bytes: usize,
+    number: u64,
+}
+
+impl Place {
+    /// `None` if the slot does not wait.
+    fn of(slot: &Slot) -> Option<Place> {
+        let is_unauthenticated = slot.flow.client.is_unauthenticated();
+        Some(Place { is_unauthenticated, bytes: slot.awaited_bytes?, number: slot.number })
+    }
+}
+
+struct Waiter {
+    slot: SlotId,
+    waited_secs: u32,
+    wakeup: oneshot::Sender<Wakeup>,
+}
+
+/// The memory of all clients.
+///
+/// Invariant: `waiting` has exactly the slots with `awaited_bytes`.
+#[derive(Default)]
+pub(super) struct Budget {
+    /// Others only read it, and take `Account::calls`.
+    pub(super) ledger: Ledger,
+    /// The size of the budget. It changes with that of the store.
+    pub(super) bytes: usize,
+    /// Unauthenticated clients may always have this much, so that the longest request fits.
+    unauthenticated_bytes_min: usize,
+    waiting: BTreeMap<Place, Waiter>,
+    /// The call that may go up to `Level::Overcommit`, until its data shrinks.
+    overcommit: Option<SlotId>,
+    /// A demand has exceeded its level since the last tick.
+    was_scarce: bool,
+    /// How often each action was taken, in all and lately by client.
+    pub(super) actions: [u64; 3],
+    pub(super) limited: BTreeMap<(ClientId, Action), u64>,
+}
+
+// --- changes that can't be refused ---
+
+impl Budget {
+    pub(super) fn new(bytes: usize, unauthenticated_bytes_min: usize) -> Budget {
+        Budget { bytes, unauthenticated_bytes_min, ..Budget::default() }
+    }
+
+    pub(super) fn bytes_at(&self, level: Level) -> usize {
+        self.bytes / 100 * level as usize
+    }
+
+    pub(super) fn open(
+        &mut self,
+        flow: Flow,
+        kind: SlotKind,
+        bytes: usize,
+        shared: Arc<Shared>,
+    ) -> SlotId {
+        self.enforce_bounds();
+        self.ledger.open(flow, kind, bytes, shared)
+    }
+
+    pub(super) fn close(&mut self, id: SlotId) {
+        self.withdraw(id);
+        self.ledger.close(id);
+        self.serve_waiters();
+    }
+
+    /// Gives a slot to another client.
+    pub(super) fn transfer(&mut self, id: SlotId, flow: Flow) {
+        self.withdraw(id);
+        self.ledger.transfer(id, flow);
+        self.serve_waiters();
+    }
+
+    /// Records what a slot holds already. If that overfills the budget, somebody is evicted.
+    pub(super) fn set(&mut self, id: SlotId, charge: Charge, amount: usize) {
+        let before = self.ledger.slot(id).held.of(charge);
+        self.ledger.set(id, charge, amount);
+
+        if amount > before {
+            self.enforce_bounds();
+        } else if amount < before {
+            if charge == Charge::Data && self.overcommit == Some(id) {
+                self.overcommit = None;
+            }
+            self.serve_waiters();
+        }
+    }
+
+    /// Counts an action, for the metrics and the log.
+    pub(super) fn record(&mut self, client: &ClientId, action: Action) {
+        if !client.is_limited() {
+            return;
+        }
+
+        self.actions[action as usize] += 1;
+        let key = (client.clone(), action);
+        if self.limited.len() < LIMITED_MAX || self.limited.contains_key(&key) {
+            *self.limited.entry(key).or_default() += 1;
+        }
+    }
+}
+
+// --- demands ---
+
+impl Budget {
+    /// Whether a flow may have `more` bytes of `Charge::Fixed`.
+    pub(super) fn admits(&mut self, flow: &Flow, more: usize, level: Level) -> bool {
+        match flow.client {
+            ClientId::Member => true,
+            ClientId::Evicted => false,
+            // It may be a probe, a member or an administrator. Older ones make room for it, unless
+            // it comes faster than those end.
+            ClientId::Unauthenticated(_) => {
+                self.ledger.totals.evicted.bytes() <= self.bytes / 4 || self.is_small(flow, more)
+            }
+            ClientId::Address(_) | ClientId::Certificate(_) | ClientId::User(_) => {
+                if self.fits(more, level) {
+                    return true;
+                }
+                self.begin_pressure();
+                self.ledger.live_bytes() + more <= self.bytes_at(level) || self.is_small(flow, more)
+            }
+        }
+    }
+
+    /// Lets a call hold at least `bytes` of `Charge::Data`, if it need not wait for that.
+    pub(super) fn try_reserve(&mut self, id: SlotId, bytes: usize) -> bool {
+        let slot = self.ledger.slot(id);
+        let held = slot.held.of(Charge::Data);
+        if bytes <= held {
+            return true;
+        }
+
+        let more = bytes - held;
+        let fits = match slot.flow.client {
+            ClientId::Member => true,
+            ClientId::Evicted => return false,
+            // They wait long before they reach their bound, where they would evict each other.
+            ClientId::Unauthenticated(_) => {
+                let of_all = self.ledger.totals.unauthenticated.of(Charge::Data);
+                let may_begin = of_all == 0 || of_all + more <= self.bytes / 8;
+                (held > 0 || may_begin) && self.fits(more, Level::Overcommit)
+            }
+            _ if bytes <= SHORT_BYTES.get() => self.fits(more, Level::Short),
+            _ if self.overcommit == Some(id) => self.fits(more, Level::Overcommit),
+            _ => self.fits(more, Level::Plentiful),
+        };
+
+        let is_granted = fits || (self.is_small(&slot.flow, more) && self.fits(more, Level::Full));
+        if is_granted {
+            self.ledger.set(id, Charge::Data, bytes);
+        }
+        is_granted
+    }
+
+    /// Queues a call for which `try_reserve` has failed.
+    pub(super) fn wait(&mut self, id: SlotId, bytes: usize) -> oneshot::Receiver<Wakeup> {
+        self.end_wait(id, Wakeup::TryAgain);
+        let client = self.ledger.slot(id).flow.client.clone();
+        self.record(&client, Action::Delayed);
+        if client.is_proven() {
+            self.begin_pressure();
+        }
+
+        let slot = self.ledger.slot_mut(id);
+        slot.awaited_bytes = Some(bytes);
+        slot.stalled_secs = 0;
+        let place = Place::of(slot).expect("it waits now");
+        let (wakeup, woken) = oneshot::channel();
+        self.waiting.insert(place, Waiter { slot: id, waited_secs: 0, wakeup });
+        self.serve_waiters();
+        woken
+    }
+
+    /// Whether a connection should leave its input in the socket, because calls wait for memory.
+    pub(super) fn should_throttle(&self, id: SlotId) -> bool {
+        let flow = &self.ledger.slot(id).flow;
+        let is_scarce = match flow.client {
+            ClientId::Member => return false,
+            ClientId::Unauthenticated(_) => {
+                self.ledger.totals.unauthenticated.bytes() > self.bytes / 8
+            }
+            _ => !self.fits(0, Level::Plentiful),
+        };
+        is_scarce && !self.is_small(flow, 0)
+    }
+
+    /// Whether a port has space for a connection, if need be in place of unauthenticated ones.
+    pub(super) fn make_room_on_port(&mut self, port: Port, most: usize) -> bool {
+        if let Some(excess) = self.ledger.connections[port as usize].checked_sub(most) {
+            // Evicting sorts all slots, so it is done for several newcomers at once.
+            self.evict_largest(excess + 1 + most / 32, 0, |slot| {
+                let is_on_port = slot.kind == SlotKind::Connection(port);
+                usize::from(is_on_port && slot.flow.client.is_unauthenticated())
+            });
+        }
+        self.ledger.connections[port as usize] < most
+    }
+
+    /// Whether a client may have another of `most` connections, if need be in place of one of a
+    /// client with far more.
+    pub(super) fn make_room_for_client(&mut self, flow: &Flow, most: usize) -> bool {
+        if self.ledger.totals.proven.of(Charge::Connections) < most {
+            return true;
+        }
+
+        let spared = FAR_FACTOR * (self.ledger.held(flow).of(Charge::Connections) + 1);
+        let evicted = self.evict_largest(1, spared, |slot| {
+            if slot.flow.client.is_proven() { slot.held.of(Charge::Connections) } else { 0 }
+        });
+        evicted > 0
+    }
+
+    fn fits(&self, more: usize, level: Level) -> bool {
+        self.ledger.used_bytes() + more <= self.bytes_at(level)
+    }
+
+    /// Whether a flow holds far less than the largest, even with `more` bytes.
+    fn is_small(&self, flow: &Flow, more: usize) -> bool {
+        self.ledger.held(flow).bytes() + more <= self.ledger.largest_bytes / FAR_FACTOR
+    }
+}
+
+// --- waiting ---
+
+impl Budget {
+    /// Gives memory to the waiting calls that fit.
+    fn serve_waiters(&mut self) {
+        if self.waiting.is_empty() {
+            return;
+        }
+
+        if self.overcommit.is_none() {
+            self.overcommit = self.neediest_waiter(0);
+        }
+        if let Some(id) = self.overcommit {
+            self.serve(id);
+        }
+
+        for is_unauthenticated in [false, true] {
+            let first = Place { is_unauthenticated, bytes: 0, number: 0 };
+            while let Some((_, waiter)) = self.waiting.range(first..).next() {
+                if !self.serve(waiter.slot) {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Ends the wait of a call if its demand fits. Returns whether it did.
+    fn serve(&mut self, id: SlotId) -> bool {
+        let Some(bytes) = self.ledger.slot(id).awaited_bytes else { return false };
+        let is_granted = self.try_reserve(id, bytes);
+        if is_granted {
+            self.end_wait(id, Wakeup::TryAgain);
+        }
+        is_granted
+    }
+
+    /// Of the proven calls that have waited for so long, the oldest of the smallest holder.
+    fn neediest_waiter(&self, waited_secs: u32) -> Option<SlotId> {
+        let candidates = self.waiting.iter().filter(|(place, waiter)| {
+            !place.is_unauthenticated && waiter.waited_secs >= waited_secs
+        });
+        let (_, neediest) = candidates.min_by_key(|(place, waiter)| {
+            (self.ledger.held(&self.ledger.slot(waiter.slot).flow).bytes(), place.number)
+        })?;
+        Some(neediest.slot)
+    }
+
+    /// The bytes that a call waits for beyond those that it holds.
+    fn missing_bytes(&self, id: SlotId) -> usize {
+        let slot = self.ledger.slot(id);
+        slot.awaited_bytes.unwrap_or(0).saturating_sub(slot.held.of(Charge::Data))
+    }
+
+    fn end_wait(&mut self, id: SlotId, wakeup: Wakeup) {
+        let slot = self.ledger.slot_mut(id);
+        let Some(place) = Place::of(slot) else { return };
+        slot.awaited_bytes = None;
+
+        let waiter = self.waiting.remove(&place).expect("a slot that waits has a place");
+        let _cancelled = waiter.wakeup.send(wakeup);
+    }
+
+    /// Ends the wait and the overcommit of a slot, before it leaves its flow.
+    fn withdraw(&mut self, id: SlotId) {
+        self.end_wait(id, Wakeup::TryAgain);
+        self.overcommit.take_if(|holder| *holder == id);
+    }
+}
+
+// --- eviction ---
+
+impl Budget {
+    /// Must be called once a second. Makes room if memory has been scarce.
+    pub(super) fn tick(&mut self) {
+        self.ledger.tick();
+        self.enforce_bounds();
+
+        // `serve_waiters` stops at the first call that does not fit. One behind it may.
+        let waiters: Vec<SlotId> = self.waiting.values().map(|waiter| waiter.slot).collect();
+        for id in waiters {
+            self.serve(id);
+        }
+        for waiter in self.waiting.values_mut() {
+            waiter.waited_secs += 1;
+        }
+
+        self.evict_stalled_for_waiters();
+        if let Some(id) = self.neediest_waiter(PATIENCE_SECS + 1) {
+            self.evict_largest_for(id);
+        }
+        self.refuse_hopeless_waiters();
+        self.serve_waiters();
+    }
+
+    /// Records that a proven client lacks memory. Unauthenticated ones give up half of theirs.
+    fn begin_pressure(&mut self) {
+        self.was_scarce = true;
+        self.trim_unauthenticated(self.bytes / 4);
+    }
+
+    /// Keeps all clients within the budget, and the unauthenticated ones within half of it.
+    fn enforce_bounds(&mut self) {
+        self.trim_unauthenticated(self.bytes / 2);
+        if self.ledger.live_bytes() <= self.bytes {
+            return;
+        }
+
+        self.begin_pressure();
+        self.evict_largest(self.excess(0, Level::Short), 0, stalled_bytes);
+        self.evict_largest(self.excess(0, Level::Short), 0, |slot| slot.held.bytes());
+    }
+
+    fn trim_unauthenticated(&mut self, bound: usize) {
+        let bound = bound.max(self.unauthenticated_bytes_min);
+        let held = self.ledger.totals.unauthenticated.bytes();
+        if held > bound {
+            // Evicting sorts all slots, so it is done for many newcomers at once.
+            self.evict_largest(held - bound + bound / 8, 0, |slot| {
+                if slot.flow.client.is_unauthenticated() { slot.held.bytes() } else { 0 }
+            });
+        }
+    }
+
+    /// Evicts clients that make no progress, as far as others need their memory.
+    fn evict_stalled_for_waiters(&mut self) {
+        if self.waiting.keys().any(|place| place.is_unauthenticated) {
+            self.evict_largest(usize::MAX, 0, |slot| {
+                let is_in_the_way =
+                    slot.flow.client.is_unauthenticated() && slot.held.of(Charge::Data) > 0;
+                if is_in_the_way { stalled_bytes(slot) } else { 0 }
+            });
+        }
+
+        let proven = self.waiting.keys().filter(|place| !place.is_unauthenticated);
+        let awaited: usize = proven.map(|place| place.bytes).sum();
+        if std::mem::take(&mut self.was_scarce) || awaited > 0 {
+            // The margin is for those who were refused, and will try again.
+            let wanted = self.excess(awaited + self.bytes / 10, Level::Plentiful);
+            self.evict_largest(wanted, 0, stalled_bytes);
+        }
+    }
+
+    /// Makes room for a call that has waited long, at the cost of clients that hold more than twice
+    /// as much as its own client would. Equal clients wait for each other.
+    fn evict_largest_for(&mut self, id: SlotId) {
+        let flow = self.ledger.slot(id).flow.clone();
+        let more = self.missing_bytes(id);
+        let spared = 2 * (self.ledger.held(&flow).bytes() + more);
+
+        self.overcommit = Some(id);
+        self.evict_largest(self.excess(more, Level::Overcommit), spared, |slot| {
+            if slot.flow.client == flow.client { 0 } else { slot.held.bytes() }
+        });
+    }
+
+    /// Refuses the calls that would not fit even if all running calls ended.
+    fn refuse_hopeless_waiters(&mut self) {
+        let overdue = self.waiting.values().filter(|waiter| waiter.waited_secs > 2 * PATIENCE_SECS);
+        let overdue: Vec<SlotId> = overdue.map(|waiter| waiter.slot).collect();
+        if overdue.is_empty() {
+            return;
+        }
+
+        let running = self
+            .ledger
+            .slots()
+            .filter(|(_, slot)| slot.flow.client.is_limited() && slot.awaited_bytes.is_none());
+        let passing: usize = running.map(|(_, slot)| slot.held.of(Charge::Data)).sum();
+        for id in overdue {
+            if self.excess(self.missing_bytes(id), Level::Overcommit) > passing {
+                let client = self.ledger.slot(id).flow.client.clone();
+                self.record(&client, Action::Refused);
+                self.end_wait(id, Wakeup::Refused);
+                self.withdraw(id);
+            }
+        }
+    }
+
+    /// The bytes that must be evicted so that `more` fit below a level.
+    fn excess(&self, more: usize, level: Level) -> usize {
+        (self.ledger.live_bytes() + more).saturating_sub(self.bytes_at(level))
+    }
+
+    /// Evicts slots until `wanted` of their `amount` is freed, and returns how much was. It always
+    /// takes from the flow that has most, and spares flows with no more than `spared`. Of an
+    /// unauthenticated client the oldest slot goes first, and of any other the largest.
+    fn evict_largest(
+        &mut self,
+        wanted: usize,
+        spared: usize,
+        amount: impl Fn(&Slot) -> usize,
+    ) -> usize {
+        if wanted == 0 {
+            return 0;
+        }
+
+        // The slots that a flow loses last come first.
+        let mut slots: Vec<(SlotId, &Slot)> = self.ledger.slots().collect();
+        slots.retain(|(_, slot)| slot.flow.client.is_limited() && amount(slot) > 0);
+        slots.sort_by_key(|(_, slot)| {
+            let size = if slot.flow.client.is_unauthenticated() { 0 } else { amount(slot) };
+            (size, Reverse(slot.number))
+        });
+
+        // So the running sum is what a flow still has when it is about to lose that slot.
+        let mut sums = BTreeMap::<&Flow, usize>::new();
+        let mut victims = Vec::new();
+        for (id, slot) in slots {
+            let sum = sums.entry(&slot.flow).or_default();
+            *sum += amount(slot);
+            if *sum > spared {
+                victims.push((Reverse(*sum), slot.number, id));
+            }
+        }
+        victims.sort_unstable();
+
+        let mut freed = 0;
+        for (_, _, id) in victims {
+            if freed >= wanted {
+                break;
+            }
+            freed += amount(self.ledger.slot(id));
+            self.evict(id);
+        }
+        freed
+    }
+
+    /// Tells the task of a slot to end. Its memory counts until then.
+    pub(super) fn evict(&mut self, id: SlotId) {
+        let client = self.ledger.slot(id).flow.client.clone();
+        self.record(&client, Action::Evicted);
+        self.withdraw(id);
+        self.ledger.transfer(id, Flow::of(ClientId::Evicted));
+
+        let shared = &self.ledger.slot(id).shared;
+        shared.is_evicted.store(true, Ordering::Release);
+        shared.task.wake();
+    }
+}
+
+/// The bytes of a slot whose client makes no progress; 0 for any other.
+fn stalled_bytes(slot: &Slot) -> usize {
+    // A connection with HTTP/1 has the flags of its call, which may be waiting for memory.
+    let is_responsible = slot.kind == SlotKind::Call || slot.held.of(Charge::Buffered) > 0;
+    if is_responsible && slot.stalled_secs >= PATIENCE_SECS { slot.held.bytes() } else { 0 }
+}

@@ -1,0 +1,36 @@
+//! What connections, calls and messages cost in memory, in bytes.
+//!
+//! `tests/cluster/starvation/charges.rs` measures them on a real process, and demands that each is
+//! between the real cost and twice that.
+
+use detcd_state::mvcc::ResponseSize;
+
+/// An idle connection with HTTP/2, and one with HTTP/1.
+pub(crate) const CONNECTION_BYTES: usize = 8 << 10;
+pub(crate) const HTTP1_CONNECTION_BYTES: usize = 22 << 10;
+/// What TLS adds to a connection, from its first byte on.
+pub(crate) const TLS_BYTES: usize = 16 << 10;
+/// An open call without its headers: one in the gRPC library, and one on the fast path.
+pub(crate) const CALL_BYTES: usize = 19 << 10;
+pub(crate) const FAST_CALL_BYTES: usize = 6 << 10;
+/// A watcher without its keys.
+pub(crate) const WATCHER_BYTES: usize = 800;
+/// A key of a response, beside its name and value: as a message, and while it becomes JSON.
+const KEY_BYTES: usize = 160;
+const JSON_KEY_BYTES: usize = 1 << 10;
+
+/// The most memory that a response takes on its way to the socket.
+pub(super) fn response_bytes(size: ResponseSize, is_json: bool) -> usize {
+    if is_json {
+        // The gRPC frame, and base64. A stream copies that into its line.
+        3 * size.bytes + size.keys * JSON_KEY_BYTES
+    } else {
+        // The message, and its encoding.
+        2 * size.bytes + size.keys * KEY_BYTES
+    }
+}
+
+/// The memory of an encoded frame. The allocator rounds its length up by at most an eighth.
+pub(crate) fn frame_bytes(length: usize) -> usize {
+    length + length / 8
+}

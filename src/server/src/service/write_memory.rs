@@ -1,0 +1,129 @@
+//! Reserves the memory for a write and its response, before the write is proposed. Afterwards it
+//! would be too late to refuse it.
+
+use crate::admission::Permit;
+use crate::member::State;
+use detcd_env::Threshold;
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use detcd_proto::{Error, Result};
+use detcd_state::apply::request::Op;
+use detcd_state::mvcc::{PendingResponse, ResponseSize};
+
+/// The most keys that are measured in one step, while the state is locked.
+const STEP_KEYS: Threshold = Threshold::new("write-memory/step-keys", 512, 1);
+
+/// What a write would take if it was applied to the present state.
+#[derive(Clone, Copy, Default)]
+struct Demand {
+    response: ResponseSize,
+    deletion_bytes: usize,
+}
+
+/// Whether a write may take much more memory than its request.
+pub(super) fn may_need_memory(op: &Op) -> bool {
+    matches!(op, Op::Txn(_) | Op::DeleteRange(_) | Op::Put(PutRequest { prev_kv: true, .. }))
+}
+
+/// Waits until the call has the memory for `op`. The caller must be permitted to read its keys,
+/// because an error tells their size.
+///
+/// # Errors
+/// `ResponseTooLarge` or `DeletionTooLarge` if it can never fit; `OverLimit` if it can't now.
+pub(super) async fn reserve(state: &State, permit: &Permit, op: &Op) -> Result<()> {
+    let demand = match op {
+        Op::Put(put) => of_put(state, put),
+        Op::DeleteRange(deletion) => of_deletion(state, deletion).await,
+        Op::Txn(txn) => of_txn(state, txn).await,
+        _ => return Ok(()),
+    };
+
+    let response_bytes = permit.response_bytes(demand.response);
+    match permit.reserve(permit.data_bytes() + response_bytes + demand.deletion_bytes).await {
+        Err(Error::ResponseTooLarge(shortfall)) if demand.deletion_bytes > response_bytes => {
+            Err(Error::DeletionTooLarge(shortfall))
+        }
+        outcome => outcome,
+    }
+}
+
+fn of_put(state: &State, put: &PutRequest) -> Demand {
+    if !put.prev_kv {
+        return Demand::default();
+    }
+    Demand { response: state.read().store.size_of_key(&put.key), deletion_bytes: 0 }
+}
+
+async fn of_deletion(state: &State, deletion: &DeleteRangeRequest) -> Demand {
+    let mut demand = Demand::default();
+    if !deletion.range_end.is_empty() {
+        demand.deletion_bytes = state.read().store.deletion_bytes(deletion);
+    }
+    if deletion.prev_kv {
+        let previous = RangeRequest {
+            key: deletion.key.clone(),
+            range_end: deletion.range_end.clone(),
+            ..RangeRequest::default()
+        };
+        demand.response = of_range(state, &previous).await.response;
+    }
+    demand
+}
+
+/// Nobody knows yet how the compares will come out, so the larger branch counts.
+async fn of_txn(state: &State, txn: &TxnRequest) -> Demand {
+    let success = of_branch(state, &txn.success).await;
+    let failure = of_branch(state, &txn.failure).await;
+    std::cmp::max_by_key(success, failure, |demand| demand.response.bytes + demand.deletion_bytes)
+}
+
+async fn of_branch(state: &State, operations: &[RequestOp]) -> Demand {
+    let mut sum = Demand::default();
+    for operation in operations {
+        let demand = match &operation.request {
+            Some(Request::RequestRange(range)) => of_range(state, range).await,
+            Some(Request::RequestPut(put)) => of_put(state, put),
+            Some(Request::RequestDeleteRange(deletion)) => of_deletion(state, deletion).await,
+            Some(Request::RequestTxn(txn)) => Box::pin(of_txn(state, txn)).await,
+            None => continue,
+        };
+        sum.response += demand.response;
+        sum.deletion_bytes += demand.deletion_bytes;
+    }
+    sum
+}
+
+async fn of_range(state: &State, range: &RangeRequest) -> Demand {
+    let is_one_key = range.range_end.is_empty();
+    let response = if range.count_only || (is_one_key && range.keys_only) {
+        ResponseSize::default()
+    } else if is_one_key {
+        state.read().store.size_of_key(&range.key)
+    } else if range.limit == 1 {
+        // Each lock asks for the first of all its waiters. Finding that twice is not worth a value.
+        ResponseSize::default()
+    } else {
+        // Whether the range is valid is for apply to say.
+        Box::pin(measure(state, range)).await.unwrap_or_default()
+    };
+    Demand { response, deletion_bytes: 0 }
+}
+
+/// The size of the response to a range, found in steps between which other tasks run.
+async fn measure(state: &State, range: &RangeRequest) -> Result<ResponseSize> {
+    let mut response = {
+        let store = &state.read().store;
+        let mut response = PendingResponse::to_range(store, range.clone())?;
+        response.measure_only();
+        response.pin(store);
+        response
+    };
+
+    while !response.is_complete() {
+        detcd_env::yield_now().await;
+        response.read_on(&state.read().store, &mut STEP_KEYS.get())?;
+    }
+    Ok(response.size())
+}

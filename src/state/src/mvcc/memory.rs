@@ -1,0 +1,82 @@
+//! How much memory the store takes, and how much a request would. All sizes are in bytes.
+//!
+//! These figures differ between members, because each sweeps at its own pace. So they may decide
+//! what a member proposes, but never what an entry does.
+
+use crate::mvcc::change::Change;
+use crate::mvcc::key_index::SHORT_KEY_BYTES;
+use crate::mvcc::revision::KeyRange;
+use crate::mvcc::store::Store;
+use detcd_proto::etcdserverpb::DeleteRangeRequest;
+use detcd_proto::mvccpb::KeyValue;
+use std::ops::AddAssign;
+
+/// A key without its name: its entry, its place in the index, and its newest version.
+const KEY_BYTES: usize = 144;
+/// Each further version of a key, with its mark.
+const VERSION_BYTES: usize = 112;
+/// The numbers and tags of a key in a response.
+const ENCODING_BYTES: usize = 32;
+
+/// The size of a response, or of a part of it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ResponseSize {
+    /// The number of keys in it.
+    pub keys: usize,
+    /// About its length on the wire.
+    pub bytes: usize,
+}
+
+impl ResponseSize {
+    /// The size of these keys with their values.
+    pub fn of(kvs: &[KeyValue]) -> ResponseSize {
+        let bytes = kvs.iter().map(|kv| kv.key.len() + kv.value.len() + ENCODING_BYTES).sum();
+        ResponseSize { keys: kvs.len(), bytes }
+    }
+}
+
+impl AddAssign for ResponseSize {
+    fn add_assign(&mut self, other: ResponseSize) {
+        self.keys += other.keys;
+        self.bytes += other.bytes;
+    }
+}
+
+impl Store {
+    /// The memory of all keys and their versions, without the values. Only a compaction frees any.
+    pub fn key_memory_bytes(&self) -> usize {
+        let keys = self.keys.len();
+        let older_versions = self.log.len().saturating_sub(keys);
+        // The allocator rounds lengths up.
+        let names = self.keys.name_bytes() + self.keys.name_bytes() / 4;
+        keys * KEY_BYTES + names + older_versions * VERSION_BYTES + self.garbage_totals.bytes()
+    }
+
+    /// At least the part of `key_memory_bytes` that any later compaction frees. These are the keys
+    /// that were deleted exactly at the compact revision.
+    pub fn lingering_bytes(&self) -> usize {
+        usize::try_from(self.garbage_totals.spared().bytes).unwrap_or(usize::MAX)
+    }
+
+    /// The memory that applying a deletion would take now: a tombstone and a change for each key.
+    pub fn deletion_bytes(&self, request: &DeleteRangeRequest) -> usize {
+        let range = KeyRange::new(&request.key, &request.range_end);
+        let keys = self.index.live_within(&self.keys, range.bounds());
+        let keys = usize::try_from(keys).expect("keys fit into memory");
+
+        // A change has a copy of a short name, and shares a long one.
+        let name_bytes = (self.keys.name_bytes() / self.keys.len().max(1)).min(SHORT_KEY_BYTES);
+        keys * (VERSION_BYTES + size_of::<Change>() + name_bytes)
+    }
+
+    /// The size of the present version of a key. The value is not read.
+    pub fn size_of_key(&self, key: &[u8]) -> ResponseSize {
+        let id = self.index.get(&self.keys, key);
+        match id.and_then(|id| self.visible_at(id, self.present())) {
+            Some(record) => {
+                ResponseSize { keys: 1, bytes: key.len() + record.value.len() + ENCODING_BYTES }
+            }
+            None => ResponseSize::default(),
+        }
+    }
+}

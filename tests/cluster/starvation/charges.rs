@@ -1,0 +1,211 @@
+//! Keeps each charge of admission control between the real cost and twice that. A lower one would
+//! break the memory limit, and a higher one would refuse clients while memory is free.
+//!
+//! Each test makes a fresh member hold many things of one kind, and compares the growth of its
+//! resident memory with the growth of what it has charged.
+
+use super::flood::{self, DATA, END_HEADERS, END_STREAM, HEADERS};
+use super::flood::{connect, frame, head, http2, message, send};
+use super::memory::{metric, prefix_request, put_keys};
+use crate::binary;
+use detcd_client::{Client, Config};
+use detcd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use process::certificates::Certificates;
+use process::{Cluster, free_ports};
+use prost::Message;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+struct Member {
+    cluster: Cluster,
+    url: String,
+    metrics_url: String,
+}
+
+impl Member {
+    fn start(certificates: Option<&Certificates>) -> Member {
+        detcd_env::descriptors::raise_limit().expect("this process needs more");
+        let ports = free_ports(2).expect("ports");
+        let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports");
+        let mut url = cluster.endpoints().remove(0);
+        let metrics_url = format!("http://127.0.0.1:{}", ports[0]);
+
+        // Caches, the log, and what the allocator keeps for later would blur the measurement.
+        cluster.members[0].launcher = vec!["env".into(), "MIMALLOC_PURGE_DELAY=0".into()];
+        let mut flags = vec![
+            format!("--listen-metrics-urls={metrics_url}"),
+            "--snapshot-count=100".into(),
+            "--snapshot-catchup-entries=1".into(),
+            "--resident-bytes=0".into(),
+        ];
+        if let Some(certificates) = certificates {
+            let secure = format!("https://127.0.0.1:{}", ports[1]);
+            flags.push(format!("--listen-client-urls={url},{secure}"));
+            flags.push(format!("--cert-file={}", certificates.certificate()));
+            flags.push(format!("--key-file={}", certificates.key()));
+            url = secure;
+        }
+
+        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+        cluster.spawn_with(0, &flags).expect("it starts");
+        cluster.wait_ready(0, super::LIMIT).expect("it serves");
+        Member { cluster, url, metrics_url }
+    }
+
+    /// Its resident memory without the program's file, whose pages the kernel drops as it likes.
+    fn anonymous_bytes(&self) -> f64 {
+        let path = format!("/proc/{}/status", self.cluster.pids()[0]);
+        let status = std::fs::read_to_string(path).expect("it runs");
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux");
+        1024.0 * line.trim_end_matches("kB").trim().parse::<f64>().expect("a number")
+    }
+
+    /// The charged and the resident bytes, once they have stopped changing.
+    async fn usage(&self) -> (f64, f64) {
+        let mut last = (0.0, 0.0);
+        loop {
+            let charged = metric(&self.metrics_url, "detcd_admitted_bytes").await
+                + metric(&self.metrics_url, "detcd_key_memory_bytes").await;
+            let resident = self.anonymous_bytes();
+            if (charged - last.0).abs() + (resident - last.1).abs() < 200_000.0 {
+                return (charged, resident);
+            }
+            last = (charged, resident);
+            tokio::time::sleep(Duration::from_millis(1200)).await;
+        }
+    }
+
+    /// Compares the cost of `count` things with their charge. Some more come first, which load the
+    /// code and fill the caches.
+    async fn check<T>(&self, count: usize, make: impl AsyncFn(usize) -> T) {
+        let mut held = Vec::new();
+        for number in 0..count / 2 {
+            held.push(make(count + number).await);
+        }
+        let (charged_before, resident_before) = self.usage().await;
+
+        for number in 0..count {
+            held.push(make(number).await);
+        }
+        let (charged, resident) = self.usage().await;
+
+        let charge = (charged - charged_before) / count as f64;
+        let cost = (resident - resident_before) / count as f64;
+        println!("each is charged {charge:.0} bytes, and takes {cost:.0}");
+        assert!((cost..=2.0 * cost).contains(&charge));
+    }
+
+    /// Opens a connection with `count` calls of a method. Each sends `body`, and stays open.
+    async fn calls(&self, method: &str, count: usize, body: &[u8]) -> TcpStream {
+        let mut frames = Vec::new();
+        for id in (3..).step_by(2).take(count) {
+            frames.extend(frame(HEADERS, END_HEADERS, id, &head(method)));
+            frames.extend(flood::data(id, body));
+        }
+        send(http2(&self.url, true).await, &frames).await
+    }
+
+    /// Makes a JSON call, and reads the first bytes of its response.
+    async fn json(&self, path: &str, body: &str) -> TcpStream {
+        let mut stream = connect(&self.url).await;
+        let length = body.len();
+        let request = format!(
+            "POST /v3/{path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}"
+        );
+        stream.write_all(request.as_bytes()).await.expect("it reads");
+
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.expect("it responds");
+        assert_eq!(&status, b"HTTP/1.1 200");
+        stream
+    }
+}
+
+fn create_watcher(number: usize) -> Vec<u8> {
+    let key = format!("/services/{number:08}").into();
+    let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key, ..Default::default() });
+    message(false, &pb::WatchRequest { request_union: Some(create) }.encode_to_vec())
+}
+
+#[tokio::test]
+async fn a_connection() {
+    let member = Member::start(None);
+    member.check(1200, async |_| http2(&member.url, true).await).await;
+}
+
+#[tokio::test]
+async fn a_connection_with_tls() {
+    let certificates = Certificates::new().expect("certificates");
+    let member = Member::start(Some(&certificates));
+    let endpoints = vec![member.url.clone()];
+    let config = Config { endpoints, cacert: certificates.ca(), ..Config::default() };
+    member.check(240, async |_| Client::connect(config.clone()).await.expect("it serves")).await;
+}
+
+#[tokio::test]
+async fn a_connection_with_json() {
+    let member = Member::start(None);
+    member.check(500, async |_| member.json("kv/range", r#"{"key":"aw=="}"#).await).await;
+}
+
+#[tokio::test]
+async fn a_watch_in_json() {
+    let member = Member::start(None);
+    let request = r#"{"create_request":{"key":"aw=="}}"#;
+    member.check(500, async |_| member.json("watch", request).await).await;
+}
+
+#[tokio::test]
+async fn a_hundred_puts_on_the_fast_path() {
+    let member = Member::start(None);
+    member.check(30, async |_| member.calls("KV/Put", 100, b"").await).await;
+}
+
+#[tokio::test]
+async fn a_hundred_watch_streams() {
+    let member = Member::start(None);
+    member.check(16, async |n| member.calls("Watch/Watch", 100, &create_watcher(n)).await).await;
+}
+
+#[tokio::test]
+async fn a_hundred_streams_of_renewals() {
+    let member = Member::start(None);
+    let renewal = message(false, &pb::LeaseKeepAliveRequest { id: 1 }.encode_to_vec());
+    member.check(16, async |_| member.calls("Lease/LeaseKeepAlive", 100, &renewal).await).await;
+}
+
+#[tokio::test]
+async fn a_thousand_watchers() {
+    let member = Member::start(None);
+    member
+        .check(20, async |stream| {
+            let requests: Vec<u8> =
+                (0..1000).flat_map(|n| create_watcher(1000 * stream + n)).collect();
+            member.calls("Watch/Watch", 1, &requests).await
+        })
+        .await;
+}
+
+#[tokio::test]
+async fn a_response_that_is_not_read() {
+    let member = Member::start(None);
+    put_keys(&member.url, "a/", 20, 0, 100_000).await;
+
+    let read = message(false, &prefix_request("a/").encode_to_vec());
+    let frames =
+        [frame(HEADERS, END_HEADERS, 3, &head("KV/Range")), frame(DATA, END_STREAM, 3, &read)];
+    member.check(20, async |_| send(http2(&member.url, true).await, &frames.concat()).await).await;
+}
+
+#[tokio::test]
+async fn ten_thousand_keys() {
+    let member = Member::start(None);
+    member.check(10, async |n| put_keys(&member.url, &format!("{n}/"), 10_000, 40, 0).await).await;
+}
+
+#[tokio::test]
+async fn ten_thousand_versions() {
+    let member = Member::start(None);
+    member.check(10, async |_| put_keys(&member.url, "a/", 10_000, 40, 0).await).await;
+}

@@ -1,0 +1,168 @@
+//! Tests what happens at the memory limit: a response is complete or an error, and keys that
+//! outgrow the limit stop the writes instead of the process. `tests/compat/fleets` uses real
+//! cgroups.
+
+use super::LIMIT;
+use crate::binary;
+use crate::client::{bounded, get_request, kv, page, put, put_request};
+use crate::space::{move_leader, until};
+use detcd_client::{Client, Config, Watch};
+use detcd_proto::etcdserverpb::{self as pb, request_op::Request};
+use process::Cluster;
+use tonic::Status;
+
+/// It leaves about 27 MiB for one call, and 18 MiB for keys.
+const LITTLE_MEMORY: &str = "--memory-limit-bytes=67108864";
+
+/// The sum of all series of a metric.
+pub(super) async fn metric(url: &str, name: &str) -> f64 {
+    let (_, text) = page(url, "GET", "/metrics").await.expect("a page");
+    let series = text.lines().filter(|line| line.starts_with(name));
+    series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
+/// Reads all keys with a prefix that ends with a slash.
+pub(super) fn prefix_request(prefix: &str) -> pb::RangeRequest {
+    pb::RangeRequest { range_end: prefix.replace('/', "0").into(), ..get_request(prefix, false) }
+}
+
+fn deletion(prefix: &str, prev_kv: bool) -> pb::DeleteRangeRequest {
+    let pb::RangeRequest { key, range_end, .. } = prefix_request(prefix);
+    pb::DeleteRangeRequest { key, range_end, prev_kv }
+}
+
+async fn try_put_keys(
+    url: &str,
+    prefix: &str,
+    count: usize,
+    key_bytes: usize,
+    value_bytes: usize,
+) -> Result<(), Status> {
+    let mut client = kv(url);
+    let value = "v".repeat(value_bytes);
+    let numbers: Vec<usize> = (0..count).collect();
+    for batch in numbers.chunks((500_000 / (key_bytes + value_bytes)).clamp(1, 100)) {
+        let puts = batch.iter().map(|n| put_request(&format!("{prefix}{n:x<key_bytes$}"), &value));
+        let success = puts.map(|put| pb::RequestOp { request: Some(Request::RequestPut(put)) });
+        bounded(client.txn(pb::TxnRequest { success: success.collect(), ..Default::default() }))
+            .await?;
+    }
+    Ok(())
+}
+
+/// Puts `count` keys below a prefix. Their numbers are padded to `key_bytes`.
+pub(super) async fn put_keys(
+    url: &str,
+    prefix: &str,
+    count: usize,
+    key_bytes: usize,
+    value_bytes: usize,
+) {
+    try_put_keys(url, prefix, count, key_bytes, value_bytes).await.expect("they fit");
+}
+
+async fn start() -> (Cluster, String, Client) {
+    let cluster = Cluster::start(&binary(), 1, &[LITTLE_MEMORY]).expect("it starts");
+    let url = cluster.endpoints().remove(0);
+    let config = Config { command_timeout: LIMIT, ..Config::default() }.with_endpoint(&url);
+    (cluster, url, Client::connect(config).await.expect("it serves"))
+}
+
+async fn watch(client: &Client, range: pb::RangeRequest, prev_kv: bool) -> Watch {
+    let pb::RangeRequest { key, range_end, .. } = range;
+    let create = pb::WatchCreateRequest { key, range_end, prev_kv, ..Default::default() };
+    let mut watch = client.watch(create).await.expect("a stream");
+    assert!(next(&mut watch).await.created);
+    watch
+}
+
+async fn next(watch: &mut Watch) -> pb::WatchResponse {
+    let message = tokio::time::timeout(LIMIT, watch.message()).await.expect("it is not silent");
+    message.expect("no error").expect("no end")
+}
+
+#[tokio::test]
+async fn a_response_is_complete_or_an_error_that_has_changed_nothing() {
+    let (_cluster, url, mut client) = start().await;
+    put_keys(&url, "a/", 300, 0, 100_000).await;
+
+    let page = client.call(pb::RangeRequest { limit: 120, ..prefix_request("a/") }).await;
+    assert_eq!(page.expect("it fits").kvs.len(), 120);
+
+    let operations = [
+        Request::RequestPut(put_request("a/new", "")),
+        Request::RequestRange(prefix_request("a/")),
+    ];
+    let success = operations.map(|request| pb::RequestOp { request: Some(request) }).into();
+    let refusals = [
+        client.call(pb::RangeRequest { limit: 1000, ..prefix_request("a/") }).await.err(),
+        client.call(deletion("a/", true)).await.err(),
+        client.call(pb::TxnRequest { success, ..Default::default() }).await.err(),
+    ];
+    for refusal in refusals {
+        let text = refusal.expect("it can never fit").to_string();
+        assert!(text.contains("needs 58 MiB") && text.contains("limit of 64 MiB"), "{text}");
+    }
+
+    let by_value = pb::RangeRequest { sort_target: 4, keys_only: true, ..prefix_request("a/") };
+    assert!(client.call(by_value).await.is_err(), "sorting would hold all values");
+    assert_eq!(client.call(deletion("a/", false)).await.expect("a deletion").deleted, 300);
+}
+
+#[tokio::test]
+async fn only_the_watcher_whose_events_can_never_fit_is_cancelled() {
+    let (_cluster, url, mut client) = start().await;
+    put_keys(&url, "a/", 300, 0, 100_000).await;
+    let mut of_all_values = watch(&client, prefix_request("a/"), true).await;
+    let mut of_all_keys = watch(&client, prefix_request("a/"), false).await;
+    let mut of_one_value = watch(&client, get_request("a/7", false), true).await;
+
+    let deleted = client.call(deletion("a/", false)).await.expect("a deletion");
+    let cancelled = next(&mut of_all_values).await;
+    assert_eq!(cancelled.compact_revision, deleted.header.expect("a header").revision + 1);
+    assert!(cancelled.canceled && cancelled.cancel_reason.contains("too large for the memory"));
+    assert_eq!(next(&mut of_all_keys).await.events.len(), 300);
+
+    let previous = next(&mut of_one_value).await.events.remove(0).prev_kv;
+    assert_eq!(previous.map(|kv| kv.value.len()), Some(100_000));
+}
+
+#[tokio::test]
+async fn keys_that_outgrow_the_memory_raise_the_alarm_until_they_are_deleted_and_compacted() {
+    let (mut cluster, url, mut client) = start().await;
+    let refusal = try_put_keys(&url, "a/", 3000, 10_000, 0).await.expect_err("they do not fit");
+    assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
+    let cause = "outgrowing the memory limit";
+    until(cause, || async { cluster.log(0).expect("a log").contains(cause) }).await;
+
+    cluster.kill(0).expect("a kill");
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_ready(0, LIMIT).expect("it serves");
+    client.reconnect().await;
+    put(&url, "b", "").await.expect_err("the alarm stays");
+
+    let deleted = client.call(deletion("a/", false)).await.expect("a deletion");
+    let revision = deleted.header.expect("a header").revision;
+    client.call(pb::CompactionRequest { revision, physical: true }).await.expect("a compaction");
+    until("writes work again", || async { put(&url, "b", "").await.is_ok() }).await;
+}
+
+#[tokio::test]
+async fn a_follower_whose_keys_do_not_fit_stops_and_names_a_limit_that_is_enough() {
+    let mut cluster = Cluster::prepare(&binary(), 3, &["--election-timeout=5000"]).expect("ports");
+    (0..2).for_each(|member| cluster.spawn(member).expect("it starts"));
+    cluster.spawn_with(2, &[LITTLE_MEMORY]).expect("it starts");
+    (0..3).for_each(|member| cluster.wait_ready(member, LIMIT).expect("it serves"));
+    let urls = cluster.endpoints();
+    move_leader(&urls, 0).await;
+
+    put_keys(&urls[0], "a/", 3200, 10_000, 0).await;
+    let exit = cluster.wait_exit(2, LIMIT).expect("it was started");
+    assert!(exit.is_some_and(|status| status.code() == Some(1)), "{exit:?}");
+
+    let log = cluster.log(2).expect("a log");
+    let advice = log.split("a limit of at least ").nth(1).expect("it names the limit");
+    let mib: usize = advice.split(' ').next().and_then(|mib| mib.parse().ok()).expect("a number");
+    cluster.spawn_with(2, &[&format!("--memory-limit-bytes={}", mib << 20)]).expect("it starts");
+    until("it serves", || async { put(&urls[2], "b", "").await.is_ok() }).await;
+}
