@@ -12,6 +12,7 @@ fuzz_target!(|bytes: &[u8]| {
     let disk: &dyn Disk = &disk;
     let Ok(backup) = BackupFile::open(disk, path, true) else { return };
     drop(backup.status());
+    drop(backup.hash_kv(0));
     drop(backup.decode().map(|decoded| decoded.lessor().err()));
     for record in backup.records() {
         if record.is_err() {

@@ -10,6 +10,8 @@ use std::path::Path;
 pub(crate) enum Expendable {
     /// It never got its final name, so nothing has relied on it.
     Unfinished,
+    /// A file of a restore that was interrupted, so that no member has ever started from it.
+    UnfinishedRestore,
     /// A segment whose entries are in a durable checkpoint or a durable newer segment of this
     /// member.
     CoveredLog,
@@ -34,6 +36,7 @@ pub(crate) async fn discard(
 ) -> Result<(), StorageError> {
     let suffixes: &[&str] = match reason {
         Expendable::Unfinished => &[TEMPORARY],
+        Expendable::UnfinishedRestore => &[".manifest", ".run", TEMPORARY],
         Expendable::CoveredLog => &[".wal"],
         Expendable::SupersededCheckpoint => &[".manifest", ".run"],
         Expendable::SetAside => &[DAMAGED],

@@ -13,6 +13,7 @@
 //! our files begins with a magic number and a version; a later version is refused. Checksums cover
 //! every byte. `docs/storage-format.md` draws the formats.
 
+mod backup_hash;
 pub mod bbolt;
 pub mod checkpoint;
 mod data_dir;
@@ -30,6 +31,7 @@ pub mod record;
 mod replay;
 mod reserve;
 mod restore;
+mod restore_marker;
 mod restored_id;
 mod salvage;
 mod scan;

@@ -3,7 +3,7 @@
 //! The result is a checkpoint and an empty log after it. The data files hold every record of the
 //! backup, and the manifest holds the rest of the state and the new membership. The data files and
 //! the manifest are written first, so no member starts from a directory whose restore was
-//! interrupted.
+//! interrupted. Records pass through one at a time: no value stays in memory.
 
 use super::restored_id::RestoredId;
 use crate::bbolt::BboltError;
@@ -15,6 +15,7 @@ use crate::error::StorageError;
 use crate::etcd_wal::InitialMember;
 use crate::manifest::Manifest;
 use crate::record as stored;
+use crate::restore_marker;
 use crate::segment::WalMetadata;
 use crate::wal::{FIRST_SEGMENT_BYTES, Wal, WalBatch, WalOptions};
 use bytes::Bytes;
@@ -59,7 +60,7 @@ pub struct RestoreOptions {
     pub initial_cluster_token: String,
     /// As `--initial-advertise-peer-urls`.
     pub initial_advertise_peer_urls: Vec<String>,
-    /// Must hold no data, or must not exist.
+    /// Must hold no data, other than that of an interrupted restore, or must not exist.
     pub data_dir: PathBuf,
     /// The separate directory for the log, if there is one.
     pub wal_dir: Option<PathBuf>,
@@ -225,7 +226,8 @@ impl BackupFile {
         Ok(status)
     }
 
-    /// The store that a member restored from this file would have, completely in memory.
+    /// The store that a member restored from this file would have, completely in memory. It is
+    /// the reference for tests; tools use `hash_kv` and `records`.
     pub fn store(&self) -> Result<Store, String> {
         let decoded = self.decode()?;
         let mut restore = Restore::new(None);
@@ -277,7 +279,7 @@ fn check_hash(file: &dyn File, bytes: u64) -> Result<(), String> {
 ///
 /// # Errors
 /// When the file or the options are wrong, or the disk fails. No member starts from the directory
-/// then, and it can be deleted.
+/// then. It can be deleted, or restored into again.
 pub async fn restore(
     disk: Arc<dyn Disk>,
     backup: &BackupFile,
@@ -306,9 +308,14 @@ pub async fn restore_as(
     let storage = |error: StorageError| error.to_string();
     let decoded = backup.decode()?;
     let mut lessor = decoded.lessor().map_err(|what| backup.error(what))?;
-    let wal_dir = options.wal_dir.as_deref();
-    let data_dir = DataDir::open_with_wal(disk.clone(), &options.data_dir, wal_dir).await;
+
+    // The default is spelled out, because an interrupted restore may have recorded another place.
+    let default_wal_dir = options.data_dir.join("member/wal");
+    let wal_dir = options.wal_dir.as_deref().unwrap_or(&default_wal_dir);
+    let data_dir = DataDir::open_with_wal(disk.clone(), &options.data_dir, Some(wal_dir)).await;
     let data_dir = data_dir.map_err(storage)?;
+    restore_marker::begin(&data_dir).await.map_err(storage)?;
+
     let first_file = (me << 32) + 1;
     let mut writer = DataFiles::new(disk.clone(), data_dir.checkpoint_dir(), first_file);
     let mut id =
@@ -353,6 +360,8 @@ pub async fn restore_as(
         files: files.clone(),
     };
     manifest.store(&*disk, &data_dir.checkpoint_dir()).await.map_err(storage)?;
+
+    restore_marker::end(&data_dir).await.map_err(storage)?;
     create_log(&data_dir, WalMetadata { cluster_id, member_id: me }, index)
         .await
         .map_err(storage)?;
@@ -376,8 +385,16 @@ async fn create_log(dir: &DataDir, metadata: WalMetadata, index: u64) -> Result<
 
 fn check_empty(disk: &dyn Disk, flag: &str, dir: &Path) -> Result<(), String> {
     let failed = |error| format!("cannot look into {}: {error}", dir.display());
-    let has_data = |names: Vec<String>| names.iter().any(|name| !NO_DATA.contains(&name.as_str()));
-    if disk.exists(dir).map_err(failed)? && has_data(disk.list(dir).map_err(failed)?) {
+    if !disk.exists(dir).map_err(failed)? {
+        return Ok(());
+    }
+
+    let mut names = disk.list(dir).map_err(failed)?;
+    names.retain(|name| !NO_DATA.contains(&name.as_str()));
+    if names == ["member"] && restore_marker::is_unfinished(disk, &dir.join("member")) {
+        return Ok(());
+    }
+    if !names.is_empty() {
         return Err(format!("{flag} {:?} not empty or could not be read", dir.display()));
     }
     Ok(())

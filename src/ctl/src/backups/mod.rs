@@ -8,6 +8,7 @@ use detcd_config::settings::parse_cluster;
 use detcd_config::url::Url;
 use detcd_env::{Disk, RealDisk, Resolver};
 use detcd_net::check_advertised;
+use detcd_state::mvcc::HashResult;
 use detcd_storage::{BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster, restore};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -138,10 +139,8 @@ fn print_status(file: &Path, format: &str) -> Result<(), String> {
 
 pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<(), String> {
     let backup = BackupFile::open(&RealDisk::default(), &args.file, true)?;
-    let revision = args.rev;
-    let hashed = backup.store()?.hash_kv(revision);
-    let (hash, compacted, revision) =
-        hashed.map_err(|error| format!("revision {revision}: {error}"))?;
+    let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
+        backup.hash_kv(args.rev)?;
     match format {
         "json" => println!(
             "{{\"hash\":{hash},\"hashRevision\":{revision},\"compactRevision\":{compacted}}}"
@@ -222,16 +221,18 @@ pub(crate) fn list(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     for entry in std::fs::read_dir(dir)? {
         names.extend(entry?.file_name().into_string());
     }
-    let is_backup = |name: &String| {
-        let middle = name.strip_prefix(PREFIX).and_then(|rest| rest.strip_suffix(SUFFIX));
-        let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-        middle.and_then(|middle| middle.split_once('-')).is_some_and(|(date, time)| {
-            (date.len(), time.len()) == (8, 6) && digits(date) && digits(time)
-        })
-    };
-    names.retain(is_backup);
+    names.retain(|name| is_backup_name(name));
     names.sort();
     Ok(names.iter().map(|name| dir.join(name)).collect())
+}
+
+/// Whether `detcdctl backup` gives such a name to its files.
+pub(crate) fn is_backup_name(name: &str) -> bool {
+    let middle = name.strip_prefix(PREFIX).and_then(|rest| rest.strip_suffix(SUFFIX));
+    let Some((date, time)) = middle.and_then(|middle| middle.split_once('-')) else { return false };
+
+    let has_only_digits = date.bytes().chain(time.bytes()).all(|byte| byte.is_ascii_digit());
+    date.len() == 8 && time.len() == 6 && has_only_digits
 }
 
 fn newest(dir: &Path) -> Result<PathBuf, String> {

@@ -4,12 +4,14 @@ use crate::args::exactly;
 use crate::backups::{PREFIX, SUFFIX, list};
 use crate::failure::{Failure, Result};
 use crate::options::Options;
+use crate::partial_file::PartialFile;
 use crate::snapshot;
 use clap::Args;
 use detcd_client::Client;
 use detcd_config::duration;
 use detcd_env::RealDisk;
 use detcd_proto::etcdserverpb::HashKvRequest;
+use detcd_state::mvcc::HashResult;
 use detcd_storage::BackupFile;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -62,28 +64,23 @@ pub(crate) async fn backup(args: Backup, options: &Options) -> Result<()> {
 async fn make(dir: &Path, options: &Options) -> Result<i64> {
     let mut client = options.connect().await?;
     let path = dir.join(file_name(SystemTime::now()));
-    // A name that is never taken for a backup.
-    let part = path.with_extension("part");
-    let made = async {
-        snapshot::write(&client.clone(), &part).await?;
-        let checked = check(&mut client, &part).await?;
-        fs::rename(&part, &path)?;
-        Ok(checked)
-    };
-    let revision = made.await.inspect_err(|_: &Failure| drop(fs::remove_file(&part)))?;
+
+    let mut part = PartialFile::create(&path)?;
+    snapshot::write(&client, &mut part).await?;
+    let revision = check(&mut client, part.path()).await?;
+    part.publish()?;
+
     println!("{}: checked, at revision {revision}", path.display());
     Ok(revision)
 }
 
-/// Restores a backup in memory, and compares its hash with that of the member. Returns its
+/// Reads a backup as a restore does, and compares its hash with that of the member. Returns its
 /// revision.
 async fn check(client: &mut Client, path: &Path) -> Result<i64> {
-    let restored = BackupFile::open(&RealDisk::default(), path, false).and_then(|backup| {
-        let hashed = backup.store()?.hash_kv(0);
-        hashed.map_err(|error| error.to_string())
-    });
-    let (hash, compacted, revision) =
-        restored.map_err(|error| Failure::of(format!("the backup cannot be restored: {error}")))?;
+    let backup = BackupFile::open(&RealDisk::default(), path, false);
+    let hashed = backup.and_then(|backup| backup.hash_kv(0));
+    let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
+        hashed.map_err(|error| Failure::of(format!("the backup cannot be restored: {error}")))?;
     let member = client.call(HashKvRequest { revision }).await?;
     // After a compaction the member hashes less.
     if member.compact_revision == compacted && member.hash != hash {

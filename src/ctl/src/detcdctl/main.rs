@@ -38,6 +38,7 @@ mod migration_metrics;
 mod mirror;
 mod options;
 mod output;
+mod partial_file;
 mod peer_port;
 mod probe;
 mod quoting;

@@ -5,13 +5,11 @@ use crate::backups;
 use crate::failure::{Failure, INTERRUPTED, Result, with_timeout};
 use crate::options::Options;
 use crate::output::progress_bar;
+use crate::partial_file::PartialFile;
 use clap::Subcommand;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::SnapshotRequest;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// A backup ends with a checksum of this length, after a multiple of `SECTOR_BYTES`.
@@ -40,20 +38,17 @@ pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
     }
     let client = options.connect().await?;
     // A member that stops during the backup leaves no file that looks complete.
-    let part = format!("{path}.part");
     let written = async {
-        let version = write(&client, Path::new(&part)).await?;
-        fs::rename(&part, &path)?;
+        let mut part = PartialFile::create(Path::new(&path))?;
+        let version = write(&client, &mut part).await?;
+        part.publish()?;
         Ok(version)
     };
     let version = match options.limits_long_commands {
         true => with_timeout(options.client.command_timeout, written).await,
         false => written.await,
     };
-    let version = version.map_err(|failure| {
-        drop(fs::remove_file(&part));
-        failure.with_code(INTERRUPTED)
-    })?;
+    let version = version.map_err(|failure| failure.with_code(INTERRUPTED))?;
     println!("Snapshot saved at {path}");
     if !version.is_empty() {
         println!("Server version {version}");
@@ -62,21 +57,16 @@ pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
 }
 
 /// Writes a backup of the member to a file. Returns the version of its format.
-pub(crate) async fn write(client: &Client, part: &Path) -> Result<String> {
-    let named = |error: std::io::Error| Failure::of(format!("{}: {error}", part.display()));
+pub(crate) async fn write(client: &Client, part: &mut PartialFile) -> Result<String> {
     let mut pieces = MaintenanceClient::new(client.channel())
         .max_decoding_message_size(i32::MAX as usize)
         .snapshot(client.request(SnapshotRequest {}))
         .await?
         .into_inner();
-    // It holds all data of the cluster.
-    let mut open = File::options();
-    open.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = open.open(part).map_err(named)?;
     let (mut written, mut version) = (0, String::new());
     let progress = progress_bar("bytes");
     while let Some(piece) = pieces.message().await? {
-        file.write_all(&piece.blob).map_err(named)?;
+        part.append(&piece.blob)?;
         written += piece.blob.len() as u64;
         progress.set_length(written + piece.remaining_bytes);
         progress.set_position(written);
@@ -86,6 +76,5 @@ pub(crate) async fn write(client: &Client, part: &Path) -> Result<String> {
         let text = "sha256 checksum not found [bytes: {}]";
         return Err(Failure::of(text.replace("{}", &written.to_string())));
     }
-    file.sync_all().map_err(named)?;
     Ok(version)
 }

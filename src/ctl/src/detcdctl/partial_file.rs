@@ -1,0 +1,201 @@
+//! The file into which a backup is downloaded, and the removal of those that killed runs have left.
+//!
+//! A run writes `detcdctl-<unique>.part` beside its target. As long as that file exists, the run
+//! holds a lock on `detcdctl-<unique>.lock`, so a partial file whose lock is free is stale. The
+//! lock has a file of its own because on SMB it would keep the check from reading the backup.
+
+use crate::backups::is_backup_name;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const PREFIX: &str = "detcdctl-";
+/// The bytes between two syncs. Dirty pages count towards the memory limit of a container, and the
+/// kernel can't drop them.
+const SYNC_BYTES: usize = 8 << 20;
+/// Earlier versions of `backup` took no lock. Their partial files are stale at this age.
+const UNLOCKED_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A file that gets its name with `publish`, and is removed if it is dropped before.
+pub(crate) struct PartialFile {
+    path: PathBuf,
+    target: PathBuf,
+    file: File,
+    unsynced_bytes: usize,
+    _lock: LockFile,
+}
+
+impl PartialFile {
+    /// Begins the file `target`, and removes this user's stale partial files from its directory.
+    pub(crate) fn create(target: &Path) -> io::Result<PartialFile> {
+        let dir = directory_of(target);
+        // The process id alone is not unique among containers.
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let path = dir.join(format!("{PREFIX}{}-{}.part", std::process::id(), now.as_nanos()));
+
+        let lock = LockFile::create(path.with_extension("lock")).map_err(naming(target))?;
+        remove_stale(dir, lock.file.metadata()?.uid());
+
+        let file = create_private(&path).map_err(naming(target))?;
+        Ok(PartialFile { path, target: target.to_path_buf(), file, unsynced_bytes: 0, _lock: lock })
+    }
+
+    /// Where the file is until it is published.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all(bytes).map_err(naming(&self.target))?;
+
+        self.unsynced_bytes += bytes.len();
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.file.sync_data().map_err(naming(&self.target))?;
+            self.unsynced_bytes = 0;
+        }
+        Ok(())
+    }
+
+    /// Syncs the file, and renames it to its target.
+    pub(crate) fn publish(self) -> io::Result<()> {
+        self.file.sync_all().map_err(naming(&self.target))?;
+        fs::rename(&self.path, &self.target).map_err(naming(&self.target))
+    }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        // After `publish` there is no such file.
+        fs::remove_file(&self.path).ok();
+    }
+}
+
+/// An empty file that is locked until it is dropped, and then removed.
+struct LockFile {
+    path: PathBuf,
+    file: File,
+}
+
+impl LockFile {
+    fn create(path: PathBuf) -> io::Result<LockFile> {
+        let file = create_private(&path)?;
+        if file.try_lock().is_err() {
+            // The file system has no locks. Without a lock file, nobody takes this run for dead.
+            fs::remove_file(&path)?;
+        }
+        Ok(LockFile { path, file })
+    }
+}
+
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        fs::remove_file(&self.path).ok();
+    }
+}
+
+/// Creates a file that only its owner can read: a backup holds all data of the cluster.
+fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+fn directory_of(path: &Path) -> &Path {
+    match path.parent() {
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
+        _ => Path::new("."),
+    }
+}
+
+/// Adds the path to the text of an error.
+fn naming(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Removes the stale partial files of the user `owner`. No error here may prevent a backup.
+fn remove_stale(dir: &Path, owner: u32) {
+    let Ok(entries) = fs::read_dir(dir) else { return };
+    for entry in entries.flatten() {
+        let path = entry.path();
+        if remove_if_stale(&path, owner).unwrap_or(false) {
+            eprintln!("removed {}, which an interrupted run had left", path.display());
+        }
+    }
+}
+
+/// Returns whether the file was removed.
+fn remove_if_stale(path: &Path, owner: u32) -> io::Result<bool> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let Some(stem) = name.strip_suffix(".part") else { return Ok(false) };
+    if !is_file_of(path, owner) {
+        return Ok(false);
+    }
+
+    let lock_path = path.with_extension("lock");
+    if stem.starts_with(PREFIX) && is_file_of(&lock_path, owner) {
+        // NFS locks only files that are open for writing.
+        let lock = File::options().write(true).open(&lock_path)?;
+        if lock.try_lock().is_err() {
+            return Ok(false);
+        }
+        fs::remove_file(path)?;
+        fs::remove_file(&lock_path)?;
+        return Ok(true);
+    }
+
+    let age = path.metadata()?.modified()?.elapsed().unwrap_or_default();
+    if is_backup_name(&format!("{stem}.db")) && age >= UNLOCKED_AGE {
+        fs::remove_file(path)?;
+        return Ok(true);
+    }
+    Ok(false)
+}
+
+/// Whether this is a regular file of that user, and not a link to one.
+fn is_file_of(path: &Path, owner: u32) -> bool {
+    path.symlink_metadata().is_ok_and(|metadata| metadata.is_file() && metadata.uid() == owner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use process::scratch_dir;
+
+    #[test]
+    fn a_running_download_keeps_its_file() {
+        let dir = scratch_dir("partial").expect("a directory");
+        let target = dir.join("a.db");
+        let mut first = PartialFile::create(&target).expect("created");
+        first.append(b"first").expect("written");
+
+        drop(PartialFile::create(&target).expect("created"));
+        first.publish().expect("it is still there");
+
+        assert_eq!(fs::read(&target).expect("published"), b"first");
+        assert_eq!(fs::read_dir(&dir).expect("listed").count(), 1);
+        fs::remove_dir_all(&dir).expect("it was made here");
+    }
+
+    #[test]
+    fn only_stale_files_of_this_user_are_removed() {
+        let dir = scratch_dir("partial").expect("a directory");
+        let stale = ["detcdctl-1-2.part", "detcdctl-1-2.lock", "detcd-20260101-000000.part"];
+        let foreign = ["a.db.part", "a.db.lock", "detcd-mine.part", "detcdctl-0.3.tar.part"];
+        for name in stale.iter().chain(&foreign) {
+            let file = File::create(dir.join(name)).expect("created");
+            file.set_modified(SystemTime::now() - 2 * UNLOCKED_AGE).expect("it is ours");
+        }
+        let recent = dir.join("detcd-20260102-000000.part");
+        fs::write(&recent, "").expect("written");
+
+        let other_user = recent.metadata().expect("it exists").uid() + 1;
+        remove_stale(&dir, other_user);
+        assert_eq!(stale.map(|name| dir.join(name).exists()), [true; 3]);
+
+        drop(PartialFile::create(&dir.join("a.db")).expect("created"));
+        assert_eq!(stale.map(|name| dir.join(name).exists()), [false; 3]);
+        assert_eq!(foreign.map(|name| dir.join(name).exists()), [true; 4]);
+        assert!(recent.exists());
+        fs::remove_dir_all(&dir).expect("it was made here");
+    }
+}

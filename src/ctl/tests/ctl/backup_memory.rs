@@ -1,0 +1,64 @@
+//! Tests that the commands for backups do not hold the values in memory.
+
+use crate::{printed, start};
+use process::scratch_dir;
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// The size of all values. A whole process, with its code and buffers, must stay below it.
+const VALUES_MIB: u64 = 96;
+
+/// Runs the client in `dir`, and returns its peak resident memory in MiB.
+fn peak_mib(endpoint: &str, dir: &Path, line: &str) -> u64 {
+    let tool = if line.starts_with("hashkv") {
+        env!("CARGO_BIN_EXE_detcdutl")
+    } else {
+        env!("CARGO_BIN_EXE_detcdctl")
+    };
+    let mut command = Command::new(tool);
+    command.args(line.split(' ')).env("ETCDCTL_ENDPOINTS", endpoint);
+    let mut child = command.current_dir(dir).stdout(Stdio::null()).spawn().expect("it starts");
+
+    // The figure of `wait4` would include the memory of this process before the `exec`.
+    let mut peak_kib = None;
+    while let Some(kib) = high_water_mark_kib(child.id()) {
+        peak_kib = Some(kib);
+        std::thread::sleep(Duration::from_millis(2));
+    }
+
+    assert!(child.wait().expect("it ends").success(), "{line}");
+    peak_kib.expect("it was seen running") / 1024
+}
+
+/// `None` once the process has ended.
+fn high_water_mark_kib(pid: u32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find(|line| line.starts_with("VmHWM:"))?;
+    line.split_whitespace().nth(1)?.parse().ok()
+}
+
+#[test]
+fn no_command_holds_the_values_of_a_backup() {
+    let cluster = start(1, &[]);
+    let endpoint = cluster.endpoints().remove(0);
+    let value = "v".repeat(1 << 20);
+    for number in 0..VALUES_MIB {
+        printed(&endpoint, &format!("put key-{number}"), &value);
+    }
+    printed(&endpoint, &format!("compaction {VALUES_MIB}"), "");
+
+    let dir = scratch_dir("backup-memory").expect("a directory");
+    let lines = [
+        "backup backups",
+        "snapshot save a.db",
+        "snapshot status a.db",
+        "snapshot restore a.db",
+        "hashkv a.db",
+    ];
+    let peaks = lines.map(|line| (line, peak_mib(&endpoint, &dir, line)));
+    fs::remove_dir_all(&dir).expect("it was made here");
+
+    assert!(peaks.iter().all(|(_, mib)| *mib < VALUES_MIB), "peaks in MiB: {peaks:?}");
+}

@@ -1,0 +1,195 @@
+//! Computes HashKV for a backup, without building a store.
+//!
+//! The result equals `Store::hash_kv` of the restored store. The file is read more than once: first
+//! to find the records up to the compact revision that count, then to hash. Neither keys nor values
+//! stay in memory, only a digest and a position for each key.
+
+use crate::restore::BackupFile;
+use detcd_proto::Error;
+use detcd_state::apply::buckets::{self, put_record_head, put_record_tail, record_key};
+use detcd_state::mvcc::{HashResult, Record, RecordRef, Value};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+
+/// The first half of a key's SHA-256. It stands for the key, which may be long.
+type KeyDigest = [u8; 16];
+
+impl BackupFile {
+    /// What a member restored from this file would answer to HashKV at `revision` (0: the last).
+    ///
+    /// # Errors
+    /// When any part of the file is corrupt, or the revision is compacted or in the future.
+    pub fn hash_kv(&self, revision: i64) -> Result<HashResult, String> {
+        let compact_revision = self.decode()?.compact_revision;
+        if revision > 0 && revision < compact_revision {
+            return Err(format!("revision {revision}: {}", Error::Compacted));
+        }
+
+        let up_to = if revision > 0 { revision } else { i64::MAX };
+        let counted = self.counted_old_records(compact_revision, up_to)?;
+
+        // Records after `up_to` are read too, so that corruption is found wherever it is.
+        let mut hash = crc32c::crc32c(buckets::KEY.as_bytes());
+        let mut last_revision = compact_revision.max(1);
+        for (position, record) in self.records().enumerate() {
+            let record = record?;
+            let main = record.revision.main;
+            last_revision = last_revision.max(main);
+            if main <= up_to && (main > compact_revision || counted.get(position) == Some(&true)) {
+                hash = append_record(hash, &record);
+            }
+        }
+
+        if revision > last_revision {
+            return Err(format!("revision {revision}: {}", Error::FutureRevision));
+        }
+        Ok(HashResult { hash, compact_revision, hash_revision: up_to.min(last_revision) })
+    }
+
+    /// For each record up to `compacted`, whether it counts for the hash at revision `up_to`.
+    fn counted_old_records(&self, compacted: i64, up_to: i64) -> Result<Vec<bool>, String> {
+        let live = self.live_records(compacted, up_to)?;
+        if live.is_empty() || live.contains(&true) {
+            return Ok(live);
+        }
+        if self.live_records(up_to, up_to)?.contains(&true) {
+            return Ok(live);
+        }
+
+        // If no key at all exists at `up_to`, etcd hashes all that the compaction has kept.
+        self.live_records(compacted, compacted)
+    }
+
+    /// For each record up to revision `written_by`, whether it holds its key's value at the
+    /// revision `read_at`, which is not earlier.
+    fn live_records(&self, written_by: i64, read_at: i64) -> Result<Vec<bool>, String> {
+        let mut positions: BTreeMap<KeyDigest, usize> = BTreeMap::new();
+        let mut live = Vec::new();
+        for (position, record) in self.records().enumerate() {
+            let record = record?;
+            let is_later = record.revision.main > written_by;
+            if record.revision.main > read_at || (is_later && positions.is_empty()) {
+                break;
+            }
+
+            let key = key_digest(&record.key);
+            let superseded = if is_later || record.tombstone {
+                positions.remove(&key)
+            } else {
+                positions.insert(key, position)
+            };
+            if let Some(superseded) = superseded {
+                live[superseded] = false;
+            }
+            if !is_later {
+                live.push(!record.tombstone);
+            }
+        }
+        Ok(live)
+    }
+}
+
+fn key_digest(key: &[u8]) -> KeyDigest {
+    *Sha256::digest(key).first_chunk().expect("a SHA-256 has 32 bytes")
+}
+
+fn append_record(hash: u32, record: &Record) -> u32 {
+    let (key, key_length) = record_key(record.revision, record.tombstone);
+    let hash = crc32c::crc32c_append(hash, &key[..key_length]);
+
+    // Encoded again, so that the hash covers what a restore would keep of the file's bytes.
+    crc32c::crc32c_append(hash, &encode(record))
+}
+
+/// A record as a value of the bucket `key`.
+fn encode(record: &Record) -> Vec<u8> {
+    let Value::Resident(value) = &record.value else {
+        unreachable!("a record of a backup comes with its value");
+    };
+    let borrowed = RecordRef {
+        revision: record.revision,
+        tombstone: record.tombstone,
+        key: &record.key,
+        create_revision: record.create_revision,
+        version: record.version,
+        lease: record.lease,
+        value: &record.value,
+    };
+
+    let mut bytes = Vec::new();
+    put_record_head(&borrowed, &mut bytes);
+    bytes.extend_from_slice(value);
+    put_record_tail(record.lease, &mut bytes);
+    bytes
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::bbolt::{Payload, Writer};
+    use detcd_env::MemDisk;
+    use detcd_state::mvcc::Revision;
+    use proptest::prelude::*;
+    use std::path::Path;
+
+    /// The length of a key, and that of its new value; `None` deletes the key.
+    type Change = (usize, Option<usize>);
+
+    /// A backup with two changes in each revision. Its compaction has removed nothing yet.
+    pub(crate) fn backup_of(changes: &[Change], compacted: Option<i64>) -> BackupFile {
+        let mut planner = Writer::planning();
+        push_buckets(&mut planner, changes, compacted);
+        let mut writer = Writer::writing(planner.finish());
+        push_buckets(&mut writer, changes, compacted);
+        writer.finish();
+
+        let disk = MemDisk::new();
+        let path = Path::new("/backup.db");
+        disk.set_contents(path, writer.take(1).to_vec());
+        BackupFile::open(&disk, path, true).expect("it was just written")
+    }
+
+    fn push_buckets(writer: &mut Writer, changes: &[Change], compacted: Option<i64>) {
+        writer.begin(buckets::KEY);
+        for (number, &(key_length, value_length)) in (0..).zip(changes) {
+            let version = i64::from(value_length.is_some());
+            let record = Record {
+                revision: Revision::new(2 + number / 2, number % 2),
+                tombstone: value_length.is_none(),
+                key: vec![b'k'; key_length].into(),
+                create_revision: 2 * version,
+                version,
+                lease: if key_length == 2 { version } else { 0 },
+                value: Value::Resident(vec![b'v'; value_length.unwrap_or(0)].into()),
+            };
+            let (key, length) = record_key(record.revision, record.tombstone);
+            writer.push(&key[..length], Payload::Parts(&[&encode(&record)]));
+        }
+        writer.end();
+
+        writer.begin("meta");
+        if let Some(revision) = compacted {
+            writer.push(b"scheduledCompactRev", Payload::Parts(&[&revision.to_be_bytes()]));
+        }
+        writer.end();
+    }
+
+    proptest! {
+        #[test]
+        fn the_hash_is_that_of_the_restored_store(
+            changes in prop::collection::vec((0..3_usize, prop::option::of(0..3_usize)), 0..20),
+            compacted in prop::option::weighted(0.9, 0..10_i64),
+        ) {
+            let backup = backup_of(&changes, compacted);
+            let store = backup.store().expect("it is intact");
+
+            for revision in -1..14 {
+                let expected = store.hash_kv(revision);
+                let expected = expected.map_err(|error| format!("revision {revision}: {error}"));
+                let found = backup.hash_kv(revision);
+                let found = found.map(|it| (it.hash, it.compact_revision, it.hash_revision));
+                prop_assert_eq!(found, expected);
+            }
+        }
+    }
+}

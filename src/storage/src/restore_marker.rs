@@ -1,0 +1,150 @@
+//! Marks a data directory while a restore writes it, so that the next restore can clean up.
+//!
+//! Data files without a log may also be all that is left of a member. Only the marker proves that
+//! they are a mere copy of a backup: it is durably removed before the log is created, and no member
+//! starts without a log.
+
+use crate::data_dir::DataDir;
+use crate::directory::TEMPORARY;
+use crate::discard::{Expendable, discard};
+use crate::error::StorageError;
+use crate::wal_location;
+use detcd_env::Disk;
+use std::path::Path;
+
+/// An empty file beside the data files.
+const MARKER: &str = "unfinished-restore";
+
+/// Whether `member_dir` is that of a restore that has not ended. The restore may still be running:
+/// the lock of the data directory tells. What can't be read counts as a member's data.
+pub(crate) fn is_unfinished(disk: &dyn Disk, member_dir: &Path) -> bool {
+    let is_marked = disk.exists(&member_dir.join("runs").join(MARKER)).unwrap_or(false);
+    if !is_marked {
+        return false;
+    }
+
+    // A salvage may have made a member of these files since. That leaves a log and vote files.
+    let Ok(wal_dir) = wal_location::find(disk, member_dir) else { return false };
+    has_only(disk, member_dir, &["runs", "wal", "wal.location"])
+        && has_only(disk, &wal_dir, &["lock", "lost+found", "set-aside"])
+}
+
+fn has_only(disk: &dyn Disk, dir: &Path, allowed: &[&str]) -> bool {
+    disk.list(dir).is_ok_and(|names| names.iter().all(|name| allowed.contains(&name.as_str())))
+}
+
+/// Marks the directory. If an interrupted restore has marked it already, removes its files.
+///
+/// # Errors
+/// When the directory has a member's data, or the disk fails.
+pub(crate) async fn begin(data_dir: &DataDir) -> Result<(), StorageError> {
+    let disk = &**data_dir.disk();
+    let dir = data_dir.checkpoint_dir();
+    let failed = |error| StorageError::io(&dir, "beginning a restore", error);
+
+    if is_unfinished(disk, &data_dir.member_dir()) {
+        for name in disk.list(&dir).map_err(failed)? {
+            if [".run", ".manifest", TEMPORARY].iter().any(|suffix| name.ends_with(suffix)) {
+                discard(disk, &dir.join(name), Expendable::UnfinishedRestore).await?;
+            }
+        }
+        // The disk may have room for only one copy.
+        disk.await_freed(&dir).await.map_err(failed)?;
+    } else if data_dir.is_initialised()? {
+        // Another restore has ended between the caller's check and its lock.
+        return Err(StorageError::AlreadyInitialised { path: data_dir.root().to_path_buf() });
+    } else {
+        disk.create(&dir.join(MARKER)).map_err(failed)?;
+    }
+    disk.sync_dir(&dir).await.map_err(failed)
+}
+
+/// Removes the marker durably. The log may be created only after this.
+pub(crate) async fn end(data_dir: &DataDir) -> Result<(), StorageError> {
+    let dir = data_dir.checkpoint_dir();
+    let failed = |error| StorageError::io(&dir, "ending a restore", error);
+
+    data_dir.disk().remove(&dir.join(MARKER)).map_err(failed)?;
+    data_dir.disk().sync_dir(&dir).await.map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup_hash::tests::backup_of;
+    use crate::restore::{RestoreOptions, restore};
+    use detcd_env::MemDisk;
+    use futures::executor::block_on;
+    use std::sync::Arc;
+
+    const OLD_FILE: &str = "/data/member/runs/0000000000000007.run";
+
+    /// Begins a restore, which is interrupted when the result is dropped.
+    fn begin_restore(disk: &MemDisk, wal_dir: Option<&Path>) -> DataDir {
+        let opening = DataDir::open_with_wal(Arc::new(disk.clone()), Path::new("/data"), wal_dir);
+        let data_dir = block_on(opening).expect("in memory");
+        block_on(begin(&data_dir)).expect("it is empty");
+        disk.create(Path::new(OLD_FILE)).expect("in memory");
+        data_dir
+    }
+
+    fn restore_on(disk: &MemDisk) -> Result<(), String> {
+        let urls = vec!["http://m:2380".to_string()];
+        let options = RestoreOptions {
+            name: "m".into(),
+            initial_cluster: vec![("m".into(), urls.clone())],
+            initial_cluster_token: "token".into(),
+            initial_advertise_peer_urls: urls,
+            data_dir: "/data".into(),
+            wal_dir: None,
+            skip_hash_check: true,
+            bump_revision: None,
+        };
+        let backup = backup_of(&[(1, Some(1))], None);
+        block_on(restore(Arc::new(disk.clone()), &backup, &options)).map(drop)
+    }
+
+    fn exists(disk: &MemDisk, path: &str) -> bool {
+        disk.exists(Path::new(path)).expect("in memory")
+    }
+
+    #[test]
+    fn a_restore_replaces_an_interrupted_one_but_not_a_running_one() {
+        for wal_dir in [None, Some(Path::new("/log"))] {
+            let disk = MemDisk::new();
+            let running = begin_restore(&disk, wal_dir);
+            restore_on(&disk).expect_err("the directory is locked");
+            assert!(exists(&disk, OLD_FILE));
+
+            drop(running);
+            restore_on(&disk).expect("the first one is gone");
+            assert!(!exists(&disk, OLD_FILE));
+            assert!(!exists(&disk, "/data/member/wal.location"));
+        }
+    }
+
+    #[test]
+    fn a_member_that_has_lost_its_log_is_not_replaced() {
+        let disk = MemDisk::new();
+        restore_on(&disk).expect("it is empty");
+        let wal_dir = Path::new("/data/member/wal");
+        for name in disk.list(wal_dir).expect("in memory") {
+            disk.remove(&wal_dir.join(name)).expect("in memory");
+        }
+
+        let error = restore_on(&disk).expect_err("it has data files");
+        assert!(error.contains("not empty"), "{error}");
+    }
+
+    #[test]
+    fn a_marked_directory_with_other_files_is_not_replaced() {
+        for other in ["/data/member/vote.0", "/log/vote.0", "/data/notes"] {
+            let disk = MemDisk::new();
+            drop(begin_restore(&disk, Some(Path::new("/log"))));
+            disk.create(Path::new(other)).expect("in memory");
+
+            restore_on(&disk).expect_err(other);
+            assert!(exists(&disk, OLD_FILE));
+        }
+    }
+}
