@@ -99,10 +99,10 @@ fn unknown_flag(name: &str) -> String {
 
 /// Adds the flags that are set in the environment but not on the command line. An empty variable is
 /// not set.
-pub(crate) fn add_environment(
-    given: &mut Given,
-    variables: &[(String, String)],
-) -> Result<(), String> {
+///
+/// # Errors
+/// The text to print when a value is not of its flag's type.
+pub fn add_environment(given: &mut Given, variables: &[(String, String)]) -> Result<(), String> {
     let on_command_line = std::mem::take(&mut given.values);
     for (variable, value) in variables.iter().filter(|(_, value)| !value.is_empty()) {
         let Some(name) = variable.strip_prefix("ETCD_") else { continue };

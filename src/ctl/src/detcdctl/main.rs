@@ -34,6 +34,7 @@ mod lock;
 mod metrics;
 mod migrate;
 mod migrate_check;
+mod migrate_files;
 mod migration_metrics;
 mod mirror;
 mod options;

@@ -5,6 +5,7 @@
 
 use crate::failure::{Failure, Result};
 use crate::migrate_check;
+use crate::migrate_files;
 use crate::options::Options;
 use crate::output::{Format, json};
 use clap::Subcommand;
@@ -29,6 +30,8 @@ pub(crate) enum Migrate {
         #[arg(long, required = true, value_delimiter = ',', value_name = "URLS")]
         from: Vec<String>,
     },
+    /// Writes this node's files for each step, and a script that installs them.
+    Files(migrate_files::Args),
     /// Shows who serves, the lag, and the last comparison.
     Status,
     /// Compares the hashes of both clusters now. Meanwhile one member of etcd applies no writes.
@@ -50,6 +53,7 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let (command, plan) = match command {
         Migrate::Check { from } => return migrate_check::check(from, options).await,
+        Migrate::Files(args) => return migrate_files::run(args, options).await,
         Migrate::Status => (NoCommand, ""),
         Migrate::Compare => (MigrationCommand::Compare, "Comparing the hashes of both clusters."),
         Migrate::Switch { force: false } => (

@@ -8,6 +8,7 @@
 mod backup_memory;
 mod doctor;
 mod hints;
+mod migrate_files;
 mod top;
 
 use process::{Cluster, scratch_dir};
