@@ -15,7 +15,7 @@
 //! | `DETCD_SEED`, `DETCD_REQUESTS` | the random requests |
 //! | `DETCD_VERBOSE=true` | print each fuzzed request, and the outputs of clients |
 //!
-//! `differential`, `fuzzed`, `partitions` and `sick_member` have more variables of their own.
+//! `differential`, `fleets`, `fuzzed`, `partitions` and `sick_member` have variables of their own.
 
 mod cases;
 mod clients;
@@ -23,6 +23,7 @@ mod deployments;
 mod differential;
 mod disk_faults;
 mod every_setting;
+mod fleets;
 mod formats;
 mod fuzzed;
 mod generate;
@@ -67,6 +68,8 @@ fn main() -> ExitCode {
         trial("differential::users", || runtime().block_on(differential::users())),
         trial("disk_faults", disk_faults::run),
         trial("every_setting", every_setting::run),
+        Trial::test("fleets::honest", fleets::honest).with_ignored_flag(true),
+        Trial::test("fleets::limits", fleets::limits).with_ignored_flag(true),
         trial("formats", formats::run),
         trial("fuzzed::errors", fuzzed::errors),
         trial("fuzzed::storm", fuzzed::storm),

@@ -141,6 +141,7 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("switch", 90, switch),
     stage("partitions", 25, partitions),
     stage("sick-member", 45, sick_member),
+    stage("fleets", 45, fleets),
     stage("file-systems", 40, |sh| {
         require_binaries(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs", "debugfs"]);
         require(cmd!(sh, "losetup --find"));
@@ -277,6 +278,16 @@ fn sick_member(sh: &Shell) -> Result {
     cmd!(sh, "cargo build --release --bin detcd").run()?;
     sh.set_var("DETCD_PROGRAM", sh.current_dir().join("target/release/detcd"));
     compat(sh, "sick_member")
+}
+
+fn fleets(sh: &Shell) -> Result {
+    sh.set_var("DETCD_ETCD", tools::etcd_release(sh, "v3.7.5")?.join("etcd"));
+    sh.set_var("DETCD_FLEETS", tools::go(sh, "fleets")?);
+
+    // The limits are meant for the memory and the speed of an optimised build.
+    cmd!(sh, "cargo build --release --bin detcd --bin detcdctl").run()?;
+    sh.set_var("DETCD_PROGRAM", sh.current_dir().join("target/release/detcd"));
+    compat(sh, "fleets::")
 }
 
 fn partitions(sh: &Shell) -> Result {
