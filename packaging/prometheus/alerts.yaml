@@ -219,3 +219,11 @@ groups:
         annotations:
           summary: "The keys of {{ $labels.instance }} take {{ $value | humanizePercentage }} of their memory. Writes are refused at 100 %."
           runbook: docs/limits.md
+      - alert: detcdMigrationLags
+        expr: |
+          min by (job) (detcd_migration_lag_revisions{job=~".*(etcd|detcd).*"}) > 1000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} and the cluster that it follows are {{ $value }} revisions apart. A switch or the quick way back would fail."
+          runbook: docs/runbooks/switch.md

@@ -344,3 +344,14 @@ tests:
       - eval_time: 15m
         expr: count(ALERTS{alertname="detcdKeysAreOutgrowingMemory",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
+  - name: detcdMigrationLags
+    interval: 1m
+    input_series:
+      - {series: 'detcd_migration_lag_revisions{job="detcd",instance="m1"}', values: '0+100x60'}
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count(ALERTS{alertname="detcdMigrationLags",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 20m
+        expr: count(ALERTS{alertname="detcdMigrationLags",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 pub(crate) const ALL: &[(&str, &str)] = &[
     ("switched and went back", "a copy served the clients of its source, and gave them back"),
     ("switch or way back failed", "a command of a migration was refused or given up"),
+    ("went back the slow way", "a copy retired, and its source was restored from its last backup"),
     ("write-back given up", "the source of a migration changed by itself, and was stopped"),
     ("stopped by a signal", "a daemon got a signal to stop, and exited"),
     ("upgrade rolled back", "members went back to the older build"),

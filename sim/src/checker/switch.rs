@@ -29,12 +29,22 @@ pub(crate) struct History {
     /// The events of a watcher on the copy's own port.
     pub(crate) copied: Vec<(i64, Event)>,
     pub(crate) calls: Vec<Call>,
+    /// On the slow way back: the revision of the last backup, and the one that its restore gets.
+    pub(crate) bump: Option<(i64, i64)>,
 }
 
 impl History {
     /// The last revision that the watcher has got.
     pub(crate) fn watched(&self) -> i64 {
-        self.events.last().map_or(1, |(revision, _)| *revision)
+        self.bumped(self.events.last().map_or(1, |(revision, _)| *revision))
+    }
+
+    /// The highest revision with the same keys as this one.
+    fn bumped(&self, revision: i64) -> i64 {
+        match self.bump {
+            Some((saved, restored)) if saved == revision => restored,
+            Some(_) | None => revision,
+        }
     }
 }
 
@@ -49,11 +59,12 @@ pub(crate) fn check(history: &History) -> Result<(), Violation> {
         if is_repeated {
             return broken(Guarantee::Unique, format!("{key}={value:?} at {revision} is repeated"));
         }
-        if !(last..=last + 1).contains(revision) {
+        if ![last, history.bumped(last) + 1].contains(revision) {
             return broken(Guarantee::Reliable, format!("revision {revision} follows {last}"));
         }
         last = *revision;
     }
+    let last = history.watched();
     for (revision, (key, value)) in history.copied.iter().filter(|(at, _)| *at <= last) {
         if versions.get(&(key, *revision)) != Some(&value) {
             let text = format!("only the copy has {key}={value:?} at {revision}");
@@ -92,7 +103,7 @@ mod tests {
         };
         let events = events.iter().map(|(revision, value)| (*revision, event(value))).collect();
         let calls = (0..).zip(calls).map(call).collect();
-        let history = History { events, calls, copied: vec![(2, event("a"))] };
+        let history = History { events, calls, bump: None, copied: vec![(2, event("a"))] };
         check(&history).err().map(|violation| violation.guarantee)
     }
 

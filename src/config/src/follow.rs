@@ -1,6 +1,7 @@
 //! The settings with which a cluster follows another (`docs/switch.md`).
 
 use crate::raw::Raw;
+use crate::tls::PortTls;
 use crate::url::Url;
 
 /// `--follow` and the flags that belong to it. An empty text means "not set".
@@ -35,7 +36,7 @@ const DEPENDENT: [&str; 7] = [
 ];
 
 impl Follow {
-    pub(crate) fn read(raw: &Raw) -> Result<Option<Follow>, String> {
+    pub(crate) fn read(raw: &Raw, clients: &PortTls) -> Result<Option<Follow>, String> {
         let urls = raw.urls("follow")?;
         if urls.is_empty() {
             let given = DEPENDENT.iter().find(|flag| !raw.text(flag).is_empty());
@@ -79,6 +80,8 @@ impl Follow {
                 ));
             }
         }
+        check_guard(raw, &urls, clients)?;
+
         let text = |flag| raw.text(flag).to_string();
         Ok(Some(Follow {
             urls,
@@ -90,5 +93,56 @@ impl Follow {
             front_urls,
             forward_url: forward.pop(),
         }))
+    }
+}
+
+/// Refuses a copy whose client ports are guarded less than those of its source. A source that needs
+/// no certificate ignores one, so having one for it means that it demands one.
+fn check_guard(raw: &Raw, source_urls: &[Url], clients: &PortTls) -> Result<(), String> {
+    const RULE: &str = "the copy must be guarded like its source";
+    if !source_urls.iter().any(Url::is_secure) {
+        return Ok(());
+    }
+
+    for flag in ["listen-client-urls", "listen-client-http-urls", "listen-front-urls"] {
+        if let Some(plain) = raw.urls(flag)?.iter().find(|url| !url.is_secure()) {
+            return Err(format!(
+                "{RULE}: --follow has TLS, and {} in --{flag} has none. Use https, with the \
+                 source's --cert-file and --key-file",
+                plain.text
+            ));
+        }
+    }
+
+    if !raw.text("follow-cert-file").is_empty() && !clients.asks_for_certificates() {
+        return Err(format!(
+            "{RULE}: this member shows the source a certificate, and asks its own clients for \
+             none. Set --client-cert-auth and the source's --trusted-ca-file. If the source \
+             demands no certificate, drop --follow-cert-file and --follow-key-file"
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::settings::load;
+
+    fn refusal(flags: &str) -> Option<String> {
+        let flags: Vec<String> = flags.split_whitespace().map(String::from).collect();
+        load(&flags, &[], |_| Ok(String::new())).err().map(|error| format!("{error:?}"))
+    }
+
+    #[test]
+    fn a_copy_that_is_guarded_less_than_its_source_does_not_start() {
+        let plain = "--follow=https://10.0.0.1:2379 --follow-cert-file=c --follow-key-file=k";
+        assert!(refusal(plain).is_some_and(|text| text.contains("has none")));
+
+        let encrypted = format!(
+            "{plain} --cert-file=c --key-file=k --listen-client-urls=https://127.0.0.1:1 \
+             --advertise-client-urls=https://127.0.0.1:1"
+        );
+        assert!(refusal(&encrypted).is_some_and(|text| text.contains("--client-cert-auth")));
+        assert_eq!(refusal(&format!("{encrypted} --client-cert-auth --trusted-ca-file=a")), None);
     }
 }

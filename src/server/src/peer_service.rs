@@ -6,6 +6,7 @@ use crate::checkpoints::snapshots::Outgoing;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::data_files::table::DataFileTable;
 use crate::member::{Lifecycle, MemberState, RaftStatus, Settings, State};
+use crate::migration::front::Front;
 use crate::service::automatic_changes::Sender;
 use crate::service::{ClusterService, LeaseDriver, refused};
 use crate::transport::contact::NO_STATE;
@@ -37,6 +38,8 @@ pub struct PeerService {
     pub(crate) lease_driver: Arc<LeaseDriver>,
     pub(crate) cluster: Arc<ClusterService>,
     pub(crate) snapshots: Arc<Snapshots>,
+    /// `None` without `--follow`.
+    pub(crate) front: Option<Arc<Front>>,
     /// Limits the log lines about refused peers.
     pub(crate) refusals: Arc<RateLimiter>,
 }
@@ -198,7 +201,11 @@ impl Peer for PeerService {
         if state.is_lost() {
             return Err(Status::unavailable(NO_STATE));
         }
+
+        let has_followed = state.migration.get().is_some_and(|it| it.source_cluster_id != 0);
+        let is_gate_closed = self.front.as_ref().is_none_or(|front| front.is_gate_closed.get());
         Ok(Response::new(pb::InfoResponse {
+            has_stopped_forwarding: has_followed && is_gate_closed,
             cluster_id: self.settings.cluster_id,
             member_id: self.settings.member_id,
             version: detcd_proto::ETCD_VERSION.to_string(),

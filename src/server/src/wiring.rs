@@ -25,7 +25,7 @@ use crate::member::{
     Tokens, Watchers, Writer,
 };
 use crate::metrics::Metrics;
-use crate::migration::{self, migrator::Migrator};
+use crate::migration::{self, front::Front, migrator::Migrator};
 use crate::node::applier::Applier;
 use crate::node::compactor::Compactor;
 use crate::node::leave::Leave;
@@ -256,16 +256,18 @@ impl Handles {
         let snapshots = Arc::new(wire!(Snapshots from self: clock, disk, settings, metrics,
             lifecycle, inbox, space, checkpoints, files, throttler, peers));
         let refusals = Arc::new(RateLimiter::every(peer_log::LOG_INTERVAL));
+        let front = self.proposer.source.as_ref().map(|_| Arc::<Front>::default());
         let peer_service = wire!(PeerService from self: clock, settings, state, status, lifecycle,
-            files, peers, lease_driver; cluster: cluster.clone(), snapshots, refusals);
+            files, peers, lease_driver; cluster: cluster.clone(), snapshots, refusals,
+            front: front.clone());
         let internals = Arc::new(wire!(Internals from self: repairs, status, inbox, pending,
             watchers, removal, checkpoints, files, space, peers, keep_alives, abandoned, backups;
             #[cfg(all(test, feature = "shuttle"))] quarantine: self.quarantine.clone()));
-        let migrator = self.proposer.source.clone().map(|source| {
+        let migrator = self.proposer.source.clone().zip(front).map(|(source, front)| {
             Arc::new(wire!(Migrator from self: clock, disk, settings, metrics, rng, inbox, space,
-                state, status,
+                state, status, peers,
                 lifecycle, files, consensus, permissions, proposer; kv: kv.clone(), source,
-                front: Arc::default(), observed: Signal::default(), wal_dir: data_dir.beside_wal(),
+                front, observed: Signal::default(), wal_dir: data_dir.beside_wal(),
                 data_dir: data_dir.root().into()))
         });
         let handle = wire!(Handle from self: clock, settings, metrics, state, status, lifecycle,

@@ -9,6 +9,9 @@ pub const IS_A_COPY: Error =
 /// The refusal of a read while there is nothing whole to read.
 pub const IS_IMPORTING: Error =
     Error::Migrating("this cluster has no complete copy of its source yet (migrate status)");
+/// The refusal of a cluster whose clients go back to a restore of its backup.
+pub const IS_RETIRED: Error =
+    Error::Migrating("this cluster has retired, and serves no more (migrate status)");
 
 /// The replicated state of a migration. It is empty in a cluster that has never followed another.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +33,7 @@ impl Migration {
     pub fn check_serving(&self) -> Result<()> {
         match self.phase() {
             MigrationPhase::Serving | MigrationPhase::Finished => Ok(()),
+            MigrationPhase::Retired => Err(IS_RETIRED),
             MigrationPhase::Following | MigrationPhase::Closing | MigrationPhase::Returning => {
                 Err(IS_A_COPY)
             }

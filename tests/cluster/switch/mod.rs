@@ -1,7 +1,8 @@
 //! A cluster follows another, takes its clients over, and gives them back (`docs/switch.md`).
 //!
-//! The source is a detcd, unless `DETCD_SOURCE` names an etcd.
+//! The source is a detcd, unless `DETCD_SOURCE` names an etcd that has its `etcdutl` beside it.
 
+mod mishaps;
 mod odd;
 mod pair;
 
@@ -166,7 +167,7 @@ async fn users_leases_compactions_and_large_revisions_are_copied_and_written_bac
     let mut stranger = pair.client(pair.copy.endpoints()).await;
     pair.password = "secret".into();
     pair.until("a copy", |state, _| !state.is_importing).await;
-    for command in [MigrationCommand::NoCommand, MigrationCommand::Force] {
+    for command in [MigrationCommand::NoCommand, MigrationCommand::Retire] {
         let refused = stranger.call(MigrateRequest { command: command.into() }).await;
         assert_eq!(refused.expect_err("no user").to_string(), "etcdserver: user name is empty");
     }
@@ -249,7 +250,7 @@ async fn a_copy_goes_on_after_a_compaction_past_it_and_stops_at_another_history(
     while put(&mut source, "other", 0).await <= revision {}
     pair.start_copy(0);
     pair.until("a reason", |state, _| state.divergence.contains("restored")).await;
-    pair.refuses("switch --force", "restored").await;
+    pair.refuses("switch", "restored").await;
     assert_eq!(put(&mut pair.client(pair.public.clone()).await, "c", 0).await, revision + 2);
 }
 
@@ -303,26 +304,4 @@ async fn a_write_of_another_ends_the_write_back_and_stops_the_source() {
     assert!(state.phase() == Serving && state.divergence.contains("another"), "{state:?}");
     pair.refuses("back", "a backup").await;
     assert_eq!(put(&mut client, "c", 0).await, revision + 1);
-}
-
-#[tokio::test]
-async fn a_standby_serves_when_its_source_is_lost_and_stops_it_when_it_returns() {
-    process::binary("detcdctl");
-    let mut pair = Pair::new(1);
-    let mut source = pair.client(pair.source.endpoints()).await;
-    pair.copy
-        .spawn_with(0, &[&format!("--follow={}", pair.source.endpoints()[0])])
-        .expect("a process");
-    let revision = put(&mut source, "a", 0).await;
-    pair.until("a copy", |state, status| !state.is_importing && status.revision == revision).await;
-    pair.refuses("switch", "put one in front").await;
-    pair.source.kill(0).expect("a kill");
-    let mut copy = pair.client(pair.copy.endpoints()).await;
-    assert_eq!(copy.call(get_request("a", true)).await.expect("a stale read").count, 1);
-    copy.call_without_failover(get_request("a", false)).await.expect_err("it may be stale");
-    let text = pair.must("switch --force").await;
-    assert!(text.contains(&format!("has come to revision {revision}")), "{text}");
-    assert_eq!(put(&mut copy, "b", 0).await, revision + 1);
-    pair.start_source(0);
-    pair.until("the alarm", |state, _| state.is_fenced).await;
 }

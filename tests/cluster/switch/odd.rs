@@ -13,7 +13,7 @@ fn txn(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
     pb::TxnRequest { success, ..Default::default() }
 }
 
-fn puts(prefix: &str, count: usize) -> pb::TxnRequest {
+pub(super) fn puts(prefix: &str, count: usize) -> pb::TxnRequest {
     txn((0..count).map(|n| Request::RequestPut(put_request(&format!("{prefix}{n}"), "v"))))
 }
 
@@ -22,7 +22,7 @@ fn deletes(key: &'static str, range_end: &'static str) -> Request {
     Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false })
 }
 
-async fn switched() -> (Pair, Client) {
+pub(super) async fn switched() -> (Pair, Client) {
     process::binary("detcdctl");
     let mut pair = Pair::new(1);
     pair.follow().await;
@@ -32,30 +32,18 @@ async fn switched() -> (Pair, Client) {
 }
 
 #[tokio::test]
-async fn transactions_that_the_source_would_refuse_as_plain_changes_are_written_back() {
+async fn a_deletion_of_more_bytes_than_one_request_has_is_written_back() {
     let (pair, mut client) = switched().await;
-    let (long, kept) = ("v".repeat(900_000), |key| {
-        Request::RequestPut(pb::PutRequest { ignore_value: true, ..put_request(key, "") })
-    });
-    for request in [
-        txn([puts("a/", 70), puts("c/", 70)].map(Request::RequestTxn)),
-        txn([deletes("a/", "a0"), deletes("c/", "c0"), Request::RequestPut(put_request("b", ""))]),
-        txn([puts("d", 1), txn([deletes("d0", "")])].map(Request::RequestTxn)),
-        txn([Request::RequestPut(put_request("e", &long))]),
-        txn([Request::RequestPut(put_request("f", &long))]),
-        txn([kept("e"), kept("f")]),
-        puts(&format!("g{}", &long[..17_000]), 50),
-        puts(&format!("gg{}", &long[..17_000]), 50),
-    ] {
-        client.call(request).await.expect("etcd accepts it too");
+    for prefix in ["g", "gg"] {
+        client.call(puts(&format!("{prefix}{}", "v".repeat(17_000)), 50)).await.expect("puts");
     }
     delete(&mut client, "g", "h").await;
     pair.must("back").await;
 }
 
 #[tokio::test]
-async fn a_put_within_a_delete_to_the_last_key_is_served_and_written_back() {
-    let (pair, mut client) = switched().await;
+async fn a_put_within_a_delete_to_the_last_key_is_served_and_goes_back_the_slow_way() {
+    let (mut pair, mut client) = switched().await;
     let put_y = Request::RequestPut(put_request("y", "v"));
 
     client.call(txn([put_y.clone(), deletes("y", "\0")])).await.expect("etcd accepts it too");
@@ -66,7 +54,8 @@ async fn a_put_within_a_delete_to_the_last_key_is_served_and_written_back() {
     }
     let replace = txn([deletes("x", "\0"), deletes("a", ""), put_y]);
     client.call(replace).await.expect("etcd accepts it too");
-    pair.must("back").await;
+    pair.refuses("back", "--snapshot").await;
+    pair.go_back_slowly().await;
 
     let all = pb::RangeRequest { range_end: "\0".into(), ..get_request("a", false) };
     let mut source = pair.client(pair.source.endpoints()).await;
@@ -111,7 +100,10 @@ async fn a_lease_that_is_granted_again_has_its_new_ttl_on_the_source() {
         put(&mut client, &format!("k{id}"), id).await;
     }
     pair.start_source(0);
-    pair.must("back").await;
+    if pair.migrate("back").await.is_err() {
+        pair.go_back_slowly().await;
+    }
+    let mut client = pair.client(pair.source.endpoints()).await;
     assert_eq!([ttl(&mut client, 7).await, ttl(&mut client, 8).await], [400, 3600]);
 }
 

@@ -119,6 +119,37 @@ impl Pair {
         }
     }
 
+    /// Takes the slow way back, and types the commands that it prints. Afterwards the copy is
+    /// stopped, and the restored source runs at its private addresses.
+    pub(crate) async fn go_back_slowly(&mut self) {
+        self.until("the members", |_, status| !status.source_members.is_empty()).await;
+        let file = self.copy.members[0].dir.with_file_name("last.db");
+        let text = self.must(&format!("back --snapshot={}", file.display())).await;
+        let members = 0..self.public.len();
+        for member in members.clone() {
+            self.copy.kill(member).expect("a kill");
+            self.source.kill(member).expect("a kill");
+        }
+
+        let tool = match std::env::var_os("DETCD_SOURCE") {
+            Some(_) => source_binary().with_file_name("etcdutl"),
+            None => process::binary("detcdutl").into(),
+        };
+        for member in &self.source.members {
+            let restore = format!("--name={} ", member.name);
+            let commands = text.lines().filter(|line| line.contains(&restore));
+            let script = Vec::from_iter(commands).join("\n");
+            let script = script.replace("etcdutl", "$0").replace("DIR", "$1");
+            let shell =
+                Command::new("sh").args(["-ec", &script]).args([&tool, &member.dir]).output();
+            let output = shell.expect("a shell");
+            assert!(output.status.success(), "{script}: {output:?}");
+        }
+
+        members.clone().for_each(|member| self.start_source(member));
+        members.for_each(|member| self.source.wait_ready(member, WAIT_MAX).expect("ready"));
+    }
+
     /// Expects a command to fail with this reason.
     pub(crate) async fn refuses(&self, words: &str, reason: &str) {
         let begun = Instant::now();

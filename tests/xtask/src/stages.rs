@@ -231,6 +231,7 @@ fn switch(sh: &Shell) -> Result {
     let patroni = python.with_file_name("patroni");
     for version in ["v3.5.30", "v3.7.1"] {
         let etcd = tools::etcd_release(sh, version)?;
+        tools::etcdutl_release(sh, version)?;
         let test = cmd!(sh, "cargo test --test cluster switch::");
         test.env("DETCD_SOURCE", etcd.join("etcd")).run()?;
         for clients in ["kubernetes", "patroni"] {

@@ -85,6 +85,14 @@ pub(crate) fn etcd_release(sh: &Shell, version: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
+/// Builds the `etcdutl` of a release, beside the server of `etcd_release`.
+pub(crate) fn etcdutl_release(sh: &Shell, version: &str) -> Result {
+    let tool = "go.etcd.io/etcd/etcdutl/v3";
+    let _dir = sh.push_dir(work(version));
+    require(cmd!(sh, "go get {tool}@{version}"));
+    Ok(cmd!(sh, "go build -buildvcs=false -o etcdutl {tool}").run()?)
+}
+
 /// Creates a Python environment with these arguments of `pip install`. Returns its interpreter.
 pub(crate) fn python(sh: &Shell, name: &str, packages: &[&str]) -> PathBuf {
     let dir = work(name);

@@ -54,8 +54,7 @@ async fn call(world: World, member: usize) {
     let mut kv = KvClient::new(http::channel(address, None));
     for number in 0.. {
         // Bursts put writes into the moment of a switch.
-        let least = if world.is_calm.load(std::sync::atomic::Ordering::Relaxed) { 500 } else { 1 };
-        sleep(Duration::from_millis(rng.log_between(least, 600))).await;
+        sleep(Duration::from_millis(rng.log_between(1, 600))).await;
         let (key, called) = (format!("k{}", rng.below(6)), world.event_log.now());
         let name = key.clone().into();
         let done = match rng.weighted(&[50, 30, 15, 3]) {
@@ -161,8 +160,18 @@ async fn watch(world: World) {
     loop {
         sleep(Duration::from_millis(20)).await;
         let start_revision = world.history().watched() + 1;
-        let (mut client, requests) =
-            (WatchClient::new(any_channel(&mut rng)), watch_from(start_revision));
+        // A real client lists its keys again after a restore. The checker needs all events, so
+        // this one gets the last ones from the retired cluster.
+        let is_owed_by_copy =
+            world.history().bump.is_some_and(|(saved, _)| start_revision <= saved);
+        let channel = if is_owed_by_copy {
+            http::channel(own_address(COPY.start + rng.index(COPY.len())), None)
+        } else {
+            any_channel(&mut rng)
+        };
+
+        let mut client = WatchClient::new(channel);
+        let requests = watch_from(start_revision);
         let Some(mut responses) = bounded(client.watch(requests)).await else { continue };
         while let Ok(Ok(Some(response))) = timeout(2 * TIMEOUT, responses.message()).await {
             if response.canceled {

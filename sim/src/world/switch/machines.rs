@@ -1,6 +1,7 @@
 //! The six machines of a run with switches, and their faults.
 
 use crate::clock::SimClock;
+use crate::directories::DATA_DIR;
 use crate::disk::SimDisk;
 use crate::disk::faults::DiskFaults;
 use crate::options::Options;
@@ -14,13 +15,15 @@ use crate::world::harness::cluster::EPOCH;
 use crate::world::harness::host::Machine;
 use detcd_env::log::MemOutput;
 use detcd_env::recorder::NoRecorder;
-use detcd_env::{Env, SeededSecrets};
+use detcd_env::{Disk, Env, MemDisk, SeededSecrets};
 use detcd_server::Handle as Server;
+use detcd_storage::{BackupFile, RestoreOptions, restore};
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -43,6 +46,8 @@ struct Slot {
     log: MemOutput,
     server: Mutex<Option<Server>>,
     boots: Mutex<u64>,
+    /// A backup, and by how much its revision is raised. The next process is a restore of it.
+    restore: Mutex<Option<(Vec<u8>, u64)>>,
 }
 
 pub(super) struct Machines {
@@ -83,6 +88,42 @@ fn flags(options: &Options, member: usize, is_local: bool) -> Flags {
     flags
 }
 
+/// The disk and the flags of a member of the new source, which has the public address itself.
+async fn restored(
+    options: &Options,
+    member: usize,
+    backup: Vec<u8>,
+    bump: u64,
+) -> (Arc<dyn Disk>, Flags) {
+    let start = Start {
+        name: format!("m{member}"),
+        client_url: format!("http://{}", public_address(member)),
+        peer_urls: vec![peer_url(member)],
+        peer_ports: vec![peer_address(member).port()],
+        cluster: COPY.map(|other| (format!("m{other}"), vec![peer_url(other)])).collect(),
+        token: "restored",
+        ..Start::default()
+    };
+    let flags = settings::flags(options, &start);
+
+    let disk = Arc::new(MemDisk::new());
+    let path = Path::new("/backup.db");
+    disk.set_contents(path, backup);
+    let file = BackupFile::open(&*disk, path, false).expect("a backup can be read");
+    let options = RestoreOptions {
+        name: start.name,
+        initial_cluster: start.cluster,
+        initial_cluster_token: start.token.into(),
+        initial_advertise_peer_urls: start.peer_urls,
+        data_dir: DATA_DIR.into(),
+        wal_dir: None,
+        skip_hash_check: false,
+        bump_revision: Some(bump),
+    };
+    restore(disk.clone(), &file, &options).await.expect("it can be restored");
+    (disk, flags)
+}
+
 impl Slot {
     async fn run(self: Arc<Self>, member: usize, plan: Plan, event_log: SharedEventLog) {
         let Options { checkpoint_entries, checkpoints, apply_step_keys, .. } = plan.options;
@@ -90,9 +131,15 @@ impl Slot {
         let options = Options { checkpoint_entries, checkpoints, apply_step_keys, ..shipped };
         *lock(&self.boots) += 1;
         let seed = SimRng::new(plan.seed, &format!("member/{member}/{}", lock(&self.boots))).next();
+
+        let backup = lock(&self.restore).take();
+        let (disk, flags) = match backup {
+            Some((backup, bump)) => restored(&options, member, backup, bump).await,
+            None => (Arc::new(self.disk.clone()) as _, flags(&options, member, plan.seed % 2 == 1)),
+        };
         let env = Env {
             clock: Arc::new(SimClock::new(EPOCH + Duration::from_nanos(event_log.now()))),
-            disk: Arc::new(self.disk.clone()),
+            disk,
             seed,
             secrets: Arc::new(SeededSecrets::new(!seed)),
             recorder: Arc::new(NoRecorder),
@@ -100,7 +147,7 @@ impl Slot {
         let mut machine = Machine::new(member, &options, env, event_log);
         machine.outputs[0] = self.log.clone();
         machine.on_start = Box::new(move |server| *lock(&self.server) = Some(server.handle()));
-        let ended = machine.run(flags(&options, member, plan.seed % 2 == 1)).await;
+        let ended = machine.run(flags).await;
         panic!("m{member} has ended by itself: {ended:?}");
     }
 }
@@ -114,7 +161,7 @@ impl Machines {
                 faults.sync_latency = Duration::from_micros(100)..Duration::from_millis(3);
             });
             let (log, server, boots) = Default::default();
-            let slot = Arc::new(Slot { disk, log, server, boots });
+            let slot = Arc::new(Slot { disk, log, server, boots, restore: Mutex::default() });
             let (process, plan, event_log) = (slot.clone(), plan.clone(), event_log.clone());
             let node = runtime.create_node().name(format!("m{member}"));
             let node = node.ip(peer_address(member).ip());
@@ -136,6 +183,17 @@ impl Machines {
         let node = node.ip([10, 0, 1, client + 1].into()).build();
         lock(&self.clients).push(node.id());
         node
+    }
+
+    /// Stops both clusters, and starts a restore of this backup at the public addresses.
+    pub(super) fn restore_source(&self, backup: Vec<u8>, bump: u64) {
+        for member in SOURCE.chain(COPY) {
+            self.begin("kill", member, 0..0);
+        }
+        for member in COPY {
+            *lock(&self.slots[member].1.restore) = Some((backup.clone(), bump));
+            self.end("kill", member, 0..0);
+        }
     }
 
     /// Draws a fault for one member or a whole cluster, and completes when it is over.

@@ -6,6 +6,7 @@
 
 mod clients;
 mod machines;
+mod slow_way;
 
 use super::event_log::SharedEventLog;
 use super::harness::{http, sockets};
@@ -20,13 +21,12 @@ use detcd_proto::raftpb::MigrationPhase::{Following, Serving};
 use detcd_proto::raftpb::migration_client::MigrationClient;
 use detcd_proto::raftpb::{MigrateRequest, MigrationState};
 use machines::{COPY, Machines, SOURCE};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 const COMMANDS: usize = 6;
 /// The time for everything that must work once the faults are over.
-const HEALED_MAX: Duration = Duration::from_secs(60);
+const HEALED_MAX: Duration = Duration::from_secs(90);
 
 /// What the tasks of a run share.
 #[derive(Clone)]
@@ -35,8 +35,6 @@ struct World {
     event_log: SharedEventLog,
     machines: Arc<Machines>,
     history: Arc<Mutex<History>>,
-    /// The operator has reduced the load, as the runbook says if the source does not catch up.
-    is_calm: Arc<AtomicBool>,
 }
 
 /// Carries out a plan with `switches`.
@@ -44,8 +42,7 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
     sockets::begin(plan.seed, Some(plan.options.wire.unwrap_or_default()));
     let machines = Machines::start(&plan, &event_log);
-    let (history, is_calm) = Default::default();
-    let world = World { seed: plan.seed, event_log, machines, history, is_calm };
+    let world = World { seed: plan.seed, event_log, machines, history: Arc::default() };
     let operator = world.machines.client_node(0).spawn(world.clone().operate());
     tokio::select! {
         biased;
@@ -119,34 +116,53 @@ impl World {
         }
     }
 
-    /// Without faults, both commands must work, and the watcher must get everything.
-    async fn finish(&self, rng: &mut SimRng, had_faults: bool, clients: Vec<clients::Task>) {
-        for command in [Switch, Back, Compare] {
-            loop {
-                let epoch = self.newest().command_epoch;
-                self.ask(rng, command).await;
-                let state = self.await_result().await;
-                let is_done = state.result.is_some_and(|result| !result.has_failed);
-                if state.command_epoch > epoch && is_done || !state.divergence.is_empty() {
-                    break;
-                }
-                self.is_calm.fetch_or(command == Back, Ordering::Relaxed);
-                sleep(Duration::from_millis(300)).await;
+    /// Repeats a command until it succeeds. Returns false if the quick way back is lost first.
+    async fn insist(&self, rng: &mut SimRng, command: MigrationCommand) -> bool {
+        loop {
+            let epoch = self.newest().command_epoch;
+            self.ask(rng, command).await;
+            let state = self.await_result().await;
+            if state.command_epoch > epoch && state.result.as_ref().is_some_and(|it| !it.has_failed)
+            {
+                return true;
             }
+
+            // It is still waiting for the source to catch up, or has given that up.
+            let is_too_slow = command == Back
+                && state.command_epoch > epoch
+                && state.result.is_none_or(|it| it.text.contains("does not catch up"));
+            if is_too_slow || !state.divergence.is_empty() {
+                return false;
+            }
+            sleep(Duration::from_millis(300)).await;
         }
+    }
+
+    /// Without faults, the switch and one of the ways back must work, and the watcher must get
+    /// everything.
+    async fn finish(&self, rng: &mut SimRng, had_faults: bool, clients: Vec<clients::Task>) {
+        let prefers_slow_way = rng.chance(200);
+        let is_back =
+            self.insist(rng, Switch).await && !prefers_slow_way && self.insist(rng, Back).await;
+        if is_back {
+            self.insist(rng, Compare).await;
+        }
+
+        // Only a fault can end the write-back: a write that the source got before the switch may
+        // arrive after it, and its leases may run out while no leader reaches it.
         let state = self.newest();
-        // A write that the source got before the switch may arrive after it, and its leases may
-        // run out while it is cut off.
-        let is_excused =
-            had_faults && state.phase() == Serving && !state.divergence.contains("hashes");
         if !state.divergence.is_empty() {
             self.event_log.reach("write-back given up");
-            if !is_excused {
+            if !had_faults || state.phase() != Serving || state.divergence.contains("hashes") {
                 self.violated(Guarantee::ReplicasAgree, state.divergence);
             }
         }
+        if !is_back {
+            slow_way::go_back(self, rng).await;
+        }
+
         let calls = self.history().calls.len();
-        while self.history().calls.len() < calls + 5 {
+        while self.history().calls.len() < calls + 20 {
             sleep(Duration::from_millis(50)).await;
         }
         clients.iter().for_each(clients::Task::abort);

@@ -76,7 +76,7 @@ async fn make(dir: &Path, options: &Options) -> Result<i64> {
 
 /// Reads a backup as a restore does, and compares its hash with that of the member. Returns its
 /// revision.
-async fn check(client: &mut Client, path: &Path) -> Result<i64> {
+pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
     let backup = BackupFile::open(&RealDisk::default(), path, false);
     let hashed = backup.and_then(|backup| backup.hash_kv(0));
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =

@@ -8,17 +8,24 @@ use crate::migrate_check;
 use crate::migrate_files;
 use crate::options::Options;
 use crate::output::{Format, json};
+use crate::{migrate_back, migrate_steps};
 use clap::Subcommand;
 use detcd_client::{Client, Error};
 use detcd_proto::raftpb::MigrationCommand::{self, NoCommand};
-use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Following, Returning, Serving};
+use detcd_proto::raftpb::MigrationPhase::{
+    Closing, Finished, Following, Retired, Returning, Serving,
+};
 use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationState};
+use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How often the result of a command is asked for.
 const POLL: Duration = Duration::from_millis(50);
 /// How long that goes on. The leader's own limits add up to less.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(300);
+const SLOW_WAY: &str = "\nIf that can't be mended, the slow way back loses nothing either. But it \
+    can't be undone, and clients wait until you have restored the source from a backup:\n  \
+    detcdctl migrate back --snapshot FILE";
 const REPEAT: &str = "{}; the command may still be done: see `migrate status`, or repeat it";
 
 /// Moves the clients of a running etcd to this cluster, and back.
@@ -37,14 +44,15 @@ pub(crate) enum Migrate {
     /// Compares the hashes of both clusters now. Meanwhile one member of etcd applies no writes.
     Compare,
     /// Stops the source, and lets this cluster serve its clients.
-    Switch {
-        /// Serve even if the source is lost, or its clients do not pass this cluster. There is no
-        /// way back.
-        #[arg(long)]
-        force: bool,
-    },
+    Switch,
     /// Lets the source serve again.
-    Back,
+    Back {
+        /// Take the slow way: end this cluster's service for good, write its last backup to this
+        /// new file, and print the commands that restore the source from it. Clients wait until
+        /// then.
+        #[arg(long, value_name = "FILE")]
+        snapshot: Option<PathBuf>,
+    },
     /// Stops writing back, and stops the source for good.
     Finish,
 }
@@ -56,17 +64,13 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
         Migrate::Files(args) => return migrate_files::run(args, options).await,
         Migrate::Status => (NoCommand, ""),
         Migrate::Compare => (MigrationCommand::Compare, "Comparing the hashes of both clusters."),
-        Migrate::Switch { force: false } => (
+        Migrate::Switch => (
             MigrationCommand::Switch,
             "Checking and comparing both clusters. Then clients are cut off from the source, and \
              go on here.",
         ),
-        Migrate::Switch { force: true } => (
-            MigrationCommand::Force,
-            "This cluster will serve, without a way back. The source gets the alarm CORRUPT as \
-             soon as it responds.",
-        ),
-        Migrate::Back => (
+        Migrate::Back { snapshot: Some(path) } => return migrate_back::run(&path, options).await,
+        Migrate::Back { snapshot: None } => (
             MigrationCommand::Back,
             "Writing the rest back. Then clients are cut off from this cluster, and go on at the \
              source.",
@@ -89,15 +93,16 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
         let asked = ask(&mut client, command).await.map_err(|failure| failure.within(REPEAT))?;
         state = asked.state.unwrap_or_default();
     }
-    await_result(&mut client, state).await
+    await_result(&mut client, command, state).await
 }
 
-async fn ask(client: &mut Client, command: MigrationCommand) -> Result<MigrateResponse> {
+pub(crate) async fn ask(client: &mut Client, command: MigrationCommand) -> Result<MigrateResponse> {
     match client.call(MigrateRequest { command: command.into() }).await {
         Err(Error::Status(status)) if status.code() == tonic::Code::Unimplemented => {
             Err(Failure::of(format!(
                 "{} follows no cluster: --endpoints must be the --listen-client-urls of a detcd \
-                 with --follow",
+                 with --follow. Every member needs that flag until `migrate finish`; after the \
+                 final step, nothing is left to do",
                 client.connector().address()
             )))
         }
@@ -109,7 +114,11 @@ async fn ask(client: &mut Client, command: MigrationCommand) -> Result<MigrateRe
 }
 
 /// Shows the phases of the command that `asked` has, and its result.
-async fn await_result(client: &mut Client, asked: MigrationState) -> Result<()> {
+async fn await_result(
+    client: &mut Client,
+    command: MigrationCommand,
+    asked: MigrationState,
+) -> Result<()> {
     let (begun, epoch, mut shown) = (Instant::now(), asked.command_epoch, asked.phase());
     while begun.elapsed() < RESULT_TIMEOUT {
         let status = ask(client, NoCommand).await.map_err(|failure| failure.within(REPEAT))?;
@@ -121,7 +130,11 @@ async fn await_result(client: &mut Client, asked: MigrationState) -> Result<()> 
         if state.command_epoch == epoch {
             match &state.result {
                 Some(result) if result.has_failed => {
-                    return Err(Failure::of(format!("{}. {}", result.text, who_serves(&state))));
+                    let mut text = format!("{}. {}", result.text, who_serves(&state));
+                    if command == MigrationCommand::Back {
+                        text += SLOW_WAY;
+                    }
+                    return Err(Failure::of(text));
                 }
                 Some(result) => {
                     println!("{}", result.text);
@@ -145,6 +158,7 @@ fn who_serves(state: &MigrationState) -> &'static str {
         Serving => "This cluster serves, and no longer writes back.",
         Returning => "Clients wait for the way back.",
         Finished => "This cluster serves.",
+        Retired => "This cluster serves no more.",
     }
 }
 
@@ -180,6 +194,11 @@ fn describe(status: &MigrateResponse) -> String {
     if !state.divergence.is_empty() {
         rows.push(("diverged", format!("{} (docs/runbooks/switch.md)", state.divergence)));
     }
+
+    let steps = migrate_steps::of(status);
+    rows.push(("last step", steps.last));
+    rows.push(("next step", steps.next));
+
     let shown = rows.iter().filter(|(_, text)| !text.is_empty());
     shown.map(|(name, text)| format!("{name:10} {text}")).collect::<Vec<_>>().join("\n")
 }
@@ -187,6 +206,7 @@ fn describe(status: &MigrateResponse) -> String {
 fn to_json(status: &MigrateResponse) -> String {
     let state = status.state.clone().unwrap_or_default();
     let comparison = state.comparison.unwrap_or_default();
+    let steps = migrate_steps::of(status);
     json::object(&[
         ("phase", json::string(&state.phase().as_str_name().to_lowercase())),
         ("revision", status.revision.to_string()),
@@ -199,5 +219,7 @@ fn to_json(status: &MigrateResponse) -> String {
         ("problem", json::string(&state.problem)),
         ("source_error", json::string(&status.source_error)),
         ("divergence", json::string(&state.divergence)),
+        ("last_step", json::string(&steps.last)),
+        ("next_step", json::string(&steps.next)),
     ])
 }

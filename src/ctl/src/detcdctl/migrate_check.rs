@@ -8,6 +8,7 @@ use detcd_config::url::Url;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use detcd_proto::etcdserverpb::{self as api, Member};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 /// The oldest release whose watches and hashes keep a deletion at the compact revision.
 const OLDEST: [u64; 3] = [3, 5, 16];
@@ -18,9 +19,13 @@ const QUOTA_BYTES: i64 = 2 << 30;
 /// What is added to etcd's ports: for its private one, and for detcd's own two.
 const PRIVATE_OFFSET: u16 = 10_000;
 const OWN_OFFSET: u16 = 20_000;
+/// How long the rates of writes are measured.
+const MEASURING_TIME: Duration = Duration::from_secs(2);
 
 /// Parts of the names of etcd's flags that detcd must have too.
-const SAME_FLAGS: [&str; 12] = [
+const SAME_FLAGS: [&str; 14] = [
+    "election-timeout",
+    "heartbeat-interval",
     "cert-",
     "key-file",
     "trusted-ca-file",
@@ -65,6 +70,9 @@ pub(crate) async fn check(from: Vec<String>, options: &Options) -> Result<()> {
             Ok(listed) => members = listed,
             Err(failure) => report.obstacles.push(failure.text),
         }
+        if report.obstacles.is_empty() {
+            println!("{}", measure_rates(client).await?.describe());
+        }
     }
     let unasked = members.iter().filter(|member| !report.own_flags.contains_key(&member.id));
     for url in Vec::from_iter(unasked.filter_map(|member| member.client_ur_ls.first())) {
@@ -79,6 +87,9 @@ pub(crate) async fn check(from: Vec<String>, options: &Options) -> Result<()> {
         return Err(Failure::new(ERROR, "this cluster can't be followed yet"));
     }
     println!("This cluster can be followed (docs/switch.md).");
+    println!(
+        "Next, run `migrate files` on each node. Without a unit or a manifest, use these flags."
+    );
     print_plan(&members, &config, report);
     Ok(())
 }
@@ -108,20 +119,36 @@ async fn check_member(config: Config, report: &mut Report) -> Result<(Client, u6
         report.obstacles.push(format!("{endpoint} serves the v2 API, which is not copied"));
     }
     let page = client.connector().get("/debug/vars", 1 << 20).await;
-    let flags = page.map(|page| same_flags(page.body())).unwrap_or_default();
-    report.own_flags.insert(header.member_id, flags);
+    let page = page.map(|page| page.body().to_vec()).unwrap_or_default();
+    report.own_flags.insert(header.member_id, flags_named(&page, &SAME_FLAGS));
+    if let Some(reason) = listener_obstacle(&page) {
+        report.obstacles.push(format!("{endpoint} {reason}"));
+    }
     Ok((client, header.cluster_id))
 }
 
-/// The flags in Go's page `/debug/vars` that detcd must have too.
-fn same_flags(page: &[u8]) -> Vec<String> {
+/// Why detcd can't stand in front of all the ports of a member, if it can't.
+fn listener_obstacle(page: &[u8]) -> Option<&'static str> {
+    if !flags_named(page, &["listen-client-http-urls"]).is_empty() {
+        return Some("has --listen-client-http-urls, whose clients would miss the switch");
+    }
+
+    let urls = flags_named(page, &["listen-client-urls"]).concat();
+    if urls.contains("http://") && urls.contains("https://") {
+        return Some("listens with and without TLS, and detcd forwards to only one address");
+    }
+    None
+}
+
+/// The flags in Go's page `/debug/vars` whose names have one of these parts.
+fn flags_named(page: &[u8], parts: &[&str]) -> Vec<String> {
     let page: serde_json::Value = serde_json::from_slice(page).unwrap_or_default();
     let words = page["cmdline"].as_array().into_iter().flatten();
     let (mut words, mut flags) = (words.filter_map(|word| word.as_str()).peekable(), Vec::new());
     while let Some(word) = words.next() {
         let flag = word.trim_start_matches('-').trim_start_matches("experimental-");
         let name = flag.split('=').next().unwrap_or_default();
-        if word.starts_with('-') && SAME_FLAGS.iter().any(|part| name.contains(part)) {
+        if word.starts_with('-') && parts.iter().any(|part| name.contains(part)) {
             let value = words.next_if(|next| name == flag && !next.starts_with('-'));
             flags.push(format!("--{flag}{}", value.map_or(String::new(), |it| format!("={it}"))));
         }
@@ -143,6 +170,50 @@ async fn check_cluster(client: &mut Client, report: &mut Report) -> Result<Vec<M
         report.obstacles.push(format!("member {:x} is a learner, or has not started", member.id));
     }
     Ok(members)
+}
+
+/// Revisions a second.
+struct Rates {
+    of_clients: f64,
+    /// What the write-back can do: one write after the other.
+    of_write_back: f64,
+}
+
+impl Rates {
+    fn describe(&self) -> String {
+        let Rates { of_clients, of_write_back } = self;
+        let rates = format!(
+            "Clients make {of_clients:.0} revisions a second now. After a switch, about \
+             {of_write_back:.0} a second can be written back."
+        );
+
+        // Half is left for catching up after a peak.
+        if *of_clients <= of_write_back / 2.0 {
+            return rates;
+        }
+        format!(
+            "WARNING  {rates} At this load the source may fall behind. Then only the slow way back \
+             is left, on which clients wait for a restore."
+        )
+    }
+}
+
+/// Lists the alarms again and again. That changes nothing, but goes through the log and to the disk
+/// like a write.
+async fn measure_rates(client: &mut Client) -> Result<Rates> {
+    let first = client.call(api::AlarmRequest::default()).await?.header.unwrap_or_default();
+    let started_at = Instant::now();
+
+    let mut last = first;
+    let mut calls = 0.0;
+    while started_at.elapsed() < MEASURING_TIME {
+        last = client.call(api::AlarmRequest::default()).await?.header.unwrap_or_default();
+        calls += 1.0;
+    }
+
+    let secs = started_at.elapsed().as_secs_f64();
+    let revisions = (last.revision - first.revision) as f64;
+    Ok(Rates { of_clients: revisions / secs, of_write_back: calls / secs })
 }
 
 /// The URLs of one machine.
@@ -227,7 +298,18 @@ mod tests {
         let page = br#"{"cmdline": ["etcd", "--name", "cert-1", "--client-cert-auth", "-key-file",
             "/k", "--experimental-watch-progress-notify-interval=5s", "--data-dir=/key-file"]}"#;
         let wanted = ["--client-cert-auth", "--key-file=/k", "--watch-progress-notify-interval=5s"];
-        assert_eq!(same_flags(page), wanted);
+        assert_eq!(flags_named(page, &SAME_FLAGS), wanted);
+        assert_eq!(listener_obstacle(page), None);
+    }
+
+    #[test]
+    fn ports_that_cannot_be_forwarded_are_in_the_way() {
+        for flag in
+            ["--listen-client-http-urls=http://a", "--listen-client-urls=https://a,http://b"]
+        {
+            let page = format!(r#"{{"cmdline": ["etcd", "{flag}"]}}"#);
+            assert!(listener_obstacle(page.as_bytes()).is_some(), "{flag}");
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ pub(crate) struct Migration {
     pub(crate) summary: String,
     pub(crate) differs: bool,
     pub(crate) is_held_up: bool,
+    is_retired: bool,
 }
 
 impl Migration {
@@ -33,11 +34,12 @@ impl Migration {
             0.0 => "not compared yet".to_string(),
             revision => format!("equal at revision {revision}"),
         };
+        let is_retired = phase == MigrationPhase::Retired;
         let phase = phase.as_str_name().to_lowercase();
         let shown = if is_held_up { "unknown".to_string() } else { format!("{lag} revisions") };
         let summary = format!("{phase}, lag {shown}, {compared}");
         let is_held_up = is_held_up || lag > LAG_REVISIONS_MAX;
-        Some(Migration { summary, differs, is_held_up })
+        Some(Migration { summary, differs, is_held_up, is_retired })
     }
 
     /// The migration of the member that has most to report.
@@ -47,7 +49,14 @@ impl Migration {
 
     pub(crate) fn report(&self, report: &mut Report) {
         let (what, reason) = (format!("Migration: {}.", self.summary), "detcdctl migrate status");
-        if self.differs {
+        if self.is_retired {
+            report.add(
+                Broken,
+                RUNBOOK,
+                "This cluster has retired, and serves no more.".into(),
+                reason,
+            );
+        } else if self.differs {
             report.add(Broken, RUNBOOK, what, reason);
         } else if self.is_held_up {
             report.add(Warning, RUNBOOK, format!("{what} It is held up."), reason);

@@ -26,14 +26,7 @@ pub(super) fn source(config: &Config, host: &dyn Host) -> Result<Option<SourceCo
         ..Default::default()
     };
     Connector::all(&source).map_err(|error| format!("the flags of --follow: {error}"))?;
-    let asks_for_certificates = config.tls.clients.asks_for_certificates();
-    if !asks_for_certificates && !follow.cert_file.is_empty() {
-        tracing::warn!(
-            "this member shows the source a certificate, but asks its own clients for none: set \
-             --client-cert-auth and --trusted-ca-file, or the copy may be open to everybody"
-        );
-    }
-    Ok(Some(SourceConfig { client: source, asks_for_certificates }))
+    Ok(Some(SourceConfig { client: source, is_in_front: !follow.front_urls.is_empty() }))
 }
 
 /// Begins to forward from the sockets of `--listen-front-urls`, and adds them to those of clients.

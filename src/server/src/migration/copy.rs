@@ -25,7 +25,8 @@ const POLL: Duration = Duration::from_secs(1);
 const USERS_POLL: Duration = Duration::from_secs(5);
 /// How long the session waits for events before it looks for a new epoch.
 const WAIT: Duration = Duration::from_millis(50);
-/// A watch that brings nothing for this time, although the source is ahead, is opened again.
+/// A watch that brings nothing for this time, although the source is ahead, is opened again. The
+/// next one gets longer, because a large revision may be on its way.
 const SILENCE: Duration = Duration::from_secs(10);
 /// The most leases whose TTL one poll asks for.
 const TTLS_PER_POLL: usize = 256;
@@ -39,10 +40,6 @@ pub(super) struct Copier {
     watch: Watch,
     /// The store has the revisions up to this one.
     pub(super) revision: i64,
-    /// Events that are not proposed yet. Only the last revision may be incomplete.
-    records: Vec<CopiedRecord>,
-    /// The length of the records of the last revision.
-    open_bytes: usize,
     /// The granted TTLs that the source has told.
     ttls: BTreeMap<i64, i64>,
     /// The last compaction, and when its hashes are compared.
@@ -54,7 +51,7 @@ impl Session {
     pub(super) async fn follow(&mut self, command: MigrationCommand) -> Outcome {
         let migration = self.migration();
         match command {
-            MigrationCommand::NoCommand => {}
+            MigrationCommand::NoCommand | MigrationCommand::Retire => {}
             MigrationCommand::Back => self.succeed("The source serves already.").await?,
             MigrationCommand::Finish => {
                 return Err("the source serves: `migrate switch` comes first".to_string().into());
@@ -64,7 +61,6 @@ impl Session {
                 return Err("the copy is not complete yet (migrate status)".to_string().into());
             }
             MigrationCommand::Switch => return self.switch().await,
-            MigrationCommand::Force => return self.force().await,
             MigrationCommand::Compare => {
                 let revision = self.compare_copy(&mut self.open().await?).await?;
                 return self
@@ -91,7 +87,7 @@ impl Session {
             if clock.now() >= poll_at {
                 if self.poll(&mut copier).await? <= copier.revision {
                     progress = clock.now();
-                } else if clock.now() - progress > SILENCE {
+                } else if clock.now() - progress > SILENCE + 10 * self.backoff {
                     return Err("the source is ahead, and sends no events".to_string().into());
                 }
                 self.clear_problem().await?;
@@ -136,6 +132,7 @@ impl Session {
                     .to_string()
                     .into());
             }
+            self.check_guard(&mut link).await?;
             self.step(Step::SourceClusterId(link.cluster_id)).await?;
         }
         if source_revision < revision {
@@ -150,75 +147,105 @@ impl Session {
             self.compare_last_change(&mut link, revision).await?;
         }
         let (watch, revision) = self.watch(&link).await?;
-        let (records, ttls) = (Vec::new(), BTreeMap::new());
-        Ok(Copier { link, watch, revision, records, open_bytes: 0, ttls, comparison: None })
+        Ok(Copier { link, watch, revision, ttls: BTreeMap::new(), comparison: None })
+    }
+
+    /// Refuses to copy anything into a cluster that is guarded less than the source.
+    async fn check_guard(&self, link: &mut Link) -> Outcome {
+        // Each member confirms once it has reached the source itself; see `gate`.
+        self.await_members().await?;
+
+        // A peer port hands out all data too.
+        let theirs = link.call(api::MemberListRequest { linearizable: false }).await?.members;
+        if theirs.iter().flat_map(|member| &member.peer_ur_ls).any(|url| is_plain(url)) {
+            return Ok(());
+        }
+        let state = self.migrator.state.read();
+        match state.members.iter().flat_map(|member| &member.peer_urls).find(|url| is_plain(url)) {
+            None => Ok(()),
+            Some(url) => Err(Failure::Other(format!(
+                "the members of the source talk with TLS, and {url} has none. Nothing was copied: \
+                 found this cluster anew, with https peer URLs and the source's --peer-* flags"
+            ))),
+        }
     }
 
     /// Watches all keys, from the revision that the store has. A watch from the next one might
     /// begin at the compact revision, of which etcd has only a part.
     async fn watch(&self, link: &Link) -> Outcome<(Watch, i64)> {
         let start_revision = self.migrator.state.revision();
-        let (key, range_end, fragment) = ("\0".into(), "\0".into(), true);
+        // No `fragment`: etcd's work for that grows with the square of a revision's events.
         let request = api::WatchCreateRequest {
-            key,
-            range_end,
+            key: "\0".into(),
+            range_end: "\0".into(),
             start_revision,
-            fragment,
             ..Default::default()
         };
         let opened = async { Ok(link.client.watch(request).await?) };
         Ok((self.within(SILENCE, "the source opens no watch", opened).await?, start_revision))
     }
 
-    /// Waits a moment for events, and copies the revisions that are complete. Returns whether
-    /// anything has arrived.
+    /// Waits a moment for events, and copies them. Returns whether anything has arrived.
     async fn receive(&self, copier: &mut Copier) -> Outcome<bool> {
         let mut next = self.migrator.clock.within(WAIT, copier.watch.message()).await;
-        let (has_arrived, mut whole, mut bytes) = (next.is_some(), 0, 0);
+        let has_arrived = next.is_some();
+
+        // Responses that are there already share an entry. Each has whole revisions.
+        let mut records = Vec::new();
+        let mut bytes = 0;
         while let Some(message) = next.take() {
             let response = message?.ok_or("the source has ended the watch".to_string())?;
+            copier.link.revision_of(response.header)?;
             if response.compact_revision > 0 {
-                let (compacted, revision) = (response.compact_revision, copier.revision);
-                tracing::warn!(compacted, revision, "the source has compacted past the copy");
-                self.drop_history().await?;
-                self.import(&mut copier.link).await?;
-                (copier.watch, copier.revision) = self.watch(&copier.link).await?;
-                copier.records.clear();
+                self.import_again(copier, response.compact_revision).await?;
                 return Ok(true);
             }
             if response.canceled {
                 return Err(format!("the source ends the watch: {}", response.cancel_reason).into());
             }
-            copier.link.revision_of(response.header)?;
+
             bytes += response.encoded_len();
-            let is_end = !response.fragment && !response.events.is_empty();
-            response.events.into_iter().for_each(|event| copier.push(event));
-            check_size(copier.open_bytes)?;
-            if is_end {
-                whole = copier.records.len();
+            for event in response.events {
+                push_record(&mut records, event, copier.revision);
             }
-            next = (bytes < ENTRY_BYTES.get())
-                .then(|| copier.watch.message().now_or_never())
-                .flatten();
+            if bytes < ENTRY_BYTES.get() {
+                next = copier.watch.message().now_or_never();
+            }
         }
-        let (mut entry, mut bytes) = (Vec::new(), 0);
-        let mut records = copier.records.drain(..whole).collect::<Vec<_>>().into_iter();
-        while let Some(record) = records.next() {
+
+        self.propose_revisions(copier, records).await?;
+        Ok(has_arrived)
+    }
+
+    /// Continues from a snapshot, because the source has compacted past the copy.
+    async fn import_again(&self, copier: &mut Copier, compacted: i64) -> Outcome {
+        tracing::warn!(compacted, copier.revision, "the source has compacted past the copy");
+        // The compact revision marks the copy that a backup has until the import is complete.
+        self.drop_history().await?;
+        self.import(&mut copier.link).await?;
+        (copier.watch, copier.revision) = self.watch(&copier.link).await?;
+        Ok(())
+    }
+
+    /// Proposes records in entries of about `ENTRY_BYTES`, and never splits a revision.
+    async fn propose_revisions(&self, copier: &mut Copier, records: Vec<CopiedRecord>) -> Outcome {
+        let mut entry = Vec::new();
+        let mut bytes = 0;
+        let mut rest = records.into_iter().peekable();
+        while let Some(record) = rest.next() {
             let revision = revision_of(&record);
             bytes += record.encoded_len();
             entry.push(record);
-            if records
-                .as_slice()
-                .first()
-                .is_none_or(|next| next.sub == 0 && bytes >= ENTRY_BYTES.get())
-            {
-                let (after, records) = (copier.revision, std::mem::take(&mut entry));
-                self.step(Step::Records(CopiedRecords { after, is_import: false, records }))
-                    .await?;
-                (copier.revision, bytes) = (revision, 0);
+
+            if rest.peek().is_none_or(|next| next.sub == 0 && bytes >= ENTRY_BYTES.get()) {
+                check_size(std::mem::take(&mut bytes))?;
+                let records = std::mem::take(&mut entry);
+                let copied = CopiedRecords { after: copier.revision, is_import: false, records };
+                self.step(Step::Records(copied)).await?;
+                copier.revision = revision;
             }
         }
-        Ok(has_arrived)
+        Ok(())
     }
 
     /// Copies up to a revision that the source has reached.
@@ -296,17 +323,19 @@ impl Session {
     }
 }
 
-impl Copier {
-    fn push(&mut self, event: detcd_proto::mvccpb::Event) {
-        let is_delete = event.r#type() == EventType::Delete;
-        let Some(kv) = event.kv.filter(|kv| kv.mod_revision > self.revision) else { return };
-        let last = self.records.last().filter(|last| revision_of(last) == kv.mod_revision);
-        let sub = last.map_or(0, |last| last.sub + 1);
-        let kv = if is_delete { tombstone(kv.key, kv.mod_revision) } else { kv };
-        let record = CopiedRecord { kv: Some(kv), sub };
-        self.open_bytes = record.encoded_len() + if sub == 0 { 0 } else { self.open_bytes };
-        self.records.push(record);
-    }
+/// Appends the record of an event, unless the copy has it because it is not after `copied`.
+fn push_record(records: &mut Vec<CopiedRecord>, event: detcd_proto::mvccpb::Event, copied: i64) {
+    let is_delete = event.r#type() == EventType::Delete;
+    let Some(kv) = event.kv.filter(|kv| kv.mod_revision > copied) else { return };
+
+    let last = records.last().filter(|last| revision_of(last) == kv.mod_revision);
+    let sub = last.map_or(0, |last| last.sub + 1);
+    let kv = if is_delete { tombstone(kv.key, kv.mod_revision) } else { kv };
+    records.push(CopiedRecord { kv: Some(kv), sub });
+}
+
+fn is_plain(url: &str) -> bool {
+    url.starts_with("http://")
 }
 
 /// Refuses records that are too long for one entry.

@@ -48,6 +48,8 @@ pub(crate) enum Mode {
 /// The mode of this member, and its forwarded connections.
 #[derive(Default)]
 pub(crate) struct Front {
+    /// This member is known to have no file `forwarding`. Peers ask for that; see `gate`.
+    pub(crate) is_gate_closed: Signal<bool>,
     /// With the number of its changes.
     mode: Signal<(Mode, u64)>,
     forwarded: Signal<u64>,

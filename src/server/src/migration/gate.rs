@@ -7,9 +7,12 @@ use super::front::Mode;
 use super::migrator::Migrator;
 
 use crate::transport::source::Outcome;
-use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Following, Returning, Serving};
+use detcd_proto::raftpb::MigrationPhase::{
+    Closing, Finished, Following, Retired, Returning, Serving,
+};
 use detcd_proto::raftpb::migration_step::Step;
 use detcd_proto::raftpb::{MigrationCommand, MigrationState};
+use futures::future::join_all;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,24 +20,17 @@ use std::time::Duration;
 
 /// The pause after the log or the disk has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The pause after the source has refused this member. A login costs it much.
+const SOURCE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs until the server stops.
 pub(super) async fn run(migrator: Arc<Migrator>) {
     let mut gate = Gate { path: migrator.wal_dir.join("forwarding"), opened_in: None, migrator };
-    gate.opened_in = gate.read().await.ok().flatten();
     let migrator = gate.migrator.clone();
-    if let Some(opened_in) = gate.opened_in {
-        // The directory may be an older copy, so a leader that responds has the last word.
-        let caught_up = async {
-            while migrator.consensus.linearizable_barrier().await.is_err() {
-                migrator.clock.sleep(RETRY_PAUSE).await;
-            }
-        };
-        migrator.clock.within(2 * migrator.settings.election_timeout, caught_up).await;
-        if migrator.migration().is_none_or(|now| now.epoch < opened_in) {
-            migrator.front.set(Mode::Forward).await;
-        }
-    }
+    let opened_in = gate.read().await.ok().flatten();
+    gate.set_opened_in(opened_in);
+    gate.resume().await;
+
     let key = |state: &MigrationState| (state.epoch, state.source_cluster_id);
     let now = || migrator.state.read().migration.get().map(key);
     let has_own_data = || {
@@ -66,6 +62,62 @@ struct Gate {
 }
 
 impl Gate {
+    fn set_opened_in(&mut self, epoch: Option<u64>) {
+        self.opened_in = epoch;
+        self.migrator.front.is_gate_closed.set(epoch.is_none());
+    }
+
+    /// Goes on forwarding after a restart, until this member has caught up with a leader.
+    ///
+    /// The directory may be an older copy, with a file from before a switch. So a leader has the
+    /// last word, and without one any peer that has stopped forwarding.
+    async fn resume(&mut self) {
+        let Some(opened_in) = self.opened_in else { return };
+        let migrator = self.migrator.clone();
+        let caught_up = async {
+            while migrator.consensus.linearizable_barrier().await.is_err() {
+                migrator.clock.sleep(RETRY_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = caught_up => return,
+            () = self.forward_while_undisputed(opened_in) => {}
+        }
+
+        tracing::warn!("a switch has begun or is over: clients wait until there is a leader");
+        migrator.front.set(Mode::Hold).await;
+        self.set_opened_in(None);
+        if let Err(error) = self.remove().await {
+            tracing::warn!(%error, path = %self.path.display(), "cannot change a file");
+        }
+    }
+
+    /// Completes when this member's log or a peer says that forwarding has ended.
+    async fn forward_while_undisputed(&self, opened_in: u64) {
+        let migrator = &self.migrator;
+        let timeout = migrator.settings.election_timeout;
+        // Meanwhile the log is replayed, and a leader that runs gets through.
+        migrator.clock.sleep(2 * timeout).await;
+
+        loop {
+            let members: Vec<u64> = migrator.state.read().members.iter().map(|it| it.id).collect();
+            let asked =
+                members.iter().map(|id| migrator.clock.within(timeout, migrator.peers.info(*id)));
+            let mut responses = join_all(asked).await.into_iter().filter_map(|it| it??.ok());
+
+            let has_left_phase = migrator
+                .migration()
+                .is_some_and(|state| state.epoch >= opened_in && state.phase() != Following);
+            if has_left_phase || responses.any(|peer| peer.has_stopped_forwarding) {
+                return;
+            }
+
+            migrator.front.set(Mode::Forward).await;
+            migrator.clock.sleep(timeout).await;
+        }
+    }
+
     async fn act_on(&mut self, migration: &MigrationState) -> Outcome {
         let (migrator, epoch) = (self.migrator.clone(), migration.epoch);
         if self.opened_in.is_some_and(|opened_in| epoch < opened_in) {
@@ -87,24 +139,33 @@ impl Gate {
                 if migrator.migration().is_none_or(|now| now.epoch != epoch) {
                     return Ok(());
                 }
-                self.opened_in = Some(epoch);
+                self.set_opened_in(Some(epoch));
                 migrator.front.set(Mode::Forward).await;
                 // Without the file, a restarted member only waits for a leader.
                 let _logged = self.write(epoch).await.map_err(failed);
             }
-            phase @ (Closing | Serving | Returning | Finished) => {
+            phase @ (Closing | Serving | Returning | Finished | Retired) => {
                 let serves = matches!(phase, Serving | Finished);
                 migrator.front.set(if serves { Mode::Serve } else { Mode::Hold }).await;
-                if self.opened_in.take().is_some() || phase == Closing {
+                if self.opened_in.is_some() || phase == Closing {
+                    self.set_opened_in(None);
                     self.remove().await.map_err(failed)?;
                 }
             }
         }
         let id = migrator.settings.member_id;
         if matches!(migration.phase(), Following | Closing) && !migration.confirmed.contains(&id) {
-            if migration.command() == MigrationCommand::Switch && migration.phase() == Following {
-                migrator.source.check_guard(migration.source_cluster_id).await?;
+            // Whoever has the flags to reach the source is guarded like it (`config/follow.rs`).
+            let must_prove_guard = migration.phase() == Following
+                && (migration.source_cluster_id == 0
+                    || migration.command() == MigrationCommand::Switch);
+            if must_prove_guard
+                && let Err(failure) = migrator.source.connect(migration.source_cluster_id).await
+            {
+                migrator.clock.sleep(SOURCE_PAUSE).await;
+                return Err(failure);
             }
+
             // The next epoch must not wait for a proposal that was lost with its leader.
             let is_over = || migrator.migration().is_none_or(|now| now.epoch != epoch);
             tokio::select! {

@@ -7,6 +7,7 @@ use crate::metrics::Metrics;
 use crate::service::{Caller, Consensus, KvService, Permissions, Proposer};
 use crate::space::Space;
 use crate::transport::source::Source;
+use crate::transport::streams::Peers;
 use detcd_env::{Clock, Disk, Signal};
 use detcd_proto::raftpb::migration_step::Step;
 use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationCommand};
@@ -14,6 +15,7 @@ use detcd_proto::raftpb::{MigrationState, MigrationStep};
 use detcd_proto::{Error, Result};
 use detcd_state::apply::request::Op;
 use detcd_state::mvcc::HistoryChunk;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -40,6 +42,7 @@ pub(crate) struct Migrator {
     pub(crate) permissions: Arc<Permissions>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) kv: Arc<KvService>,
+    pub(crate) peers: Arc<Peers>,
     pub(crate) source: Arc<Source>,
     pub(crate) front: Arc<Front>,
     /// What the observer has last seen of the source.
@@ -82,8 +85,17 @@ impl Migrator {
         self.state.read().migration.get().cloned()
     }
 
+    /// The client URLs that the members of this cluster advertise.
+    pub(super) fn advertised_urls(&self) -> BTreeSet<String> {
+        self.state.read().members.iter().flat_map(|member| member.client_urls.clone()).collect()
+    }
+
     /// Proposes a step of an epoch, and waits until it is applied.
     pub(super) async fn step(&self, epoch: u64, step: Step) -> Result<()> {
+        if matches!(step, Step::Records(_)) {
+            self.proposer.await_checkpoint().await?;
+        }
+
         let step = MigrationStep { epoch, step: Some(step) };
         self.proposer.propose_own(Op::Migration(step)).await.map(drop)
     }

@@ -11,13 +11,16 @@
 //! | `write_back` | keeps the source up to date after that, and goes back to it |
 //! | `gate` | on each member: decides durably where the connections of clients go |
 //! | `front` | forwards these connections, holds them, or serves them |
-//! | `observer` | on each member: measures the lag, and keeps the source's leases alive |
+//! | `observer` | on each member: measures the lag; the leader's renews the source's leases |
 //!
 //! The two clusters never both serve, because:
 //! - a member forwards only while its file `forwarding` exists, and creates it only in *following*;
 //! - it removes the file and cuts its connections before it confirms *closing*;
 //! - apply enters *serving* only once all members have confirmed, and refuses writes in any other
 //!   phase.
+//!
+//! The slow way back needs nothing here: one entry retires this cluster, and `detcdctl` takes its
+//! backup.
 
 mod compare;
 mod copy;

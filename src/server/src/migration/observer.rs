@@ -1,25 +1,31 @@
-//! Watches the source from each member: measures the lag, and keeps the source's leases alive while
-//! no client can. Every member renews them, so that none ends while this cluster elects a leader.
+//! Watches the source from each member: measures the lag, and reports it. After a switch, the
+//! leader also keeps the source's leases alive, because their clients no longer do.
 
 use super::migrator::Migrator;
 use crate::transport::source::{Link, Outcome};
 use detcd_env::Mono;
-use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Following, Returning, Serving};
-use detcd_proto::raftpb::MigrationState;
+use detcd_proto::etcdserverpb::MemberListRequest;
+use detcd_proto::raftpb::MigrationPhase::{
+    Closing, Finished, Following, Retired, Returning, Serving,
+};
 use detcd_proto::raftpb::migration_step::Step;
-use std::collections::BTreeMap;
+use detcd_proto::raftpb::{MigrationState, SourceMember};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// How long one look at the source may take, before another of its members is tried.
+/// How long one poll of the source may take, before another of its members is tried. It is also the
+/// pause after the source has refused a login, which costs it much.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A member that knows no leader for this time stops renewing: the source may serve again.
-const LEADERLESS: Duration = Duration::from_secs(30);
+/// The most leases that one poll renews, so that it ends in time.
+const RENEWALS_MAX: usize = 2000;
+/// How often the members of the source are listed.
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The metrics of a migration, each with its help. They exist only with `--follow`.
 const GAUGES: [(&str, &str); 7] = [
-    ("phase", "0 following, 1 closing, 2 serving, 3 returning, 4 finished."),
+    ("phase", "0 following, 1 closing, 2 serving, 3 returning, 4 finished, 5 retired."),
     ("lag_revisions", "Revisions that the copy lacks, or after a switch the source."),
     ("compared_revision", "The revision of the last comparison of hashes; 0 if there was none."),
     ("differs", "1 if the last hashes differed, or the two clusters have diverged."),
@@ -28,119 +34,176 @@ const GAUGES: [(&str, &str); 7] = [
     ("forwarded_connections", "Connections that are forwarded to the source."),
 ];
 
+struct Observer {
+    migrator: Arc<Migrator>,
+    /// When each lease of the source is renewed next.
+    renew_at: BTreeMap<i64, Mono>,
+    list_members_at: Mono,
+}
+
 /// Runs until the server stops.
 pub(super) async fn run(migrator: Arc<Migrator>) {
-    let gauge = |(name, help)| migrator.metrics.add_gauge(&format!("detcd_migration_{name}"), help);
-    let (mut gauges, mut due, mut has_checked) = (None, BTreeMap::new(), false);
-    loop {
-        migrator.clock.sleep(INTERVAL).await;
-        let Some(migration) = migrator.migration() else { continue };
-        if migration.phase() == Finished && !std::mem::replace(&mut has_checked, true) {
-            refuse_another(&migrator, &migration).await;
-        }
-        let is_over = migration.is_fenced;
-        let looked = if is_over { Ok(None) } else { look(&migrator, &migration, &mut due).await };
-        if looked.is_ok() && migrator.source.shared().is_some() {
-            offer_to_lead(&migrator, &migration);
-        }
-        let own = migrator.state.revision();
-        migrator.observed.update(|observed| {
-            let failure = looked.as_ref().err().map(ToString::to_string);
-            observed.source_error = failure
-                .or_else(|| migrator.front.failure(migrator.clock.now()))
-                .unwrap_or_default();
-            observed.source_revision = looked.ok().flatten().unwrap_or(observed.source_revision);
-            observed.lag = match migration.phase() {
-                Following | Closing => (observed.source_revision - own).max(0),
-                Serving | Returning => own - observed.source_revision.max(migration.written),
-                Finished => 0,
-            };
-        });
-        let (observed, comparison) = (migrator.observed.get(), migration.comparison);
-        let values = [
-            i64::from(migration.phase),
-            observed.lag,
-            comparison.map_or(0, |last| last.revision),
-            (comparison.is_some_and(|last| !last.is_equal) || !migration.divergence.is_empty())
-                .into(),
-            (!migration.problem.is_empty() || !observed.source_error.is_empty()).into(),
-            migration.is_importing.into(),
-            migrator.front.forwarded().cast_signed(),
-        ];
-        gauges
-            .get_or_insert_with(|| GAUGES.map(gauge))
-            .iter()
-            .zip(values)
-            .for_each(|(gauge, value)| gauge.set(value));
-    }
-}
-
-/// Stops this member if it was given another source after the move. It would take writes while
-/// it is meant to be a copy.
-async fn refuse_another(migrator: &Migrator, migration: &MigrationState) {
-    let link = migrator.source.connect(0).await;
-    if link.is_ok_and(|link| link.cluster_id != migration.source_cluster_id) {
-        migrator.refuse_to_follow();
-    }
-}
-
-/// Tells a leader that does not reach the source that this member does.
-fn offer_to_lead(migrator: &Arc<Migrator>, migration: &MigrationState) {
-    let view = migrator.status.view();
-    let may_lead = view.leader != 0 && !view.is_leader && !view.is_learner;
-    if migration.is_outage && migration.reached_by == 0 && may_lead {
-        let (migrator, epoch) = (migrator.clone(), migration.epoch);
-        // The renewals of leases must not wait for it. After a failure, the next look repeats it.
-        let step = Step::ReachedBy(migrator.settings.member_id);
-        tokio::spawn(async move { migrator.step(epoch, step).await.is_ok() });
-    }
-}
-
-/// Returns the revision of the source, unless it is stopped.
-async fn look(
-    migrator: &Migrator,
-    migration: &MigrationState,
-    due: &mut Due,
-) -> Outcome<Option<i64>> {
-    let (source, cluster_id) = (&migrator.source, migration.source_cluster_id);
-    let mut link = match source.shared().filter(|link| link.cluster_id == cluster_id) {
-        Some(link) => link,
-        None if cluster_id == 0 && !migration.is_outage => return Ok(None),
-        None => source.connect(cluster_id).await?,
+    migrator.until(|| migrator.migration().is_some()).await;
+    let gauges = GAUGES
+        .map(|(name, help)| migrator.metrics.add_gauge(&format!("detcd_migration_{name}"), help));
+    let mut observer = Observer {
+        migrator: migrator.clone(),
+        renew_at: BTreeMap::new(),
+        list_members_at: Mono::ZERO,
     };
-    let view = migrator.status.view();
-    let is_current = view.leader != 0 || migrator.clock.now() - view.leaderless_since < LEADERLESS;
-    let looked = migrator.clock.within(TIMEOUT, async {
-        if !matches!(migration.phase(), Following | Finished) && is_current {
-            renew(migrator, &mut link, due).await?;
-        } else {
-            due.clear();
+
+    loop {
+        let migration = migrator.migration().unwrap_or_default();
+        for (gauge, value) in gauges.iter().zip(observer.gauge_values(&migration)) {
+            gauge.set(value);
         }
+
+        let polled = observer.poll(&migration).await;
+        observer.publish(&migration, &polled);
+        if polled.is_ok() && migrator.source.shared().is_some() {
+            observer.offer_to_lead(&migration);
+        }
+
+        let is_denied = polled.is_err_and(|failure| failure.is_denied_login());
+        migrator.clock.sleep(if is_denied { TIMEOUT } else { INTERVAL }).await;
+    }
+}
+
+impl Observer {
+    /// Returns the revision of the source, if it tells one.
+    async fn poll(&mut self, migration: &MigrationState) -> Outcome<Option<i64>> {
+        let migrator = self.migrator.clone();
+        let cluster_id = migration.source_cluster_id;
+
+        // Of a source that is stopped for good, the slow way back needs only the members.
+        let is_over = migration.is_fenced && !migrator.observed.get().source_members.is_empty();
+        if is_over || (cluster_id == 0 && !migration.is_outage) {
+            return Ok(None);
+        }
+
+        let mut link = match migrator.source.shared() {
+            Some(link) if link.cluster_id == cluster_id => link,
+            Some(_) | None => migrator.source.connect(cluster_id).await?,
+        };
+        let polled = migrator.clock.within(TIMEOUT, self.poll_link(migration, &mut link)).await;
+        let polled = polled.unwrap_or_else(|| Err(detcd_client::Error::Timeout.into()));
+        migrator.source.share(polled.is_ok().then_some(link));
+        polled
+    }
+
+    async fn poll_link(
+        &mut self,
+        migration: &MigrationState,
+        link: &mut Link,
+    ) -> Outcome<Option<i64>> {
+        let writes_back =
+            matches!(migration.phase(), Serving | Returning) && migration.divergence.is_empty();
+        if writes_back && self.migrator.source.is_in_front && self.migrator.status.view().is_leader
+        {
+            self.renew_leases(link).await?;
+        } else {
+            self.renew_at.clear();
+        }
+
+        if self.migrator.clock.now() >= self.list_members_at {
+            self.list_members(link).await?;
+        }
+
         match link.revision().await {
             Err(failure) if failure.is(detcd_proto::Error::Corrupt) => Ok(None),
             revision => revision.map(Some),
         }
-    });
-    let looked = looked.await.unwrap_or_else(|| Err(detcd_client::Error::Timeout.into()));
-    source.share(looked.is_ok().then_some(link));
-    looked
-}
-
-/// When each lease is renewed next, and the TTL that it had in this cluster at its last renewal.
-type Due = BTreeMap<i64, (Mono, Option<i64>)>;
-
-/// Renews each lease four times in its TTL. An id may be granted again with another TTL, and the
-/// source follows that only later. So the shorter of both counts.
-async fn renew(migrator: &Migrator, link: &mut Link, due: &mut Due) -> Outcome {
-    let (listed, now) = (link.leases().await?, migrator.clock.now());
-    let own = |id: i64| migrator.state.read().lessor.ttl(id);
-    let known = |id: &i64| due.get_key_value(id).filter(|(id, it)| it.0 > now && it.1 == own(**id));
-    *due = listed.iter().filter_map(known).map(|(id, next)| (*id, *next)).collect();
-    let ids: Vec<i64> = listed.into_iter().filter(|id| !due.contains_key(id)).collect();
-    for (id, ttl) in link.renew(&ids).await? {
-        let own = own(id);
-        let pause = Duration::from_secs(ttl.min(own.unwrap_or(1)).unsigned_abs()) / 4;
-        due.insert(id, (now + pause.min(LEADERLESS), own));
     }
-    Ok(())
+
+    /// Renews each lease of the source four times in its TTL.
+    async fn renew_leases(&mut self, link: &mut Link) -> Outcome {
+        let listed = link.leases().await?;
+        let now = self.migrator.clock.now();
+        let before = std::mem::take(&mut self.renew_at);
+        self.renew_at =
+            listed.into_iter().map(|id| (id, *before.get(&id).unwrap_or(&now))).collect();
+
+        // Short leases come first, because they would run out first.
+        let mut due: Vec<i64> =
+            self.renew_at.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id).collect();
+        due.sort_by_cached_key(|id| self.migrator.state.read().lessor.ttl(*id));
+        due.truncate(RENEWALS_MAX);
+
+        for (id, ttl) in link.renew(&due).await? {
+            self.renew_at.insert(id, now + Duration::from_secs(ttl.unsigned_abs()) / 4);
+        }
+        Ok(())
+    }
+
+    async fn list_members(&mut self, link: &mut Link) -> Outcome {
+        let listed = link.call(MemberListRequest { linearizable: false }).await?;
+        link.revision_of(listed.header)?;
+        self.list_members_at = self.migrator.clock.now() + MEMBERS_INTERVAL;
+
+        let advertised: BTreeSet<String> = self.migrator.advertised_urls();
+        let members = listed.members.into_iter().map(|member| SourceMember {
+            is_behind_front: member.client_ur_ls.iter().all(|url| advertised.contains(url)),
+            name: member.name,
+            peer_urls: member.peer_ur_ls,
+        });
+        self.migrator.observed.update(|observed| observed.source_members = members.collect());
+        Ok(())
+    }
+
+    /// Keeps the outcome of a poll for `migrate status`.
+    fn publish(&self, migration: &MigrationState, polled: &Outcome<Option<i64>>) {
+        let migrator = &self.migrator;
+        let own_revision = migrator.state.revision();
+        let error = match polled {
+            Err(failure) if !migration.is_fenced => Some(failure.to_string()),
+            _ => migrator.front.failure(migrator.clock.now()),
+        };
+
+        migrator.observed.update(|observed| {
+            observed.source_error = error.unwrap_or_default();
+            if let Ok(Some(revision)) = polled {
+                observed.source_revision = *revision;
+            }
+            let lag = match migration.phase() {
+                Following | Closing => observed.source_revision - own_revision,
+                Serving | Returning => {
+                    own_revision - observed.source_revision.max(migration.written)
+                }
+                Finished | Retired => 0,
+            };
+            observed.lag = lag.max(0);
+        });
+    }
+
+    /// The values of `GAUGES`.
+    fn gauge_values(&self, migration: &MigrationState) -> [i64; 7] {
+        let observed = self.migrator.observed.get();
+        let comparison = migration.comparison;
+        let differs =
+            comparison.is_some_and(|last| !last.is_equal) || !migration.divergence.is_empty();
+        let is_held_up = !migration.problem.is_empty() || !observed.source_error.is_empty();
+
+        [
+            i64::from(migration.phase),
+            observed.lag,
+            comparison.map_or(0, |last| last.revision),
+            differs.into(),
+            is_held_up.into(),
+            migration.is_importing.into(),
+            self.migrator.front.forwarded().cast_signed(),
+        ]
+    }
+
+    /// Tells a leader that does not reach the source that this member does.
+    fn offer_to_lead(&self, migration: &MigrationState) {
+        let view = self.migrator.status.view();
+        let may_lead = view.leader != 0 && !view.is_leader && !view.is_learner;
+        if migration.is_outage && migration.reached_by == 0 && may_lead {
+            let migrator = self.migrator.clone();
+            let epoch = migration.epoch;
+            // The next poll must not wait for it, and repeats it after a failure.
+            let step = Step::ReachedBy(migrator.settings.member_id);
+            tokio::spawn(async move { migrator.step(epoch, step).await.is_ok() });
+        }
+    }
 }

@@ -8,17 +8,25 @@ use crate::member::Event;
 use crate::transport::source::{Failure, Link, Outcome};
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType, alarm_request::AlarmAction};
 use detcd_proto::raftpb::MigrationCommand::{Finish, NoCommand};
-use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Following, Returning, Serving};
+use detcd_proto::raftpb::MigrationPhase::{
+    Closing, Finished, Following, Retired, Returning, Serving,
+};
 use detcd_proto::raftpb::migration_step::Step;
 use detcd_proto::raftpb::{MigrationCommand, MigrationPhase, MigrationResult};
 use detcd_proto::raftpb::{MigrationState, PhaseChange};
+use detcd_state::migration::IS_RETIRED;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause after a session has failed.
+/// The pause after a session has failed. It doubles with each failure in a row, because a new watch
+/// or snapshot is work for the source.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How long clients wait for the alarm of a failed attempt to be disarmed.
 const DISARM_TIMEOUT: Duration = Duration::from_secs(2);
+const NOT_IN_FRONT: &str = "the data of this cluster is from after a switch, but its leader has no \
+    --listen-front-urls, so it leaves the source alone. If the source serves the clients again, \
+    this data is old: stop detcd, and run `detcdutl move-aside`. Otherwise restore that flag";
 
 /// Runs sessions while this member leads; runs until the server stops.
 pub(super) async fn lead(migrator: Arc<Migrator>) {
@@ -26,14 +34,15 @@ pub(super) async fn lead(migrator: Arc<Migrator>) {
         let view = migrator.status.view();
         (view.is_leader && migrator.lifecycle.is_trusted()).then_some(view.term)
     };
+    let mut backoff = Duration::ZERO;
     loop {
         migrator.until(|| term().is_some()).await;
         let Some(led) = term() else { continue };
-        let session = Session { migrator: migrator.clone(), term: led, epoch: 0 };
+        let session = Session { migrator: migrator.clone(), term: led, epoch: 0, backoff };
         tokio::select! {
             biased;
-            () = migrator.until(|| term() != Some(led)) => {}
-            () = session.run() => {}
+            () = migrator.until(|| term() != Some(led)) => backoff = Duration::ZERO,
+            next = session.run() => backoff = next,
         }
     }
 }
@@ -43,24 +52,51 @@ pub(super) struct Session {
     pub(super) migrator: Arc<Migrator>,
     pub(super) term: u64,
     pub(super) epoch: u64,
+    /// The pause that came before this session, if earlier ones have failed at the same work.
+    pub(super) backoff: Duration,
 }
 
 impl Session {
-    async fn run(mut self) {
-        let Err(failure) = self.work().await else { return };
+    /// Returns the `backoff` of the next session.
+    async fn run(mut self) -> Duration {
+        let position = self.position();
+        let Err(failure) = self.work().await else { return Duration::ZERO };
+
+        // A source that is down has no work with further attempts.
+        let is_down = matches!(failure, Failure::Source(detcd_client::Error::Dial(_)));
+        let pause = if is_down || self.position() != position {
+            RETRY_PAUSE
+        } else {
+            (2 * self.backoff).clamp(RETRY_PAUSE, RETRY_PAUSE_MAX)
+        };
+
         let had_command = self.migration().command() != NoCommand;
         let reported = self.report(failure).await;
-        if reported.is_err() || !had_command {
-            let is_over = || self.migration().epoch != self.epoch;
-            self.migrator.clock.within(RETRY_PAUSE, self.migrator.until(is_over)).await;
+        if reported.is_ok() && had_command {
+            return Duration::ZERO;
         }
+
+        // Clients wait in these phases.
+        let is_urgent = matches!(self.migration().phase(), Closing | Returning);
+        let pause = if is_urgent { RETRY_PAUSE } else { pause };
+        let next_epoch = self.migrator.until(|| self.migration().epoch != self.epoch);
+        self.migrator.clock.within(pause, next_epoch).await;
         self.hand_over().await;
+        pause
+    }
+
+    /// The revision up to which this cluster has copied, or has written back.
+    fn position(&self) -> i64 {
+        match self.migration().phase() {
+            Following | Closing => self.migrator.state.revision(),
+            Serving | Returning | Finished | Retired => self.migration().written,
+        }
     }
 
     /// Transfers leadership to a member that reaches the source, if this one does not.
     async fn hand_over(&self) {
         let MigrationState { reached_by: target, problem, .. } = self.migration();
-        // If the target fails, another member may say so next.
+        // Repeating the outage clears `reached_by`. So another member can offer if this one fails.
         if target != 0 && self.step(Step::Outage(problem)).await.is_ok() {
             let (done, transferred) = tokio::sync::oneshot::channel();
             let _stopping = self.migrator.inbox.send(Event::TransferLeader { target, done }).await;
@@ -80,10 +116,13 @@ impl Session {
             return Err("the leader has changed, or could not write its log".to_string().into());
         }
         match migration.phase() {
+            Retired if command != NoCommand => Err(IS_RETIRED.into()),
             Following => self.follow(command).await,
+            // The operator may have gone back by hand, and started this old directory to try again.
+            _ if !self.migrator.source.is_in_front => Err(NOT_IN_FRONT.to_string().into()),
             Serving if command == Finish => self.enter(Finished, None).await,
             Serving if migration.divergence.is_empty() => self.write_back(command).await,
-            Serving | Finished => self.fence(command, &migration).await,
+            Serving | Finished | Retired => self.fence(command, &migration).await,
             Closing | Returning => unreachable!("refused above"),
         }
     }
@@ -104,15 +143,12 @@ impl Session {
         let result = MigrationResult { has_failed: true, text: text.clone() };
         match migration.phase() {
             Closing => {
-                // With --force, the alarm alone keeps the source from serving.
-                if migration.command() != MigrationCommand::Force {
-                    let disarmed = async {
-                        let mut link = self.connect().await?;
-                        link.alarm(AlarmAction::Deactivate, self.alarm_id()).await
-                    };
-                    // If this fails, the next session disarms it.
-                    self.migrator.clock.within(DISARM_TIMEOUT, disarmed).await;
-                }
+                let disarmed = async {
+                    let mut link = self.connect().await?;
+                    link.alarm(AlarmAction::Deactivate, self.alarm_id()).await
+                };
+                // If this fails, the next session disarms it.
+                self.migrator.clock.within(DISARM_TIMEOUT, disarmed).await;
                 self.change_phase(Following, Some(result)).await?;
             }
             Returning => self.change_phase(Serving, Some(result)).await?,
@@ -122,7 +158,7 @@ impl Session {
                 self.step(Step::Outage(text.clone())).await?;
             }
             _ if migration.epoch > 0 => self.step(Step::Problem(text.clone())).await?,
-            Following | Serving | Finished => {}
+            Following | Serving | Finished | Retired => {}
         }
         if matches!(failure, Failure::Diverged(_)) {
             tracing::error!(reason = text, "this cluster and its source differ");
@@ -134,12 +170,12 @@ impl Session {
     /// The source gets no more writes. Stops it for good, so that no client takes it for current.
     async fn fence(&mut self, command: MigrationCommand, migration: &MigrationState) -> Outcome {
         match command {
-            NoCommand | Finish => {}
+            NoCommand | Finish | MigrationCommand::Retire => {}
             MigrationCommand::Back | MigrationCommand::Compare => {
-                let text = "the source is no longer kept up to date: the way back is a backup";
+                let text = "the source is no longer kept up to date";
                 return Err(text.to_string().into());
             }
-            MigrationCommand::Switch | MigrationCommand::Force => {
+            MigrationCommand::Switch => {
                 self.succeed("This cluster serves already.").await?;
             }
         }
@@ -156,8 +192,8 @@ impl Session {
             Ok(()) => self.succeed("The move is over, and the source is stopped.").await?,
             Err(failure) => {
                 let text = format!(
-                    "The move is over, but the source is NOT stopped yet ({failure}). Keep \
-                     --follow until `migrate status` says so, or stop all its members."
+                    "The move is over, but the source is NOT stopped yet ({failure}). Stop all its \
+                     members, or keep --follow until `migrate status` says that it is."
                 );
                 self.succeed(&text).await?;
             }

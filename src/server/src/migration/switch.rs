@@ -7,9 +7,8 @@ use crate::transport::source::{Failure, Link, Outcome};
 use detcd_client::Watch;
 use detcd_proto::LeaseId;
 use detcd_proto::etcdserverpb::{self as api, AlarmType, alarm_request::AlarmAction};
-use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Serving};
-use detcd_proto::raftpb::migration_step::Step;
-use detcd_state::apply::operations::NEGATIVE_LEASE_IDS;
+use detcd_proto::raftpb::MigrationPhase::{Closing, Serving};
+use detcd_state::apply::operations::SLOW_WAY_BACK;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -19,7 +18,6 @@ const CLOSING_TIMEOUT: Duration = Duration::from_secs(5);
 impl Session {
     /// Switches the clients of the source to this cluster.
     pub(super) async fn switch(&mut self) -> Outcome {
-        self.migrator.source.check_guard(self.migration().source_cluster_id).await?;
         self.await_members().await?;
         let mut copier = self.open().await?;
         self.check_alarms(&mut copier.link).await?;
@@ -30,10 +28,10 @@ impl Session {
         self.enter(Closing, None).await?;
         let mut stage = String::new();
         let closed = self.migrator.clock.within(CLOSING_TIMEOUT, async {
-            self.roll_call().await?;
-            for (url, mut probe) in probes {
-                stage = format!("{url} reaches the source without passing --listen-front-urls");
-                while let Ok(Some(_)) = probe.message().await {}
+            tokio::select! {
+                biased;
+                cut_off = self.await_cut_off(probes, &mut stage) => cut_off?,
+                failed = self.keep_leases_alive(&mut copier.link) => failed?,
             }
             stage = "the source was not stopped and copied in time".to_string();
             self.stop_source(&mut copier).await
@@ -48,55 +46,23 @@ impl Session {
         self.enter(Serving, Some(&text)).await
     }
 
-    /// Serves without the way back, wherever the clients are. A source that responds is stopped and
-    /// copied to its end first.
-    pub(super) async fn force(&mut self) -> Outcome {
-        self.await_members().await?;
-        let opened = match self.open().await {
-            Ok(mut copier) => {
-                self.prepare(&mut copier).await?;
-                Ok(copier)
-            }
-            Err(failure) if failure.is_outage() => {
-                self.check_lost(&failure).await?;
-                Err(failure)
-            }
-            Err(failure) => return Err(failure),
-        };
-        self.enter(Closing, None).await?;
-        self.await_members().await?;
-        let text = match opened {
-            Ok(mut copier) => {
-                let what = "the source was not stopped";
-                self.within(CLOSING_TIMEOUT, what, self.stop_source(&mut copier)).await?;
-                format!(
-                    "The source takes no writes after revision {}, and nothing is lost. It may \
-                     still serve old data, so shut it down.",
-                    copier.revision
-                )
-            }
-            Err(failure) => format!(
-                "The source is lost ({failure}). The copy has come to revision {}; the source was \
-                 last seen at {}. Later writes are lost, so restart the clients.",
-                self.migrator.state.revision(),
-                match self.migrator.observed.get().source_revision {
-                    0 => "an unknown one".to_string(),
-                    revision => revision.to_string(),
-                }
-            ),
-        };
-        self.enter(Finished, Some(&format!("{text} This cluster serves."))).await
+    /// Completes once no client reaches the source. `stage` says what is in the way meanwhile.
+    async fn await_cut_off(&self, probes: Vec<(String, Watch)>, stage: &mut String) -> Outcome {
+        self.roll_call().await?;
+        for (url, mut probe) in probes {
+            *stage = format!("{url} reaches the source without passing --listen-front-urls");
+            while let Ok(Some(_)) = probe.message().await {}
+        }
+        Ok(())
     }
 
-    /// Refuses if another member still reaches the source.
-    async fn check_lost(&self, failure: &Failure) -> Outcome {
-        self.step(Step::Outage(failure.to_string())).await?;
-        let reached = self.migrator.until(|| self.migration().reached_by != 0);
-        if self.migrator.clock.within(CLOSING_TIMEOUT / 2, reached).await.is_none() {
-            return Ok(());
+    /// Renews the leases of waiting clients, if an attempt drags on. It ends only with a failure.
+    async fn keep_leases_alive(&self, link: &mut Link) -> Outcome {
+        loop {
+            self.migrator.clock.sleep(CLOSING_TIMEOUT / 10).await;
+            let ids = link.leases().await?;
+            link.renew(&ids).await?;
         }
-        let name = self.migrator.state.named(self.migration().reached_by);
-        Err(format!("{name} still reaches the source, and will lead; try again").into())
     }
 
     /// Does everything that takes long while the source still serves.
@@ -104,13 +70,9 @@ impl Session {
         self.copy_users(&mut copier.link).await?;
         self.compare_copy(copier).await?;
 
-        let has_negative_id = copier.link.leases().await?.iter().any(|id| *id < 0);
-        if has_negative_id
-            && let Err(error) =
-                self.migrator.proposer.await_feature_version(NEGATIVE_LEASE_IDS).await
-        {
-            let advice = "the source has a lease with a negative id, so upgrade all members first";
-            return Err(format!("{advice} ({error})").into());
+        // Later it could not be raised while a member is down.
+        if self.migrator.proposer.await_feature_version(SLOW_WAY_BACK).await.is_err() {
+            return Err("not every member knows the slow way back: upgrade all".to_string().into());
         }
 
         // The first round may be long; the second shows whether the copy keeps up.
@@ -122,7 +84,7 @@ impl Session {
         Ok(())
     }
 
-    async fn await_members(&self) -> Outcome {
+    pub(super) async fn await_members(&self) -> Outcome {
         let called = self.migrator.clock.within(CLOSING_TIMEOUT, self.roll_call()).await;
         called.unwrap_or_else(|| Err(self.absent().into()))
     }
@@ -142,8 +104,8 @@ impl Session {
         let names = self.unconfirmed().into_iter().map(|id| self.migrator.state.named(id));
         let names = names.collect::<Vec<_>>().join(", ");
         format!(
-            "not every member of this cluster responds, has --follow, and demands certificates if \
-             the source does: {names}"
+            "not every member of this cluster responds, has --follow, and reaches the source: \
+             {names}"
         )
     }
 
@@ -163,10 +125,7 @@ impl Session {
     async fn probes(&self, link: &mut Link) -> Outcome<Vec<(String, Watch)>> {
         let members = link.call(api::MemberListRequest { linearizable: true }).await?.members;
         let theirs: BTreeSet<_> = members.into_iter().flat_map(|one| one.client_ur_ls).collect();
-        let own: BTreeSet<_> = {
-            let state = self.migrator.state.read();
-            state.members.iter().flat_map(|member| member.client_urls.clone()).collect()
-        };
+        let own = self.migrator.advertised_urls();
         if let Some(url) = theirs.difference(&own).next() {
             return Err(Failure::Other(format!(
                 "the source advertises {url}, and no member of this cluster does: put one in front \
@@ -206,7 +165,7 @@ impl Session {
         ttls.extend(copier.link.renew(&new).await?);
         ttls.retain(|id, _| listed.contains(id));
         for id in &listed {
-            if !ttls.contains_key(id) || !self.migrator.state.read().supports_lease_id(*id) {
+            if !ttls.contains_key(id) {
                 let id = LeaseId(*id);
                 let text = format!("lease {id:x} of the source can't be taken over; try again");
                 return Err(text.into());

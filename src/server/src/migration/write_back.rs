@@ -1,7 +1,8 @@
 //! Keeps the source up to date after the switch, and gives the clients back to it.
 //!
 //! Each revision becomes one write, which must make exactly that revision on the source. Any doubt
-//! ends the session; the next one reads how far the source has come.
+//! ends the session; the next one reads how far the source has come. What the source can't take
+//! that way ends the write-back for good. The slow way back is left then.
 
 use super::session::Session;
 use crate::service::Caller;
@@ -32,7 +33,8 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
 const SOURCE_TXN_OPS: usize = 128;
 /// Deletions of keys that are longer together become ranges too.
 const MERGE_BYTES: usize = 256 << 10;
-/// Write-back is given up at this lag in revisions, because it holds up compaction.
+/// A lag up to so many revisions is ordinary. Beyond the second one, the write-back is given up.
+const USUAL_LAG_REVISIONS: i64 = 100;
 const LAG_REVISIONS: i64 = 1_000_000;
 /// The records that are read at once, and the leases that one poll grants or revokes.
 const STEP: usize = 256;
@@ -42,10 +44,8 @@ struct Writer {
     link: Link,
     /// The revision of the source.
     written: i64,
-    /// The granted TTLs of the source's leases, as far as they are known.
+    /// The TTL that this session has last asked for, for each lease of the source.
     ttls: BTreeMap<i64, i64>,
-    /// Leases that have another TTL on the source, and keys there.
-    mismatched: BTreeSet<i64>,
     /// The source is compacted at least up to here.
     compacted: i64,
     confirmed_at: Option<Mono>,
@@ -54,7 +54,7 @@ struct Writer {
 impl Session {
     /// Does the command, and writes back until the next epoch.
     pub(super) async fn write_back(&mut self, command: MigrationCommand) -> Outcome {
-        if matches!(command, MigrationCommand::Switch | MigrationCommand::Force) {
+        if command == MigrationCommand::Switch {
             self.succeed("This cluster serves already.").await?;
         }
         self.check_lag(self.migration().written)?;
@@ -83,13 +83,20 @@ impl Session {
         Ok(())
     }
 
+    /// What is not written back can't be compacted. That must never stop this cluster's writes.
     fn check_lag(&self, written: i64) -> Outcome {
-        match self.migrator.state.revision() - written {
-            lag if lag > LAG_REVISIONS => {
-                Err(Failure::Diverged(format!("the source lacks {lag} revisions")))
-            }
-            _ => Ok(()),
+        let migrator = &self.migrator;
+        let state = migrator.state.read();
+        let key_quota_bytes = migrator.settings.limits.memory().key_quota_bytes();
+        let is_nearly_full = migrator.space.quota().is_exceeded(state.store.live_bytes() / 4 * 5)
+            || state.key_memory_bytes() / 4 * 5 > key_quota_bytes;
+
+        let lag = state.store.revision() - written;
+        if lag > if is_nearly_full { USUAL_LAG_REVISIONS } else { LAG_REVISIONS } {
+            let text = format!("the source lacks {lag} revisions, and this cluster must compact");
+            return Err(Failure::Diverged(text));
         }
+        Ok(())
     }
 
     /// Finds out how far the source has come, and lifts the alarm of the switch.
@@ -115,8 +122,7 @@ impl Session {
         if is_stopped {
             self.disarm(&mut link).await?;
         }
-        let (ttls, mismatched) = Default::default();
-        Ok(Writer { link, written, ttls, mismatched, compacted: -1, confirmed_at: None })
+        Ok(Writer { link, written, ttls: BTreeMap::new(), compacted: -1, confirmed_at: None })
     }
 
     async fn go_back(&mut self, writer: &mut Writer) -> Outcome {
@@ -135,6 +141,7 @@ impl Session {
         let leases: Vec<_> = self.migrator.state.read().lessor.grants().collect();
         let ids: Vec<i64> = leases.iter().map(|(id, ..)| *id).collect();
         let ttls = self.within(RETURN_TIMEOUT, "no renewal", writer.link.renew(&ids)).await?;
+        // The source may have raised a TTL to its own minimum.
         if let Some((id, ..)) = leases.iter().find(|(id, ttl, _)| ttls.get(id) < Some(ttl)) {
             return Err(
                 format!("the source lacks lease {:x}, or has a shorter TTL", LeaseId(*id)).into()
@@ -152,8 +159,6 @@ impl Session {
         while writer.written < revision {
             self.write_some(writer).await?;
         }
-        // Their keys may be gone by now.
-        writer.ttls.retain(|id, _| !writer.mismatched.contains(id));
         while !self.poll_source(writer).await? {
             self.write_some(writer).await?;
         }
@@ -216,8 +221,6 @@ impl Session {
         }
         writer.ttls.remove(&id);
         writer.ttls.extend(ttl.map(|ttl| (id, ttl)));
-        writer.mismatched.remove(&id);
-        writer.mismatched.extend(ttl.filter(|ttl| exists && *ttl != found.granted_ttl).map(|_| id));
         Ok(())
     }
 
@@ -265,10 +268,7 @@ impl Session {
         let leases: BTreeSet<i64> = changes.iter().map(|change| change.kv.lease).collect();
         for id in leases.into_iter().filter(|id| *id != 0) {
             let ttl = self.own_ttl(id).or(writer.ttls.get(&id).copied());
-            if ttl.is_none()
-                || ttl != writer.ttls.get(&id).copied()
-                || writer.mismatched.contains(&id)
-            {
+            if ttl.is_none() || ttl != writer.ttls.get(&id).copied() {
                 self.write_lease(writer, id, ttl.or(Some(UNKNOWN_TTL_SECS))).await?;
             }
         }
@@ -285,11 +285,7 @@ impl Session {
             }
         }
         self.confirm_leadership(writer).await?;
-        let request = api::TxnRequest {
-            compare: vec![guard(changes)],
-            success: nested(success),
-            failure: vec![],
-        };
+        let request = api::TxnRequest { compare: vec![guard(changes)], success, failure: vec![] };
         let response = writer.link.call(request).await?;
         match writer.link.revision_of(response.header)? {
             // The write of an earlier session may have arrived late.
@@ -303,44 +299,28 @@ impl Session {
     /// The operations that make these changes. If they would be too many, neighbouring deletions
     /// become ranges.
     async fn operations(&self, revision: i64, changes: &[Change]) -> Outcome<Vec<api::RequestOp>> {
-        let (mut operations, mut rest) = (Vec::new(), changes);
         let key_bytes: usize = changes.iter().map(|change| change.kv.key.len()).sum();
         let merges = changes.len() > SOURCE_TXN_OPS || key_bytes > MERGE_BYTES;
-        let puts = changes.iter().filter(|change| !change.deleted);
-        let puts: BTreeSet<&Bytes> = puts.map(|change| &change.kv.key).collect();
-        while let Some(first) = rest.first() {
-            if first.deleted && puts.contains(&first.kv.key) && is_put(&first.kv.key, rest) {
-                operations.push(take_open_ended_delete(&mut rest));
-                continue;
-            }
 
-            // etcd refuses a put within a deleted range.
-            let next_put = puts.range::<&Bytes, _>(&first.kv.key..).next().copied();
-            let may_merge = merges && operations.len() <= (SOURCE_TXN_OPS / 2).pow(2);
-            let count =
-                if may_merge { self.neighbours(revision, rest, next_put).await? } else { 1 };
-            let (key, value, lease) =
-                (first.kv.key.clone(), first.kv.value.clone(), first.kv.lease);
+        let mut operations = Vec::new();
+        let mut rest = changes;
+        while let Some(first) = rest.first() {
+            // Once they are too many anyway, counting keys is wasted.
+            let may_merge = merges && operations.len() <= SOURCE_TXN_OPS;
+            let count = if may_merge { self.neighbours(revision, rest).await? } else { 1 };
+
+            let key = first.kv.key.clone();
             let request = if first.deleted {
-                let range_end =
-                    if count > 1 { after(&rest[count - 1]) } else { Default::default() };
+                let range_end = if count > 1 { after(&rest[count - 1]) } else { Bytes::new() };
                 Request::RequestDeleteRange(api::DeleteRangeRequest {
                     key,
                     range_end,
                     prev_kv: false,
                 })
             } else {
-                // So the request is no longer than that of the client.
-                let ignore_value = !value.is_empty()
-                    && first.prev.as_ref().is_some_and(|prev| prev.value == value);
-                let value = if ignore_value { Bytes::new() } else { value };
-                Request::RequestPut(api::PutRequest {
-                    key,
-                    value,
-                    lease,
-                    ignore_value,
-                    ..Default::default()
-                })
+                let value = first.kv.value.clone();
+                let lease = first.kv.lease;
+                Request::RequestPut(api::PutRequest { key, value, lease, ..Default::default() })
             };
             operations.push(api::RequestOp { request: Some(request) });
             rest = &rest[count..];
@@ -348,17 +328,12 @@ impl Session {
         Ok(operations)
     }
 
-    /// How many of the first changes delete keys before `end` that were neighbours before
-    /// `revision`; at least 1.
-    async fn neighbours(
-        &self,
-        revision: i64,
-        changes: &[Change],
-        end: Option<&Bytes>,
-    ) -> Outcome<usize> {
+    /// How many of the first changes delete keys that were neighbours before `revision`; at least
+    /// 1.
+    async fn neighbours(&self, revision: i64, changes: &[Change]) -> Outcome<usize> {
         let ascends = |pair: &[Change]| {
             let (key, next) = (&pair[0].kv.key, &pair[1].kv.key);
-            pair[0].deleted && pair[1].deleted && key < next && end.is_none_or(|end| next < end)
+            pair[0].deleted && pair[1].deleted && key < next
         };
         let (mut low, mut high) =
             (1, 1 + changes.windows(2).take_while(|two| ascends(two)).count());
@@ -379,60 +354,9 @@ impl Session {
     }
 }
 
-fn is_put(key: &Bytes, changes: &[Change]) -> bool {
-    changes.iter().any(|change| !change.deleted && change.kv.key == key)
-}
-
-/// Makes a delete from the key of the first change to the last key, and takes the changes that it
-/// covers. Only after such a delete may a transaction put a key again, so the client has used one.
-fn take_open_ended_delete(changes: &mut &[Change]) -> api::RequestOp {
-    let delete = api::DeleteRangeRequest {
-        key: changes[0].kv.key.clone(),
-        range_end: Bytes::from_static(b"\0"),
-        prev_kv: false,
-    };
-
-    // It left no higher key, so a delete that follows it begins with a lower one.
-    let further = changes
-        .windows(2)
-        .take_while(|pair| pair[1].deleted && pair[0].kv.key < pair[1].kv.key)
-        .count();
-    *changes = &changes[1 + further..];
-
-    api::RequestOp { request: Some(Request::RequestDeleteRange(delete)) }
-}
-
 fn is_long(operations: &[api::RequestOp]) -> bool {
     operations.len() > SOURCE_TXN_OPS
         || operations.iter().map(prost::Message::encoded_len).sum::<usize>() > MERGE_BYTES
-}
-
-/// Puts operations into nested transactions if they are too many for one, or change a key twice.
-/// The client has done the same.
-fn nested(operations: Vec<api::RequestOp>) -> Vec<api::RequestOp> {
-    let key_of = |operation: &api::RequestOp| match &operation.request {
-        Some(Request::RequestPut(put)) => put.key.clone(),
-        Some(Request::RequestDeleteRange(delete)) => delete.key.clone(),
-        _ => unreachable!("only these are written back"),
-    };
-    let count = operations.len();
-    if count <= SOURCE_TXN_OPS
-        && operations.iter().map(key_of).collect::<BTreeSet<_>>().len() == count
-    {
-        return operations;
-    }
-    let (mut parts, mut keys) = (vec![Vec::new()], BTreeSet::new());
-    for operation in operations {
-        // etcd counts the parts together with the operations in each.
-        if keys.len() == SOURCE_TXN_OPS / 2 || keys.contains(&key_of(&operation)) {
-            parts.push(Vec::new());
-            keys.clear();
-        }
-        keys.insert(key_of(&operation));
-        parts.last_mut().expect("there is one").push(operation);
-    }
-    let part = |success| Request::RequestTxn(api::TxnRequest { success, ..Default::default() });
-    parts.into_iter().map(|success| api::RequestOp { request: Some(part(success)) }).collect()
 }
 
 /// The first key after that of a change.

@@ -151,10 +151,9 @@ impl PinnedState {
     async fn pin(backups: &Arc<Backups>) -> Result<PinnedState> {
         let counted = Counted::enter(backups)?;
         let state = backups.state.between_entries().await;
-        state.migration.check_imported()?;
         Ok(PinnedState {
             small: small_buckets(&state),
-            revision: state.store.revision(),
+            revision: state.complete_revision()?,
             compacted: state.store.compact_revision(),
             swaps: backups.state.swaps(),
             _pin: backups.removal.pin(),

@@ -350,12 +350,16 @@ impl KvService {
         Ok(())
     }
 
-    /// Whether the newest writes are on the source of this cluster.
+    /// Whether the newest writes are on the source of this cluster. Fails if they are on a cluster
+    /// that this one does not know.
     fn is_copy(&self) -> Result<bool> {
         if self.proposer.source.is_some() {
             self.proposer.check_begun()?;
         }
         let phase = self.state.read().migration.phase();
+        if phase == MigrationPhase::Retired {
+            return Err(detcd_state::migration::IS_RETIRED);
+        }
         Ok(matches!(phase, MigrationPhase::Following | MigrationPhase::Closing))
     }
 

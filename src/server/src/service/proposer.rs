@@ -116,7 +116,7 @@ impl Proposer {
     }
 
     /// Slows writes down to the pace of the checkpoints.
-    async fn await_checkpoint(&self) -> Result<()> {
+    pub(crate) async fn await_checkpoint(&self) -> Result<()> {
         while self.is_checkpoint_late() {
             self.lifecycle.check_running()?;
             self.lifecycle.check_trusted()?;

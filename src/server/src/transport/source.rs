@@ -11,7 +11,7 @@ use std::fmt;
 use tonic::Code;
 
 /// Streams on which leases are renewed at once. etcd renews those of one stream one by one.
-const RENEWAL_STREAMS: usize = 8;
+const RENEWAL_STREAMS: usize = 32;
 
 /// Why work with the source has ended.
 #[derive(Debug)]
@@ -38,6 +38,11 @@ impl Failure {
     /// Whether the source has refused a call with this error.
     pub(crate) fn is(&self, error: detcd_proto::Error) -> bool {
         self.status().is_some_and(|status| status.message() == to_status(error).message())
+    }
+
+    /// Whether the source has checked the password, and refused it.
+    pub(crate) fn is_denied_login(&self) -> bool {
+        matches!(self, Failure::Source(detcd_client::Error::Login(_))) && !self.is_outage()
     }
 
     /// Whether the source does not respond, or has no quorum.
@@ -92,8 +97,8 @@ impl From<String> for Failure {
 pub struct SourceConfig {
     /// The addresses and the credentials.
     pub client: detcd_client::Config,
-    /// Whether this member demands certificates of its own clients.
-    pub asks_for_certificates: bool,
+    /// Whether this member has `--listen-front-urls`.
+    pub is_in_front: bool,
 }
 
 impl fmt::Debug for SourceConfig {
@@ -106,41 +111,18 @@ impl fmt::Debug for SourceConfig {
 /// Opens connections to the source, and keeps one for the short calls of all tasks.
 pub(crate) struct Source {
     config: detcd_client::Config,
-    asks_for_certificates: bool,
+    pub(crate) is_in_front: bool,
     own_cluster_id: u64,
     shared: Signal<Option<Link>>,
 }
 
 impl Source {
     pub(crate) fn new(config: SourceConfig, own_cluster_id: u64) -> Source {
-        let SourceConfig { client: config, asks_for_certificates } = config;
-        Source { config, asks_for_certificates, own_cluster_id, shared: Signal::new(None) }
-    }
-
-    /// Refuses if the source demands a certificate of its clients, and this member does not.
-    pub(crate) async fn check_guard(&self, cluster_id: u64) -> Outcome {
-        if self.asks_for_certificates || self.config.cert.is_empty() {
-            return Ok(());
-        }
-        let link = self.connect(cluster_id).await?;
-        let mut stranger = self.config.with_endpoint(link.client.connector().address());
-        (stranger.cert, stranger.key, stranger.user) = Default::default();
-        let asked = async {
-            let mut client = Client::connect_once(stranger).await?;
-            client.call_without_failover(api::StatusRequest {}).await
-        };
-        match asked.await {
-            Ok(_) => Ok(()),
-            Err(detcd_client::Error::Status(status))
-                if status.message().starts_with("etcdserver") =>
-            {
-                Ok(())
-            }
-            Err(_) => {
-                let text = "the source demands certificates of its clients, and this cluster would \
-                            not: give it --client-cert-auth and --trusted-ca-file";
-                Err(text.to_string().into())
-            }
+        Source {
+            config: config.client,
+            is_in_front: config.is_in_front,
+            own_cluster_id,
+            shared: Signal::new(None),
         }
     }
 
@@ -215,8 +197,8 @@ impl Link {
             return Ok(revision);
         }
         Err(Failure::Other(format!(
-            "{} is of cluster {cluster_id:x}, and the source is {:x}: correct --follow, or remove \
-             the data of this cluster to follow the other",
+            "{} is of cluster {cluster_id:x}, and the source is {:x}: --follow is wrong, or the \
+             source was rebuilt (docs/runbooks/switch.md)",
             self.client.connector().address(),
             self.cluster_id
         )))

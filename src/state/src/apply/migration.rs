@@ -11,7 +11,9 @@ use crate::auth::stored::StoredAuth;
 use crate::auth::users::AuthStore;
 use crate::lease::{Grant, TTL_SECS_MAX};
 use bytes::Bytes;
-use detcd_proto::raftpb::MigrationPhase::{Closing, Finished, Following, Returning, Serving};
+use detcd_proto::raftpb::MigrationPhase::{
+    Closing, Finished, Following, Retired, Returning, Serving,
+};
 use detcd_proto::raftpb::migration_step::Step;
 use detcd_proto::raftpb::{
     CopiedLeases, CopiedRecords, MigrationCommand, MigrationResult, MigrationState, MigrationStep,
@@ -52,6 +54,20 @@ impl StateMachine {
     pub fn is_unwritten(&self, revision: i64) -> bool {
         let is_after = |written| written < revision && revision <= self.store.revision();
         self.migration.written().is_some_and(is_after)
+    }
+
+    /// The last revision of which the store has all keys. A new import appends to the previous
+    /// copy, which was compacted at its last revision beforehand. So that copy stays until the
+    /// import ends.
+    ///
+    /// # Errors
+    /// During the first import.
+    pub fn complete_revision(&self) -> Result<i64> {
+        match self.migration.check_imported() {
+            Ok(()) => Ok(self.store.revision()),
+            Err(_) if self.store.compact_revision() > 0 => Ok(self.store.compact_revision()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Applies a step. Records are only checked, and returned for `copy_on`.
@@ -136,9 +152,21 @@ impl StateMachine {
         if matches!(state.phase(), Closing | Returning) {
             return Err(Error::Migrating("another command is under way (migrate status)"));
         }
+        let retires = command == i32::from(MigrationCommand::Retire);
+        if retires && state.phase() == Following {
+            return Err(Error::Migrating("the source serves already"));
+        }
+
         next_epoch(state);
         (state.command, state.command_term) = (command, self.applied().term);
         (state.command_epoch, state.result) = (state.epoch, None);
+
+        // No phase follows this one, because a restored source may serve at any time.
+        if retires {
+            state.set_phase(Retired);
+            set_problem(state, String::new(), false);
+            end_command(state, MigrationResult::default());
+        }
         Ok(())
     }
 
@@ -147,6 +175,7 @@ impl StateMachine {
         let is_closed = self.members.iter().all(|member| state.confirmed.contains(&member.id));
         let is_permitted = match (state.phase(), to.phase()) {
             (Following, Closing) | (Serving, Returning) => is_whole,
+            // Only logs of 0.3.0 go straight to `Finished`.
             (Closing, Serving | Finished) => is_whole && is_closed,
             (Returning, Following) => is_whole && state.written == self.store.revision(),
             (Closing, Following) | (Returning, Serving) | (Serving, Finished) => true,

@@ -7,11 +7,12 @@ use super::request::Op;
 use crate::alarm::{LEASE_COST_BYTES, put_cost_bytes, txn_cost_bytes};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+use detcd_proto::raftpb::{MigrationCommand, migration_step::Step};
 
 /// The newest feature version that this build knows. It grows when operations are added, when an
 /// old one gets another effect, or when members treat each other's messages or files in a new way.
 /// Nothing of a feature version is used before every member has it.
-pub const FEATURE_VERSION: u32 = 6;
+pub const FEATURE_VERSION: u32 = 7;
 /// The feature version of the operations on users and roles, and of no others.
 const USERS: u32 = 2;
 /// The feature version at which checkpoints may be compressed.
@@ -20,6 +21,8 @@ pub const COMPRESSED_CHECKPOINTS: u32 = 3;
 pub const PROPOSALS_OF_ONE_TERM: u32 = 4;
 /// The feature version at which a lease may have a negative id.
 pub const NEGATIVE_LEASE_IDS: u32 = 6;
+/// The feature version at which a cluster can retire from a migration.
+pub const SLOW_WAY_BACK: u32 = 7;
 
 /// One row of the table.
 pub struct Operation<'a> {
@@ -116,6 +119,11 @@ pub fn of(op: &Op) -> Operation<'_> {
         Op::AuthRoleRevokePermission(_) => auth_op("AuthRoleRevokePermission", Needs::Admin),
         // The member that proposes it has checked the password.
         Op::AuthToken(_) => auth_op("Authenticate", Needs::Nothing),
+        Op::Migration(step)
+            if step.step == Some(Step::Command(MigrationCommand::Retire.into())) =>
+        {
+            Operation { feature_version: SLOW_WAY_BACK, ..cluster("Migration", Needs::Admin) }
+        }
         Op::Migration(_) => Operation { feature_version: 5, ..cluster("Migration", Needs::Admin) },
     }
 }

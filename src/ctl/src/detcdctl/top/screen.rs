@@ -223,7 +223,7 @@ fn clients(cluster: &Cluster<'_>) -> Line<'static> {
 /// The lag and the last comparison, if the cluster follows another.
 fn migration(cluster: &Cluster<'_>) -> Option<Line<'static>> {
     let all = cluster.samples().filter_map(|one| Migration::of(one.seen.metrics.as_ref()?));
-    let Migration { summary, differs, is_held_up } = Migration::worst(all)?;
+    let Migration { summary, differs, is_held_up, .. } = Migration::worst(all)?;
     let line = Line::from(format!("migration: {summary}"));
     Some(if differs || is_held_up { line.red().bold() } else { line })
 }

@@ -123,3 +123,23 @@ fn a_key_that_was_copied_before_an_upgrade_gets_its_negative_lease() {
     log.apply(Op::ClusterVersion(raise)).expect("a new feature version");
     assert_eq!(Vec::from_iter(log.0.lessor.keys(-1).cloned()), ["k"]);
 }
+
+#[test]
+fn a_retired_cluster_never_serves_again() {
+    let retire = Step::Command(MigrationCommand::Retire.into());
+    let mut log = Log::following();
+    assert!(log.step(retire.clone()).is_err(), "the source has newer data");
+
+    log.enter(Closing).expect("the copy is whole");
+    for id in Vec::from_iter(log.0.members.iter().map(|member| member.id)) {
+        log.step(Step::Confirm(id)).expect("a step");
+    }
+    log.enter(Serving).expect("all have closed");
+    log.step(retire.clone()).expect("it serves");
+    log.step(retire).expect("it can be repeated");
+
+    for phase in [Following, Closing, Serving, Returning, Finished] {
+        assert_eq!(log.enter(phase), Err(OUT_OF_DATE));
+    }
+    assert_eq!(log.put(), Err(crate::migration::IS_RETIRED));
+}

@@ -1,0 +1,58 @@
+//! The operator takes the slow way back, as `detcdctl migrate back --snapshot` tells: retires the
+//! copy, takes its backup, and restores the source from it. The clients call all the while.
+
+use super::World;
+use super::machines::{COPY, own_address};
+use crate::random::SimRng;
+use crate::timer::{sleep, timeout};
+use crate::world::harness::http;
+use detcd_proto::etcdserverpb::SnapshotRequest;
+use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use detcd_proto::raftpb::migration_client::MigrationClient;
+use detcd_proto::raftpb::{MigrateRequest, MigrationCommand, MigrationPhase};
+use std::time::Duration;
+use tonic::Status;
+
+const BUMP: i64 = 1_000_000_000;
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) async fn go_back(world: &World, rng: &mut SimRng) {
+    let (revision, backup) = loop {
+        // The quick way was only slow, and has got there meanwhile.
+        if world.newest().phase() == MigrationPhase::Following {
+            return;
+        }
+        let member = COPY.start + rng.index(COPY.len());
+        match timeout(Duration::from_secs(10), retire(member)).await {
+            Ok(Ok(retired)) => break retired,
+            Ok(Err(_)) | Err(_) => sleep(PAUSE).await,
+        }
+    };
+    world.event_log.line(format_args!("retired at revision {revision}"));
+    world.history().bump = Some((revision, revision + BUMP));
+
+    // No restart and no new leader may make it serve again. Such a write would be lost.
+    world.machines.disturb(rng).await;
+    sleep(Duration::from_secs(2)).await;
+    while world.history().watched() < revision {
+        sleep(PAUSE).await;
+    }
+
+    world.machines.restore_source(backup, BUMP.unsigned_abs());
+    world.event_log.reach("went back the slow way");
+}
+
+/// Returns the last revision of the copy, and its backup.
+async fn retire(member: usize) -> Result<(i64, Vec<u8>), Status> {
+    let channel = http::channel(own_address(member), None);
+    let request = MigrateRequest { command: MigrationCommand::Retire.into() };
+    let status = MigrationClient::new(channel.clone()).migrate(request).await?.into_inner();
+
+    let mut chunks =
+        MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await?.into_inner();
+    let mut backup = Vec::new();
+    while let Some(chunk) = chunks.message().await? {
+        backup.extend_from_slice(&chunk.blob);
+    }
+    Ok((status.revision, backup))
+}
