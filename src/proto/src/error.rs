@@ -87,8 +87,8 @@ pub enum Error {
     Unreadable,
     /// The response needs more memory than one call can have. Nothing was done.
     ResponseTooLarge(Shortfall),
-    /// The same for the keys that a request would delete.
-    DeletionTooLarge(Shortfall),
+    /// The same for applying a write, such as the deletion of very many keys.
+    WriteTooLarge(Shortfall),
     /// A write was applied, and its response has found no memory.
     AppliedWithoutResponse,
     /// A backup was interrupted, because the state was replaced while it was read.
@@ -161,7 +161,7 @@ impl Error {
                 | Error::UnhealthyCluster
                 | Error::Unreadable
                 | Error::ResponseTooLarge(_)
-                | Error::DeletionTooLarge(_)
+                | Error::WriteTooLarge(_)
                 | Error::AppliedWithoutResponse
                 | Error::BackupInterrupted
                 | Error::Canceled

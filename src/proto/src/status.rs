@@ -124,9 +124,9 @@ pub fn to_status(error: Error) -> Status {
             "etcdserver: the response is too large: {shortfall}. Nothing was changed. Ask for \
              fewer keys at a time or for no values, or raise the memory limit"
         )),
-        Error::DeletionTooLarge(shortfall) => Status::resource_exhausted(format!(
-            "etcdserver: the deletion is too large: {shortfall}. Nothing was changed. Delete \
-             smaller ranges, or raise the memory limit"
+        Error::WriteTooLarge(shortfall) => Status::resource_exhausted(format!(
+            "etcdserver: the write is too large: {shortfall}. Nothing was changed. Delete \
+             or change fewer keys at a time, or raise the memory limit"
         )),
         Error::PasswordTooLong => Status::new(Unknown, "bcrypt: password length exceeds 72 bytes"),
         Error::Migrating(text) => Status::new(Unavailable, format!("etcdserver: {text}")),
@@ -205,7 +205,7 @@ mod tests {
                 "PasswordTooLong",
                 "OverLimit",
                 "ResponseTooLarge",
-                "DeletionTooLarge",
+                "WriteTooLarge",
             ]
             .map(str::to_string),
         );

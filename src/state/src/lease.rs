@@ -27,6 +27,10 @@ pub(crate) const TTL_SECS_MAX: i64 = 9_000_000_000;
 /// The memory of a lease, and of each attached key without its name.
 const LEASE_BYTES: usize = 640;
 const ATTACHMENT_BYTES: usize = 80;
+/// The end of a lease deletes all its keys at once, and nobody can refuse that. So beyond so many
+/// keys, each counts with the memory for its deletion.
+const SMALL_LEASE_KEYS: usize = 1000;
+const DELETION_BYTES: usize = 384;
 
 /// How often the leader saves the remaining time of a long lease in the log, by default.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
@@ -154,9 +158,11 @@ pub struct Lessor {
     attachment_bytes: usize,
 }
 
-/// The memory for attaching a key to a lease. A long key is shared with the store.
-fn attachment_bytes(key: &Bytes) -> usize {
-    ATTACHMENT_BYTES + key.len().min(256)
+/// The memory for attaching a key to a lease with `other_keys`. A long key is shared with the
+/// store.
+fn attachment_bytes(key: &Bytes, other_keys: usize) -> usize {
+    let deletion_bytes = if other_keys < SMALL_LEASE_KEYS { 0 } else { DELETION_BYTES };
+    ATTACHMENT_BYTES + key.len().min(256) + deletion_bytes
 }
 
 impl Lessor {
@@ -233,9 +239,9 @@ impl Lessor {
             assert!(self.checkpoints.remove(&(at, id)), "lease {id} had a lost checkpoint");
         }
         self.hash = self.hash.wrapping_sub(lease_hash(id, &lease));
-        for key in &lease.keys {
+        for (position, key) in lease.keys.iter().enumerate() {
             self.hash = self.hash.wrapping_sub(attachment_hash(id, key));
-            self.attachment_bytes -= attachment_bytes(key);
+            self.attachment_bytes -= attachment_bytes(key, position);
         }
         Ok(lease.keys.into_iter().collect())
     }
@@ -261,7 +267,7 @@ impl Lessor {
         if !lease.keys.contains(key) {
             lease.keys.insert(key.clone());
             self.hash = self.hash.wrapping_add(attachment_hash(id, key));
-            self.attachment_bytes += attachment_bytes(key);
+            self.attachment_bytes += attachment_bytes(key, lease.keys.len() - 1);
         }
     }
 
@@ -271,7 +277,7 @@ impl Lessor {
             && lease.keys.remove(key)
         {
             self.hash = self.hash.wrapping_sub(attachment_hash(id, key));
-            self.attachment_bytes -= attachment_bytes(key);
+            self.attachment_bytes -= attachment_bytes(key, lease.keys.len());
         }
     }
 

@@ -166,3 +166,40 @@ async fn a_follower_whose_keys_do_not_fit_stops_and_names_a_limit_that_is_enough
     cluster.spawn_with(2, &[&format!("--memory-limit-bytes={}", mib << 20)]).expect("it starts");
     until("it serves", || async { put(&urls[2], "b", "").await.is_ok() }).await;
 }
+
+/// The kernel's own figure, so it includes whatever nobody has counted.
+fn peak_mib(cluster: &Cluster) -> f64 {
+    process::usage::peak_rss_mib(&cluster.pids())
+}
+
+#[tokio::test]
+async fn short_writes_do_not_bring_all_values_into_memory() {
+    let (cluster, url, mut client) = start().await;
+    put_keys(&url, "a/", 100, 0, 1_000_000).await;
+    let before = peak_mib(&cluster);
+
+    let rewrites = (0..100).map(|number| {
+        let put = pb::PutRequest { ignore_value: true, ..put_request(&format!("a/{number}"), "") };
+        pb::RequestOp { request: Some(Request::RequestPut(put)) }
+    });
+    let mut txn = pb::TxnRequest { success: rewrites.collect(), ..Default::default() };
+    let refusal = client.call(txn.clone()).await.expect_err("it can never fit");
+    assert!(refusal.to_string().contains("the write is too large"), "{refusal}");
+
+    txn.success.truncate(1);
+    txn.compare.push(pb::Compare {
+        key: "a/".into(),
+        range_end: "a0".into(),
+        target: pb::compare::CompareTarget::Value.into(),
+        result: pb::compare::CompareResult::NotEqual.into(),
+        target_union: Some(pb::compare::TargetUnion::Value("x".into())),
+    });
+    // On a slow machine the call may time out, and is applied all the same.
+    let _may_time_out = client.call(txn).await;
+    until("it is applied", || async {
+        let read = bounded(kv(&url).range(get_request("a/0", false))).await;
+        read.is_ok_and(|read| read.kvs[0].version == 2)
+    })
+    .await;
+    assert!(peak_mib(&cluster) < before + 40.0, "from {before} to {}", peak_mib(&cluster));
+}

@@ -61,7 +61,11 @@ impl PartialFile {
     /// Syncs the file, and renames it to its target.
     pub(crate) fn publish(self) -> io::Result<()> {
         self.file.sync_all().map_err(naming(&self.target))?;
-        fs::rename(&self.path, &self.target).map_err(naming(&self.target))
+        fs::rename(&self.path, &self.target).map_err(naming(&self.target))?;
+
+        // Otherwise a power cut could take the name back. Not every file system can do this.
+        File::open(directory_of(&self.target)).and_then(|dir| dir.sync_all()).ok();
+        Ok(())
     }
 }
 

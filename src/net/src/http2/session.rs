@@ -63,6 +63,8 @@ pub struct Session {
     is_lost: bool,
     /// See `narrow`.
     is_narrow: bool,
+    /// `OUTPUT_DATA_BYTES`, or less after `limit_output`.
+    output_data_bytes: usize,
     unread: usize,
     window: Window,
     estimator: Estimator,
@@ -136,6 +138,7 @@ impl Session {
             is_closed: false,
             is_lost: false,
             is_narrow: false,
+            output_data_bytes: OUTPUT_DATA_BYTES.get(),
             unread: 0,
             window: Window::new(settings.connection_window),
             estimator: Estimator::default(),
@@ -183,6 +186,11 @@ impl Session {
             self.window.open += more;
             self.write(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
         }
+    }
+
+    /// Lets at most about so many bytes of responses wait for the socket, to save memory.
+    pub fn limit_output(&mut self, bytes: usize) {
+        self.output_data_bytes = self.output_data_bytes.min(bytes);
     }
 
     /// Slows the client down for good: of each request it may send only the beginning, until the
@@ -520,7 +528,7 @@ impl Session {
         let Some(stream) = self.streams.get_mut(&id) else { return false };
         let window = self.send_window.min(self.stream_send_window + stream.send_credit);
         let bytes = data.len() as i64;
-        let has_turn = self.queue.is_empty() && self.output.len() < OUTPUT_DATA_BYTES.get();
+        let has_turn = self.queue.is_empty() && self.output.len() < self.output_data_bytes;
         if !has_turn || bytes > window.min(PAYLOAD_BYTES_MAX as i64) {
             return false;
         }
@@ -551,9 +559,7 @@ impl Session {
 
     /// Whether `fill_output` has something to do.
     pub(super) fn can_fill(&self) -> bool {
-        !self.queue.is_empty()
-            && self.send_window > 0
-            && self.output.len() < OUTPUT_DATA_BYTES.get()
+        !self.queue.is_empty() && self.send_window > 0 && self.output.len() < self.output_data_bytes
     }
 
     /// Moves unsent data to the output, one frame of each stream in turn.

@@ -248,6 +248,10 @@ impl Budget {
         is_scarce && !self.is_small(flow, 0)
     }
 
+    pub(super) fn is_backed_up(&self) -> bool {
+        !self.waiting.is_empty() && self.ledger.totals.proven.of(Charge::Buffered) > self.bytes / 4
+    }
+
     /// Whether a port has space for a connection, if need be in place of unauthenticated ones.
     pub(super) fn make_room_on_port(&mut self, port: Port, most: usize) -> bool {
         if let Some(excess) = self.ledger.connections[port as usize].checked_sub(most) {

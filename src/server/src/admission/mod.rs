@@ -94,6 +94,11 @@ impl Admission {
         self.with(|state| state.call_bytes_max())
     }
 
+    /// Whether calls wait for memory, of which much is taken by what waits in buffers and queues.
+    pub(crate) fn is_backed_up(&self) -> bool {
+        self.with(|state| state.budget.is_backed_up())
+    }
+
     /// Leaves to clients what the store does not hold.
     pub(crate) fn set_store_bytes(&self, store_bytes: usize) {
         self.with(|state| state.budget.bytes = self.limit.budget_bytes(store_bytes));

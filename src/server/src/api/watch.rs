@@ -98,7 +98,7 @@ struct Responses {
     turn: Option<BoxFuture<'static, ()>>,
     /// The events that are next in line, while they wait for memory.
     reservation: Option<(Batch, BoxFuture<'static, Result<(), Error>>)>,
-    /// What the permit is charged for events that only this stream keeps in memory.
+    /// What the permit is charged for events that stay in the hub meanwhile.
     buffered_bytes: usize,
     /// `None` once the client has closed its sending side.
     requests: Option<Streaming<WatchRequest>>,
@@ -147,22 +147,20 @@ impl Responses {
 
             match (polled, next) {
                 (Poll::Pending, Some(batch)) => {
-                    self.charge_buffered(batch.unshared_bytes);
+                    self.charge_buffered(batch.queued_bytes);
                     let permit = self.permit.clone();
                     let wait = async move { permit.wait_for(encoding_bytes(&permit, batch)).await };
                     self.reservation = Some((batch, wait.boxed()));
                 }
-                (Poll::Pending, None) => {
+                // The further fragments stay in the hub.
+                (Poll::Ready(Some(Ok(response))), batch) if response.fragment => {
+                    self.charge_buffered(batch.map_or(self.buffered_bytes, |it| it.queued_bytes));
+                    return Poll::Ready(Some(Ok(response)));
+                }
+                (polled, _) => {
                     self.charge_buffered(0);
-                    return Poll::Pending;
+                    return polled;
                 }
-                // The charge stays while the response is sent. It stands for its further fragments,
-                // and for the events that the hub queues meanwhile.
-                (response, Some(batch)) => {
-                    self.charge_buffered(batch.unshared_bytes);
-                    return response;
-                }
-                (response, None) => return response,
             }
         }
     }
@@ -215,9 +213,9 @@ impl Responses {
     }
 }
 
-/// The memory for sending events, beside their values, which are in memory already.
+/// The memory for sending events, beside what they take in the queue already.
 fn encoding_bytes(permit: &Permit, batch: Batch) -> usize {
-    permit.response_bytes(batch.size) - batch.unshared_bytes
+    permit.response_bytes(batch.size) - batch.queued_bytes.min(batch.size.bytes)
 }
 
 impl Stream for Responses {

@@ -3,7 +3,7 @@
 //!
 //! The state lock blocks all other tasks. So if a block is not in the page cache, the read fails
 //! and the block is noted. The reader then releases the lock, fetches the noted blocks, and tries
-//! again (`DataFileTable::when_fetched`). The fetched blocks stay until the reader is done,
+//! again (`DataFileTable::when_fetched`). The fetched blocks stay while the reader uses them,
 //! however small the cache is, so each attempt gets further than the one before.
 
 use super::block_cache::{BlockCache, BlockId};
@@ -19,6 +19,9 @@ use tokio::sync::Semaphore;
 /// The most blocks fetched at once. Each takes a thread of the blocking pool, which fsyncs need
 /// too.
 const FETCHES_MAX: Threshold = Threshold::new("block-reader/fetches-max", 64, 1);
+/// A block that so many attempts have not used is released. A compare of a range goes on where its
+/// last attempt ended, and would otherwise hold all values of the range.
+const UNUSED_ATTEMPTS_MAX: u64 = 3;
 
 /// A block that can't be read, or does not verify.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +32,10 @@ pub(crate) struct Corrupt;
 pub struct NeededBlocks {
     /// Blocks that the last attempt could not read.
     missing: BTreeSet<BlockId>,
-    /// Blocks that were read or fetched since the first one was missing.
-    held: BTreeMap<BlockId, Result<Bytes, Corrupt>>,
+    /// Blocks that were read or fetched since the first one was missing, each with the last
+    /// attempt that used it.
+    held: BTreeMap<BlockId, (Result<Bytes, Corrupt>, u64)>,
+    attempts: u64,
     holds: bool,
 }
 
@@ -67,6 +72,9 @@ impl BlockReader {
     /// Runs one attempt of a reader.
     pub(crate) fn attempt<T>(&self, needs: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
         needs.missing.clear();
+        needs.held.retain(|_, (_, used_in)| needs.attempts - *used_in < UNUSED_ATTEMPTS_MAX);
+        needs.attempts += 1;
+
         NEEDS.set(Some(std::mem::take(needs)));
         let response = read();
         *needs = NEEDS.take().expect("a thread makes one attempt at a time");
@@ -76,7 +84,12 @@ impl BlockReader {
     /// The records of a block; `None` if that would mean waiting for the disk.
     pub(crate) fn now(&self, file: &DataFile, number: usize) -> Result<Option<Bytes>, Corrupt> {
         let id = (file.meta().id, number);
-        let held = NEEDS.with_borrow(|needs| needs.as_ref()?.held.get(&id).cloned());
+        let held = NEEDS.with_borrow_mut(|needs| {
+            let needs = needs.as_mut()?;
+            let (block, used_in) = needs.held.get_mut(&id)?;
+            *used_in = needs.attempts;
+            Some(block.clone())
+        });
         if let Some(held) = held {
             return held.map(Some);
         }
@@ -89,7 +102,7 @@ impl BlockReader {
         };
         NEEDS.with_borrow_mut(|needs| match (needs, &block) {
             (Some(needs), Some(block)) if needs.holds => {
-                needs.held.insert(id, Ok(block.clone()));
+                needs.held.insert(id, (Ok(block.clone()), needs.attempts));
             }
             (Some(needs), None) => {
                 needs.missing.insert(id);
@@ -110,7 +123,9 @@ impl BlockReader {
         // A closed data file was rewritten, and its values are in another data file now.
         let open = missing.into_iter().filter_map(|id| Some((id, find(id.0)?)));
         let fetched = open.map(|(id, file)| async move { (id, self.wait_for(&file, id).await) });
-        needs.held.extend(futures::future::join_all(fetched).await);
+        for (id, block) in futures::future::join_all(fetched).await {
+            needs.held.insert(id, (block, needs.attempts));
+        }
     }
 
     async fn wait_for(&self, file: &DataFile, id: BlockId) -> Result<Bytes, Corrupt> {

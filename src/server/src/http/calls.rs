@@ -135,7 +135,8 @@ impl ClientCalls {
         let output_bytes = output - output % BUFFER_STEP_BYTES;
 
         if unread_bytes != self.unread_bytes || output_bytes != self.output_bytes {
-            permit.set(Charge::Buffered, unread_bytes + output_bytes);
+            // The buffer of the output grows by doubling.
+            permit.set(Charge::Buffered, unread_bytes + 2 * output_bytes);
         }
         if output_bytes > 0 {
             permit.await_client();

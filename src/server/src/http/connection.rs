@@ -213,6 +213,9 @@ impl AsyncRead for &OpenPage {
 /// The driver is a task of its own, so that its turns do not poll the timers of this one.
 async fn serve_http2(stream: Box<dyn Socket>, client: Arc<Client>, ending: &Ending<'_>) {
     let session = Arc::new(Mutex::new(Session::new(settings::http2(&client.listener))));
+    if matches!(client.listener.role, Role::Clients(..)) {
+        lock(&session).limit_output(client.listener.settings.limits.memory().output_bytes());
+    }
     let driver = Driver::new(stream, session.clone(), ClientCalls::new(client.clone()));
     let mut driver = Aborted(tokio::spawn(driver.run()));
     let (clock, was_asked) = (ending.clock, || lock(&session).was_asked());

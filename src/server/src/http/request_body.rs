@@ -13,8 +13,8 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use tonic::Status;
 use tonic::body::Body;
 
-/// A request is in memory as it arrived, and as an entry of the log on its way to the disk.
-const COPIES: usize = 3;
+/// A request is in memory as it arrived, as an entry, in the buffer of the WAL, and in the store.
+const COPIES: usize = 4;
 /// The same for a list of URLs, in which two bytes make a `String`.
 const URL_COPIES: usize = 32;
 /// The decoder refuses deeper messages. Each transaction is two levels.

@@ -32,9 +32,16 @@ impl MemoryLimit {
         self.0 / 16
     }
 
+    /// What may wait for the socket of one client. There may be a thousand of them.
+    pub(crate) fn output_bytes(self) -> usize {
+        self.0 / 4096
+    }
+
     /// What is left for the store and for clients.
     pub(crate) fn usable_bytes(self) -> usize {
-        // An entry that waits for a checkpoint is both in the log and in the store.
+        // The queue of entries for a checkpoint counts twice, in the log and in the store. The two
+        // caches are those of blocks and of entries. Cached values count for the store, writes in
+        // flight for their clients, and the other queues mostly share their bytes with all these.
         let buffers = 2 * self.queue_bytes() + 2 * self.cache_bytes();
         self.loadable_bytes() - buffers
     }

@@ -80,20 +80,22 @@ impl Applier {
             while !left.is_empty() {
                 let round = self.files.corruption.round();
                 let attempt = || self.apply_chunk(left, &mut under_way);
-                let Applied { entries: done, conf_changes, waits } =
+                let Applied { entries: done, conf_changes, waits, value_bytes } =
                     self.files.attempt(&mut needs, attempt);
                 let (applied, behind) = left.split_at(done);
                 left = behind;
                 if let Some(index) = applied.last().map(|entry| entry.index) {
                     needs.release();
+                    // A short put with `ignore_value` brings a long value into memory.
                     let bytes = applied.iter().map(|entry| entry.data.len() as u64).sum();
-                    self.note_applied(index, bytes);
+                    self.note_applied(index, value_bytes.max(bytes));
                     if self.inbox.send(Event::Applied { index, conf_changes }).await.is_err() {
                         return false;
                     }
                 }
                 // An installed snapshot includes the entry that waits.
                 let replaced = if !waits {
+                    needs.release();
                     false
                 } else if needs.lacks_some() {
                     self.fetch(&mut needs, jobs).await
@@ -220,6 +222,7 @@ impl Applier {
         let mut state = self.writer.write();
         let mut hashes = self.state.hashes();
         let alarms = state.alarms.list(AlarmType::None);
+        let resident_before = state.store.resident_bytes();
         let (mut done, mut waits) = (0, state.is_lost());
         let mut budget = self.settings.limits.apply_step_keys;
         // No entry is applied to a lost state.
@@ -266,6 +269,7 @@ impl Applier {
         self.space.applied(state.store.live_bytes(), alarmed);
         self.space.keys_take(state.key_memory_bytes());
         let alarms_after = state.alarms.list(AlarmType::None);
+        let value_bytes = state.store.resident_bytes().saturating_sub(resident_before);
         drop((state, hashes));
         // Not earlier: the callers may be on other threads, and would wait for the state there.
         self.pending.lock().respond_to_all(responses);
@@ -273,7 +277,7 @@ impl Applier {
         if let Some(last) = chunk[..done].last() {
             self.metrics.proposals_applied_total.set(last.index as i64);
         }
-        Applied { entries: done, conf_changes, waits }
+        Applied { entries: done, conf_changes, waits, value_bytes }
     }
 
     /// Begins to apply an entry. Stops the member at one that it does not understand, because it
@@ -429,6 +433,8 @@ struct Applied {
     conf_changes: Vec<raftpb::ConfChange>,
     /// The next entry needs a value that can't be read now.
     waits: bool,
+    /// The memory of the values that were written.
+    value_bytes: u64,
 }
 
 fn members_changed(state: &StateMachine) -> recorder::Event {

@@ -105,11 +105,21 @@ impl WatchService {
         let (mut pace, mut needs) = (None, NeededBlocks::default());
         while self.next_step(&mut needs).await {
             yield_now().await;
+            self.await_memory().await;
             if self.watchers.hub().farthest_behind() > FAR_BEHIND.get() as i64 {
                 let pace = pace
                     .get_or_insert_with(|| Pace::with_bursts(self.clock.clone(), CATCH_UP_BURST));
                 pace.rest().await;
             }
+        }
+    }
+
+    /// Pauses while much of what was read still waits for the memory to be sent. The pause has a
+    /// bound, because somebody else's flood may be the cause.
+    async fn await_memory(&self) {
+        let until = self.clock.now() + CHECK_MAX;
+        while self.admission.is_backed_up() && self.clock.now() < until {
+            self.clock.sleep(CHECK_MIN).await;
         }
     }
 

@@ -19,19 +19,23 @@ const STEP_KEYS: Threshold = Threshold::new("write-memory/step-keys", 512, 1);
 #[derive(Clone, Copy, Default)]
 struct Demand {
     response: ResponseSize,
-    deletion_bytes: usize,
+    /// For tombstones, and for values that are written again.
+    apply_bytes: usize,
 }
 
 /// Whether a write may take much more memory than its request.
 pub(super) fn may_need_memory(op: &Op) -> bool {
-    matches!(op, Op::Txn(_) | Op::DeleteRange(_) | Op::Put(PutRequest { prev_kv: true, .. }))
+    match op {
+        Op::Put(put) => put.prev_kv || put.ignore_value,
+        op => matches!(op, Op::Txn(_) | Op::DeleteRange(_)),
+    }
 }
 
 /// Waits until the call has the memory for `op`. The caller must be permitted to read its keys,
 /// because an error tells their size.
 ///
 /// # Errors
-/// `ResponseTooLarge` or `DeletionTooLarge` if it can never fit; `OverLimit` if it can't now.
+/// `ResponseTooLarge` or `WriteTooLarge` if it can never fit; `OverLimit` if it can't now.
 pub(super) async fn reserve(state: &State, permit: &Permit, op: &Op) -> Result<()> {
     let demand = match op {
         Op::Put(put) => of_put(state, put),
@@ -41,25 +45,30 @@ pub(super) async fn reserve(state: &State, permit: &Permit, op: &Op) -> Result<(
     };
 
     let response_bytes = permit.response_bytes(demand.response);
-    match permit.reserve(permit.data_bytes() + response_bytes + demand.deletion_bytes).await {
-        Err(Error::ResponseTooLarge(shortfall)) if demand.deletion_bytes > response_bytes => {
-            Err(Error::DeletionTooLarge(shortfall))
+    match permit.reserve(permit.data_bytes() + response_bytes + demand.apply_bytes).await {
+        Err(Error::ResponseTooLarge(shortfall)) if demand.apply_bytes > response_bytes => {
+            Err(Error::WriteTooLarge(shortfall))
         }
         outcome => outcome,
     }
 }
 
 fn of_put(state: &State, put: &PutRequest) -> Demand {
-    if !put.prev_kv {
-        return Demand::default();
+    let mut demand = Demand::default();
+    if put.prev_kv {
+        demand.response = state.read().store.size_of_key(&put.key);
     }
-    Demand { response: state.read().store.size_of_key(&put.key), deletion_bytes: 0 }
+    if put.ignore_value {
+        // The value is read, and then stays in memory until a checkpoint has encoded it.
+        demand.apply_bytes = 3 * state.read().store.size_of_key(&put.key).bytes;
+    }
+    demand
 }
 
 async fn of_deletion(state: &State, deletion: &DeleteRangeRequest) -> Demand {
     let mut demand = Demand::default();
     if !deletion.range_end.is_empty() {
-        demand.deletion_bytes = state.read().store.deletion_bytes(deletion);
+        demand.apply_bytes = state.read().store.deletion_bytes(deletion);
     }
     if deletion.prev_kv {
         let previous = RangeRequest {
@@ -76,7 +85,7 @@ async fn of_deletion(state: &State, deletion: &DeleteRangeRequest) -> Demand {
 async fn of_txn(state: &State, txn: &TxnRequest) -> Demand {
     let success = of_branch(state, &txn.success).await;
     let failure = of_branch(state, &txn.failure).await;
-    std::cmp::max_by_key(success, failure, |demand| demand.response.bytes + demand.deletion_bytes)
+    std::cmp::max_by_key(success, failure, |demand| demand.response.bytes + demand.apply_bytes)
 }
 
 async fn of_branch(state: &State, operations: &[RequestOp]) -> Demand {
@@ -90,7 +99,7 @@ async fn of_branch(state: &State, operations: &[RequestOp]) -> Demand {
             None => continue,
         };
         sum.response += demand.response;
-        sum.deletion_bytes += demand.deletion_bytes;
+        sum.apply_bytes += demand.apply_bytes;
     }
     sum
 }
@@ -108,7 +117,7 @@ async fn of_range(state: &State, range: &RangeRequest) -> Demand {
         // Whether the range is valid is for apply to say.
         Box::pin(measure(state, range)).await.unwrap_or_default()
     };
-    Demand { response, deletion_bytes: 0 }
+    Demand { response, apply_bytes: 0 }
 }
 
 /// The size of the response to a range, found in steps between which other tasks run.

@@ -2,8 +2,8 @@
 
 use detcd_env::Clock;
 use libmimalloc_sys::{
-    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
-    mi_zalloc_aligned,
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_set_default, mi_option_t,
+    mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::Arc;
@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// How often the allocator is asked.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Up to this memory limit, memory is worth more than the time for fresh pages.
+const SMALL_LIMIT_BYTES: usize = 256 << 20;
 
 /// mimalloc, asked for an alignment only where it does not give that anyway. The crate `mimalloc`
 /// always asks, and then what is no power of two, the blocks of the store above all, takes the next
@@ -77,6 +79,18 @@ pub(crate) fn use_small_pages() {
     let (disable, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
     // SAFETY: the call takes only numbers. If the kernel refuses it, nothing changes.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) };
+}
+
+/// Under a small limit, has freed pages returned at once. By default they stay for a second, in
+/// which a busy member frees more than such a limit leaves.
+pub(crate) fn fit_to_limit(limit_bytes: usize) {
+    /// `mi_option_purge_delay` of `mimalloc.h`, in milliseconds. The bindings do not name it.
+    const PURGE_DELAY: mi_option_t = 15;
+
+    if limit_bytes <= SMALL_LIMIT_BYTES {
+        // SAFETY: the call takes only numbers, and no other thread changes options.
+        unsafe { mi_option_set_default(PURGE_DELAY, 0) };
+    }
 }
 
 /// Gives back what the allocator keeps for the time being. It does so by itself only while memory

@@ -98,7 +98,9 @@ impl Host for System {
     }
 
     fn complete(&self, config: Config) -> Config {
-        machine::complete(config)
+        let config = machine::complete(config);
+        memory::fit_to_limit(config.memory_limit_bytes.unwrap_or(usize::MAX));
+        config
     }
 
     fn clock(&self) -> Arc<dyn Clock> {

@@ -368,3 +368,21 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_large_lease_counts_with_the_memory_for_deleting_its_keys() {
+    let memory_with = |leases: i64| {
+        let mut lessor = Lessor::new(1);
+        for id in 1..=leases {
+            lessor.grant(Grant { id, index: 1 }, 5, Duration::ZERO).expect("a new id");
+        }
+        (0..5000).for_each(|key| lessor.attach(&key.to_string().into(), 1 + key % leases));
+        let bytes = lessor.memory_bytes();
+
+        lessor.detach(&"0".into(), 1);
+        (1..=leases).for_each(|id| drop(lessor.revoke(id)));
+        assert_eq!(lessor.memory_bytes(), 0);
+        bytes
+    };
+    assert!(memory_with(1) > 4 * memory_with(5));
+}

@@ -4,6 +4,7 @@ use crate::mvcc::index::Walk;
 use crate::mvcc::log::Version;
 use crate::mvcc::revision::{KeyRange, Point};
 use crate::mvcc::store::Store;
+use crate::mvcc::work::BYTES_PER_KEY;
 use bytes::Bytes;
 use detcd_proto::Result;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -117,7 +118,11 @@ impl Store {
         if let KeyRange::One(key) = &range {
             let id = self.index.get(&self.keys, key);
             return match id.and_then(|id| self.visible_at(id, point)) {
-                Some(record) => holds_for(self, compare, record).map(Some),
+                Some(record) if *budget == 0 && value_cost(compare, record) > 0 => Ok(None),
+                Some(record) => {
+                    *budget = budget.saturating_sub(value_cost(compare, record));
+                    holds_for(self, compare, record).map(Some)
+                }
                 None => Ok(Some(holds_for_absent(compare))),
             };
         }
@@ -135,6 +140,7 @@ impl Store {
             }
             *budget -= 1;
             if let Some(record) = self.visible_at(id, point) {
+                *budget = budget.saturating_sub(value_cost(compare, record));
                 outcome = holds_for(self, compare, record).map(Some);
                 found |= outcome.is_ok();
             }
@@ -155,6 +161,11 @@ impl Store {
 /// The operations that the outcome of the compares selects.
 pub(super) fn side(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     if succeeded { &request.success } else { &request.failure }
+}
+
+/// What reading a long value takes from the budget of a step, in keys.
+fn value_cost(compare: &Compare, record: &Version) -> usize {
+    if compare.target() == CompareTarget::Value { record.value.len() / BYTES_PER_KEY } else { 0 }
 }
 
 fn holds_for_absent(compare: &Compare) -> bool {

@@ -11,6 +11,7 @@ use crate::mvcc::pins::Pin;
 use crate::mvcc::range::{Creations, RangeCursor, point_named};
 use crate::mvcc::revision::Point;
 use crate::mvcc::store::Store;
+use crate::mvcc::work::BYTES_PER_KEY;
 use detcd_env::Threshold;
 use detcd_proto::Result;
 use detcd_proto::etcdserverpb::range_request::SortTarget;
@@ -30,8 +31,6 @@ use std::vec::IntoIter;
 const OPEN_KEYS: Threshold = Threshold::new("response/open-keys", 256, 1);
 /// Limit for the keys and values that are read at once.
 const CHUNK_BYTES: Threshold = Threshold::new("response/chunk-bytes", 1 << 20, 64);
-/// So many bytes cost a step as much as a key does.
-const BYTES_PER_KEY: usize = 2 << 10;
 
 /// One part of a response, in the order in which the request was executed.
 #[derive(Debug)]

@@ -503,6 +503,11 @@ impl Hub {
             if let Some(fragment) = stream.fragments.pop_front() {
                 return Some(fragment);
             }
+            if std::mem::take(&mut stream.sending_bytes) > 0 {
+                self.unpark(id);
+                continue;
+            }
+
             let turn = stream.line.pop_front()?;
             let response = match turn {
                 Turn::Reply(response) => {
@@ -553,6 +558,7 @@ impl Hub {
         }
         stream.queued -= items;
         stream.queued_bytes -= size;
+        stream.sending_bytes = size;
         self.queued_bytes -= size;
         watcher.quiet = false;
         watcher.in_line = !watcher.pending.is_empty();
@@ -643,7 +649,7 @@ impl Hub {
         let items_max =
             self.options.queue_items + self.options.queue_items_per_watcher * stream.ids.len();
 
-        if stream.queued >= items_max || stream.queued_bytes >= bytes_max {
+        if stream.queued >= items_max || stream.queued_bytes + stream.sending_bytes >= bytes_max {
             watcher.hits.clear();
             (watcher.state, watcher.next) = (State::Parked, revision);
             stream.parked.push(slot);
@@ -665,8 +671,8 @@ impl Hub {
     fn unpark(&mut self, id: StreamId) {
         let bytes_max = self.queue_bytes();
         let stream = self.streams[id.0 as usize].as_mut().expect("the stream is open");
-        let has_space =
-            stream.queued <= self.options.queue_items / 2 && stream.queued_bytes <= bytes_max / 2;
+        let has_space = stream.queued <= self.options.queue_items / 2
+            && stream.queued_bytes + stream.sending_bytes <= bytes_max / 2;
         if stream.parked.is_empty() || !has_space {
             return;
         }

@@ -45,6 +45,9 @@ pub(crate) struct Stream {
     pub(crate) fragments: VecDeque<WatchResponse>,
     pub(crate) queued: usize,
     pub(crate) queued_bytes: usize,
+    /// The events that the reader has taken last. They fill the queue until it asks for more, so
+    /// that a stream does not hold one large revision while it sends another.
+    pub(crate) sending_bytes: usize,
     /// The number of `Reply` turns in `line`.
     pub(crate) replies: usize,
     /// The number of `Progress` turns in `line`.
@@ -68,6 +71,7 @@ impl Stream {
             fragments: VecDeque::new(),
             queued: 0,
             queued_bytes: 0,
+            sending_bytes: 0,
             replies: 0,
             progress_in_line: 0,
             parked: Vec::new(),

@@ -58,8 +58,8 @@ pub struct Batch {
     pub revision: i64,
     /// The number of events, and their length.
     pub size: ResponseSize,
-    /// The part of that length which no other watcher keeps in memory.
-    pub unshared_bytes: usize,
+    /// The memory of their revisions, divided among all watchers that have them in their queues.
+    pub queued_bytes: usize,
     pub(crate) items: usize,
 }
 
@@ -177,9 +177,9 @@ impl Watcher {
             batch.items += 1;
             batch.revision = item.revision;
             batch.size += ResponseSize { keys: item.len(), bytes: item.size_bytes };
-            if Arc::strong_count(&item.changes) == 1 {
-                batch.unshared_bytes += item.size_bytes;
-            }
+
+            let revision_bytes = item.size_bytes + item.changes.len() * size_of::<Change>();
+            batch.queued_bytes += revision_bytes / Arc::strong_count(&item.changes);
         }
         batch
     }
