@@ -66,7 +66,7 @@ impl Node {
 
     /// Puts a program that only prints a text on the `PATH`.
     fn stub(&self, name: &str, prints: &str) {
-        self.write(name, &format!("#!/bin/sh\necho '{prints}'\n"));
+        self.write(name, &format!("#!/bin/sh\necho \"{prints}\"\n"));
         fs::set_permissions(self.dir.join(name), fs::Permissions::from_mode(0o755)).unwrap();
     }
 
@@ -229,7 +229,8 @@ fn a_step_out_of_order_changes_nothing() {
     node.write("etcd.yaml", &node.manifest());
     assert_succeeds(&node.run("sh", "out/install.sh front"));
 
-    node.stub("detcdctl", "phase      serving");
+    // Now the public and the private port lead to different clusters.
+    node.stub("detcdctl", "phase      serving at $ETCDCTL_ENDPOINTS");
     assert_fails(&node.run("sh", "out/install.sh follow"), "have changed");
     assert_fails(&node.run("sh", "out/install.sh give-up"), "etcd may lack writes");
     assert_fails(&node.run("sh", "out/install.sh final"), "migrate finish");

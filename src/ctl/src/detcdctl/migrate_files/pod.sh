@@ -26,6 +26,17 @@ install_front() {
     put front/detcd.yaml "$detcd_file"
 }
 
+# A pod gets a directory for its logs when it starts. A kubelet may keep those elsewhere, so this
+# goes on after a minute.
+await_new_pod() {
+    for _ in $(seq 60); do
+        if ls /var/log/pods 2>&1 | grep -vxF "$1" | grep -q _etcd; then
+            return
+        fi
+        sleep 1
+    done
+}
+
 install_final() {
     if [ -e final/etcd-detcd+json.yaml ]; then
         put final/etcd-detcd+json.yaml "$kubernetes/patches/etcd-detcd+json.yaml"
@@ -34,8 +45,11 @@ install_final() {
 
     # The kubelet registers a new pod with the API server first, and waits long if that has no
     # store. So the old detcd serves until then. The new one exits while the ports are taken.
+    old_pods=$(ls /var/log/pods || true)
     replace_etcd final
-    await "the kubelet to replace etcd's pod" test -e "$etcd_blocker"
+    await "the kubelet to accept the manifest" test -e "$etcd_blocker"
+    await_new_pod "$old_pods"
+
     await "the change of the peer URLs" update_peer_urls
     rm "$detcd_file"
 }
@@ -49,6 +63,14 @@ install_give_up() {
 await_clients() {
     [ -e "$manifests/kube-apiserver.yaml" ] && [ -e "$kubernetes/admin.conf" ] || return 0
     address=$(sed -n "s/.*advertise-address.endpoint: //p" "$manifests/kube-apiserver.yaml" | tr -d "'\"")
-    await "the API server at $address" kubectl --kubeconfig="$kubernetes/admin.conf" \
-        --server="https://$address" --request-timeout=10s get --raw=/readyz
+    [ -z "$address" ] || await "the API server at $address" stays_ready "$address"
+}
+
+# Its liveness probe has failed meanwhile, so the kubelet may still restart it.
+stays_ready() {
+    for pause in 0 5 5; do
+        sleep $pause
+        kubectl --kubeconfig="$kubernetes/admin.conf" --server="https://$1" --request-timeout=10s \
+            get --raw=/readyz || return
+    done
 }

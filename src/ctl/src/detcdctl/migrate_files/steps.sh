@@ -35,6 +35,11 @@ is_replaced() {
         is_healthy "$public_url"
 }
 
+is_forwarded() {
+    members=$(ETCDCTL_ENDPOINTS=$private_url detcdctl member list) &&
+        [ "$members" = "$(ETCDCTL_ENDPOINTS=$public_url detcdctl member list)" ]
+}
+
 # require_phase PHASE ADVICE
 require_phase() {
     status=$(detcdctl migrate status) || fail "the phase is unknown, so nothing was changed"
@@ -80,8 +85,11 @@ final)
     await_clients
     ;;
 give-up)
-    # While this node is not in front, there can't have been a switch.
-    is_etcd_original || require_phase following "etcd may lack writes; see 'detcdctl migrate back'"
+    # If this node's clients reach etcd, then etcd serves. That test needs no quorum of detcd,
+    # which the last nodes to give up do not have.
+    if ! is_etcd_original && ! is_forwarded; then
+        require_phase following "etcd may lack writes; see 'detcdctl migrate back'"
+    fi
     install_give_up
     await "etcd at $public_url" is_replaced
     await_clients
