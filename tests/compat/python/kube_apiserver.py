@@ -147,8 +147,9 @@ class ControlPlane:
         pki = self.pki
         self.spawn("api", [
             f"{self.options.kubernetes}/kube-apiserver", "--bind-address=127.0.0.1",
-            f"--secure-port={self.api_port}", "--advertise-address=127.0.0.1",
-            "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/12",
+            # The advertised address is only stored, under a lease. It must not be loopback.
+            f"--secure-port={self.api_port}", "--advertise-address=192.0.2.1",
+            "--service-cluster-ip-range=10.96.0.0/12",
             "--etcd-servers=" + ",".join(self.url(m, 0) for m in range(3)),
             f"--etcd-cafile={pki}/etcd/ca.crt", f"--etcd-certfile={pki}/apiserver-etcd-client.crt",
             f"--etcd-keyfile={pki}/apiserver-etcd-client.key", f"--client-ca-file={pki}/ca.crt",
