@@ -139,6 +139,8 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("disk-faults", 40, |sh| compat(sh, "disk_faults")),
     // Ten switches each way between a real etcd and detcd, under Kubernetes and under Patroni.
     stage("switch", 90, switch),
+    // The pages on the switch, command by command, under real kubelets and under systemd.
+    stage("kubelet", 120, kubelet),
     stage("partitions", 25, partitions),
     stage("sick-member", 45, sick_member),
     stage("fleets", 45, fleets),
@@ -243,6 +245,31 @@ fn switch(sh: &Shell) -> Result {
         }
     }
     Ok(())
+}
+
+fn kubelet(sh: &Shell) -> Result {
+    require_binaries(&["python3", "cc", "curl", "openssl", "pgrep", "systemctl"]);
+    require_network_namespaces(sh);
+    // The nodes are contained with cgroups v1.
+    require(cmd!(sh, "test -w /sys/fs/cgroup/memory/cgroup.procs"));
+
+    let kubernetes = work("kubernetes");
+    let packages = ["server", "node", "client"].map(|part| format!("kubernetes-{part}=1.34"));
+    require(cmd!(sh, "micromamba create -q -y -p {kubernetes} -c conda-forge {packages...}"));
+    let runtime = tools::container_runtime(sh)?;
+    let etcd = tools::etcd_release(sh, "v3.7.5")?.join("etcd");
+
+    // The pauses are measured, so the server is optimised.
+    cmd!(sh, "cargo build --release --bin detcd --bin detcdctl").run()?;
+    let programs = [
+        "--detcd=target/release/detcd".to_string(),
+        "--detcdctl=target/release/detcdctl".to_string(),
+        format!("--etcd={}", etcd.display()),
+        format!("--runtime={}", runtime.display()),
+    ];
+    cmd!(sh, "python3 -B tests/compat/python/switch_systemd.py").args(&programs).run()?;
+    let script = "tests/compat/python/switch_kubeadm.py";
+    Ok(cmd!(sh, "python3 -B {script} {programs...} --kubernetes={kubernetes}/bin").run()?)
 }
 
 fn rust_client(sh: &Shell) -> Result {

@@ -5,7 +5,7 @@ use crate::Result;
 use crate::runner::{WORK_DIR, skip};
 use std::env;
 use std::ffi::OsStr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use xshell::{Cmd, Shell, cmd};
 
 /// A path in the temporary directory that all stages of a run share.
@@ -55,15 +55,32 @@ pub(crate) fn debian(sh: &Shell, package: &str, binary: &str) -> Result<PathBuf>
     let dir = sh.create_dir(work(package))?;
     let paths = ["usr/bin", "usr/sbin"].map(|folder| dir.join(folder).join(binary));
     if !paths.iter().any(|path| path.exists()) {
-        let _dir = sh.push_dir(&dir);
-        if cmd!(sh, "apt-get -qq download {package}").run().is_err() {
-            require(cmd!(sh, "apt-get -qq update"));
-            require(cmd!(sh, "apt-get -qq download {package}"));
-        }
-        let deb = sh.read_dir(".")?.pop().ok_or("apt-get has left no file")?;
-        cmd!(sh, "dpkg -x {deb} .").run()?;
+        unpack_debian(sh, &[package], &dir)?;
     }
     Ok(paths.into_iter().find(|path| path.exists()).ok_or("the package lacks the binary")?)
+}
+
+/// Unpacks Debian's containerd with what it runs, into one directory. Returns that.
+pub(crate) fn container_runtime(sh: &Shell) -> Result<PathBuf> {
+    let dir = work("container-runtime");
+    if !dir.exists() {
+        sh.create_dir(&dir)?;
+        unpack_debian(sh, &["containerd", "runc", "containernetworking-plugins"], &dir)?;
+    }
+    Ok(dir)
+}
+
+/// Downloads packages into an empty directory, and unpacks them there.
+fn unpack_debian(sh: &Shell, packages: &[&str], dir: &Path) -> Result {
+    let _dir = sh.push_dir(dir);
+    if cmd!(sh, "apt-get -qq download {packages...}").run().is_err() {
+        require(cmd!(sh, "apt-get -qq update"));
+        require(cmd!(sh, "apt-get -qq download {packages...}"));
+    }
+    for deb in sh.read_dir(".")? {
+        cmd!(sh, "dpkg -x {deb} .").run()?;
+    }
+    Ok(())
 }
 
 /// Names Debian's etcd and etcdctl to the tests.
