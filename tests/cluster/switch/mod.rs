@@ -172,7 +172,7 @@ async fn users_leases_compactions_and_large_revisions_are_copied_and_written_bac
         assert_eq!(refused.expect_err("no user").to_string(), "etcdserver: user name is empty");
     }
     let from = format!("check --from={}", pair.source.endpoints()[0]);
-    assert!(pair.must(&from).await.contains("--listen-front-urls"));
+    assert!(pair.must(&from).await.contains("a second can be written back"));
 
     // One client stays for the whole test, with the token that it happens to have.
     let (mut client, mut copy) =

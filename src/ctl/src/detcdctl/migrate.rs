@@ -31,7 +31,7 @@ const REPEAT: &str = "{}; the command may still be done: see `migrate status`, o
 /// Moves the clients of a running etcd to this cluster, and back.
 #[derive(Subcommand)]
 pub(crate) enum Migrate {
-    /// Says whether an etcd can be followed, and how. Changes nothing.
+    /// Says whether an etcd can be followed. Changes nothing.
     Check {
         /// The client URLs of etcd, separated by commas.
         #[arg(long, required = true, value_delimiter = ',', value_name = "URLS")]
