@@ -569,7 +569,11 @@ impl DataFile {
     /// block.
     fn end_of_read(&self, first: usize) -> usize {
         let end_max = self.index[first].offset + SCAN_BYTES.get() as u64;
-        let within = self.index[first..].partition_point(|block| block.end() <= end_max);
+        // A part is decompressed as a whole, and a block may grow to 250 times its length.
+        let plain_end_max = self.index[first].plain_offset + 4 * SCAN_BYTES.get() as u64;
+
+        let within = self.index[first..]
+            .partition_point(|block| block.end() <= end_max && block.plain_end() <= plain_end_max);
         first + within.max(1)
     }
 

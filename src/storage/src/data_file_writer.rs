@@ -506,6 +506,18 @@ mod tests {
     }
 
     #[test]
+    fn a_part_is_small_in_memory_however_well_it_is_compressed() {
+        let (_, disk) = disk();
+        let large = records(1..20, 1 << 20).into_iter();
+        let written = write_file(&disk, dir(), (1, Format::Compressed), large, |_, _| {});
+        block_on(written).expect("in memory");
+
+        let file = open(&disk, 1);
+        let longest = file.parts_from(RecordRevision::default()).map(|part| part.len()).max();
+        assert!(longest.is_some_and(|blocks| blocks <= 4), "{longest:?}");
+    }
+
+    #[test]
     fn a_rewrite_merges_and_drops() {
         let (_, disk) = disk();
         let (odd, even): (Vec<_>, Vec<_>) =

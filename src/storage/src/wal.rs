@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A buffer that has grown larger than this for a single batch is freed afterwards.
-const KEPT_BUFFER_BYTES: Threshold = Threshold::new("wal/kept-buffer-bytes", 8 << 20, 512);
+const KEPT_BUFFER_BYTES: Threshold = Threshold::new("wal/kept-buffer-bytes", 2 << 20, 512);
 /// The first index of a log that was never reset to a checkpoint.
 const FIRST_INDEX: u64 = 1;
 
