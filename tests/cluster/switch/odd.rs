@@ -55,6 +55,7 @@ async fn a_put_within_a_delete_to_the_last_key_is_served_and_goes_back_the_slow_
     let replace = txn([deletes("x", "\0"), deletes("a", ""), put_y]);
     client.call(replace).await.expect("etcd accepts it too");
     pair.refuses("back", "--snapshot").await;
+    pair.refuses("back --snapshot=absent/", "names a directory").await;
     pair.go_back_slowly().await;
 
     let all = pb::RangeRequest { range_end: "\0".into(), ..get_request("a", false) };

@@ -77,7 +77,7 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
         ),
         Migrate::Finish => (
             MigrationCommand::Finish,
-            "Ending the write-back. The source gets the alarm CORRUPT, and may be removed.",
+            "Ending the write-back. If that succeeds, the source gets the alarm CORRUPT.",
         ),
     };
     let mut client = options.connect().await?;
@@ -132,6 +132,10 @@ async fn await_result(
                 Some(result) if result.has_failed => {
                     let mut text = format!("{}. {}", result.text, who_serves(&state));
                     if command == MigrationCommand::Back {
+                        if state.phase() == Serving && state.divergence.is_empty() {
+                            text += "\nRepeat the command in ten seconds: another member may \
+                                     reach the source by then.";
+                        }
                         text += SLOW_WAY;
                     }
                     return Err(Failure::of(text));

@@ -25,6 +25,10 @@ pub(crate) async fn run(path: &Path, options: &Options) -> Result<()> {
     if phase == Some(MigrationPhase::Following) {
         return Err(Failure::of("the source serves already, so there is nothing to restore"));
     }
+    let name = path.file_name().map(|name| name.as_encoded_bytes());
+    if name.is_none_or(|name| !path.as_os_str().as_encoded_bytes().ends_with(name)) {
+        return Err(Failure::of(format!("{} names a directory: name a new file", path.display())));
+    }
     if path.exists() {
         return Err(Failure::of(format!("{} exists: name a new file", path.display())));
     }
@@ -50,7 +54,7 @@ pub(crate) async fn run(path: &Path, options: &Options) -> Result<()> {
         let text = format!("the backup has revision {revision}, and not {}", status.revision);
         return Err(Failure::of(text).within(REPEAT));
     }
-    file.publish()?;
+    file.publish().map_err(|error| Failure::from(error).within(REPEAT))?;
 
     println!("{}: checked, at revision {revision}\n", path.display());
     print!("{}", instructions(path, &status));

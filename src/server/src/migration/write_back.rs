@@ -107,7 +107,7 @@ impl Session {
         if !expected.contains(&written) {
             return Err(Failure::Diverged(format!(
                 "the source is at revision {written}, and not within {expected:?}: it was \
-                 restored, or another has written to it"
+                 restored, a lease has run out there, or another has written to it"
             )));
         }
         self.compare_last_change(&mut link, written).await?;
@@ -256,7 +256,9 @@ impl Session {
             })?;
             if made != revision {
                 let text = format!("revision {revision} has become {made} on the source");
-                return Err(Failure::Diverged(format!("{text}: another has written to it")));
+                return Err(Failure::Diverged(format!(
+                    "{text}: a lease has run out there, or another has written to it"
+                )));
             }
             writer.written = revision;
         }

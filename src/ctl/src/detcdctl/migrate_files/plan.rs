@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn what_would_fail_in_a_later_step_is_refused_now() {
         let mixed = plan("http://127.0.0.1:2379,https://192.0.2.1:2379", &[]);
-        assert!(mixed.is_err_and(|error| error.to_string().contains("TLS, or neither")));
+        assert!(mixed.is_err_and(|error| error.to_string().contains("guarded like its source")));
 
         let unstarted = Member { id: 7, ..Member::default() };
         assert!(matches!(plan("https://0.0.0.0:2379", &[unstarted]), Err(Error::NotVoter(7))));

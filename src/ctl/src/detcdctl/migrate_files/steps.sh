@@ -52,6 +52,12 @@ require_all_members() {
         fail "not all members are healthy, so nothing was changed"
 }
 
+# A detcd that somebody else has set up must be neither replaced nor removed.
+require_own_detcd() {
+    [ ! -e "$detcd_file" ] || grep -qF "$data_dir" "$detcd_file" ||
+        fail "$detcd_file is of another detcd, so nothing was changed"
+}
+
 # Tools such as kubeadm know a member by etcd's peer URLs.
 update_peer_urls() {
     id=$(detcdctl member list | awk -F ', ' -v name="$name" '$3 == name { print $1 }')
@@ -64,6 +70,7 @@ cd "$(dirname "$0")"
 case ${1-} in
 follow)
     is_etcd_original || fail "etcd's files have changed since these were written"
+    require_own_detcd
     install_follow
     ;;
 front)
@@ -89,6 +96,12 @@ give-up)
     # which the last nodes to give up do not have.
     if ! is_etcd_original && ! is_forwarded; then
         require_phase following "etcd may lack writes; see 'detcdctl migrate back'"
+    fi
+    require_own_detcd
+    if ! is_etcd_original && is_healthy "$public_url"; then
+        ETCDCTL_ENDPOINTS=$public_url detcdctl endpoint health --cluster ||
+            fail "a restart here may cost the quorum: first give up on the unhealthy node," \
+                "or remove its member"
     fi
     install_give_up
     await "etcd at $public_url" is_replaced
