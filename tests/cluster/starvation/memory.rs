@@ -178,6 +178,13 @@ async fn short_writes_do_not_bring_all_values_into_memory() {
     put_keys(&url, "a/", 100, 0, 1_000_000).await;
     let before = peak_mib(&cluster);
 
+    // Nor does a restart, which reads each segment of the log as a whole.
+    let segments = std::fs::read_dir(cluster.members[0].dir.join("member/wal")).expect("a log");
+    let segments =
+        segments.flatten().filter(|file| file.path().extension() == Some("wal".as_ref()));
+    let longest = segments.filter_map(|file| Some(file.metadata().ok()?.len())).max();
+    assert!(longest.is_some_and(|bytes| bytes <= 16 << 20), "{longest:?}");
+
     let rewrites = (0..100).map(|number| {
         let put = pb::PutRequest { ignore_value: true, ..put_request(&format!("a/{number}"), "") };
         pb::RequestOp { request: Some(Request::RequestPut(put)) }

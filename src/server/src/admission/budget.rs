@@ -5,7 +5,7 @@
 //! | up to | is for | so that |
 //! |---|---|---|
 //! | 70 % | everything | nobody is limited while memory is plentiful |
-//! | 80 % | one waiting call at a time (the overcommit) | calls never wait for each other |
+//! | 80 % | one waiting call at a time (the overcommit) | a call that has begun can end |
 //! | 90 % | short calls | a client's lists do not hold up its puts |
 //! | 100 % | clients that hold far less than the largest | a flood starves nobody else |
 //!
@@ -186,6 +186,11 @@ impl Budget {
         }
     }
 
+    /// Whether memory would be plentiful with `more` bytes, once the running calls have ended.
+    pub(super) fn is_pressure_passing(&self, more: usize) -> bool {
+        self.excess(more, Level::Plentiful) <= self.ledger.totals.proven.of(Charge::Data)
+    }
+
     /// Lets a call hold at least `bytes` of `Charge::Data`, if it need not wait for that.
     pub(super) fn try_reserve(&mut self, id: SlotId, bytes: usize) -> bool {
         let slot = self.ledger.slot(id);
@@ -237,13 +242,16 @@ impl Budget {
 
     /// Whether a connection should leave its input in the socket, because calls wait for memory.
     pub(super) fn should_throttle(&self, id: SlotId) -> bool {
-        let flow = &self.ledger.slot(id).flow;
+        let Slot { flow, held, .. } = self.ledger.slot(id);
+        // What is on its way arrives all the same, so one fast sender is slowed down early.
+        let has_piled_up = held.of(Charge::Buffered) > self.bytes / 8;
+
         let is_scarce = match flow.client {
             ClientId::Member => return false,
             ClientId::Unauthenticated(_) => {
                 self.ledger.totals.unauthenticated.bytes() > self.bytes / 8
             }
-            _ => !self.fits(0, Level::Plentiful),
+            _ => has_piled_up || !self.fits(0, Level::Plentiful),
         };
         is_scarce && !self.is_small(flow, 0)
     }

@@ -375,7 +375,15 @@ impl Permit {
 
         let kept = self.with(|state, slot| {
             let flow = state.budget.ledger.slot(slot).flow.clone();
-            if !state.budget.admits(&flow, bytes - before, level_of(call.kind)) {
+            let more = bytes - before;
+
+            // Clients do not repeat a refused watcher, so a burst of lists must not cause one.
+            let level = if state.budget.is_pressure_passing(more) {
+                Level::Short
+            } else {
+                level_of(call.kind)
+            };
+            if !state.budget.admits(&flow, more, level) {
                 return state.refuse(slot);
             }
             state.budget.set(slot, Charge::Fixed, call.first_bytes + bytes);

@@ -274,3 +274,16 @@ proptest! {
         prop_assert!(admission.with(|it| it.budget.ledger.accounts.is_empty()));
     }
 }
+
+#[test]
+fn a_burst_of_lists_refuses_no_watcher_of_an_open_stream() {
+    let admission = admission("");
+    let connection = user(&admission, "a");
+    let stream = watch(&connection, 1000).expect("there is room");
+
+    let lists = take_all(&connection);
+    assert!(stream.keep(2 * MIB).is_ok());
+
+    drop(lists);
+    assert!(stream.keep(75 * MIB).is_err());
+}

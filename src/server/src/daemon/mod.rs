@@ -485,6 +485,7 @@ pub fn server_config(config: &Config) -> ServerConfig {
         auto_compaction: config.auto_compaction,
         reserve_bytes: config.disk_reserve_bytes,
         reserve_bytes_min: config.disk_reserve_bytes_min,
+        segment_bytes: limits(config).memory().segment_bytes(),
         first_segment_bytes: FIRST_SEGMENT_BYTES,
         limits: limits(config),
         checkpoints: checkpoint_options(config),

@@ -32,6 +32,11 @@ impl MemoryLimit {
         self.0 / 16
     }
 
+    /// The size of a segment of the WAL. A start reads each one into memory as a whole.
+    pub(crate) fn segment_bytes(self) -> u64 {
+        (self.0 / 8).min(64 * MIB).next_multiple_of(MIB) as u64
+    }
+
     /// What may wait for the socket of one client. There may be a thousand of them.
     pub(crate) fn output_bytes(self) -> usize {
         self.0 / 4096

@@ -40,7 +40,7 @@ pub(super) async fn reserve(state: &State, permit: &Permit, op: &Op) -> Result<(
     let demand = match op {
         Op::Put(put) => of_put(state, put),
         Op::DeleteRange(deletion) => of_deletion(state, deletion).await,
-        Op::Txn(txn) => of_txn(state, txn).await,
+        Op::Txn(txn) => of_txn(state, permit, txn).await,
         _ => return Ok(()),
     };
 
@@ -82,20 +82,22 @@ async fn of_deletion(state: &State, deletion: &DeleteRangeRequest) -> Demand {
 }
 
 /// Nobody knows yet how the compares will come out, so the larger branch counts.
-async fn of_txn(state: &State, txn: &TxnRequest) -> Demand {
-    let success = of_branch(state, &txn.success).await;
-    let failure = of_branch(state, &txn.failure).await;
-    std::cmp::max_by_key(success, failure, |demand| demand.response.bytes + demand.apply_bytes)
+async fn of_txn(state: &State, permit: &Permit, txn: &TxnRequest) -> Demand {
+    let success = of_branch(state, permit, &txn.success).await;
+    let failure = of_branch(state, permit, &txn.failure).await;
+    std::cmp::max_by_key(success, failure, |demand| {
+        permit.response_bytes(demand.response) + demand.apply_bytes
+    })
 }
 
-async fn of_branch(state: &State, operations: &[RequestOp]) -> Demand {
+async fn of_branch(state: &State, permit: &Permit, operations: &[RequestOp]) -> Demand {
     let mut sum = Demand::default();
     for operation in operations {
         let demand = match &operation.request {
             Some(Request::RequestRange(range)) => of_range(state, range).await,
             Some(Request::RequestPut(put)) => of_put(state, put),
             Some(Request::RequestDeleteRange(deletion)) => of_deletion(state, deletion).await,
-            Some(Request::RequestTxn(txn)) => Box::pin(of_txn(state, txn)).await,
+            Some(Request::RequestTxn(txn)) => Box::pin(of_txn(state, permit, txn)).await,
             None => continue,
         };
         sum.response += demand.response;

@@ -12,7 +12,7 @@ use detcd_proto::mvccpb::KeyValue;
 use std::ops::AddAssign;
 
 /// A key without its name: its entry, its place in the index, and its newest version.
-const KEY_BYTES: usize = 144;
+const KEY_BYTES: usize = 168;
 /// Each further version of a key, with its mark.
 const VERSION_BYTES: usize = 112;
 /// The numbers and tags of a key in a response.
