@@ -25,6 +25,9 @@ const OUTPUT_FIRST_BYTES: usize = 2 << 10;
 pub(super) const READ_BYTES_MAX: Threshold = Threshold::new("session/read-bytes-max", 64 << 10, 16);
 /// The first window of streams once the connection is narrowed.
 const NARROW_WINDOW: u32 = 8 << 10;
+/// The prefix of a gRPC message. Only after it does a call know how much memory to wait for, and
+/// some clients begin with a single byte.
+const PREFIX_BYTES: usize = 5;
 /// The payload of the ping between the two GOAWAY frames of a graceful shutdown.
 const CLOSING_PING: [u8; 8] = *b"closing?";
 
@@ -89,8 +92,8 @@ struct Stream {
     /// Bytes of the body that are still to come, if the client has declared its length.
     expected: Option<u64>,
     window: Window,
-    /// The call has read something, and it has asked for more on a narrow connection.
-    has_read: bool,
+    /// How much the call has read, and whether it has asked for more on a narrow connection.
+    read_bytes: usize,
     is_widened: bool,
     /// Window updates less the bytes that were sent. The first window comes on top.
     send_credit: i64,
@@ -323,7 +326,7 @@ impl Session {
             is_whole: false,
             expected,
             window: Window::new(self.settings.stream_window),
-            has_read: false,
+            read_bytes: 0,
             is_widened: false,
             send_credit: 0,
             unsent: Bytes::new(),
@@ -371,7 +374,8 @@ impl Session {
     pub(super) fn poll_body(&mut self, id: u32, cx: &Context<'_>) -> Poll<Option<Vec<u8>>> {
         let Some(stream) = self.streams.get_mut(&id) else { return Poll::Ready(None) };
         let before = self.output.len();
-        if self.is_narrow && stream.has_read && !stream.is_widened && !stream.is_whole {
+        let knows_length = stream.read_bytes >= PREFIX_BYTES;
+        if self.is_narrow && knows_length && !stream.is_widened && !stream.is_whole {
             stream.is_widened = true;
             let payload = &(self.settings.stream_window - NARROW_WINDOW).to_be_bytes();
             Frame { kind: frame::WINDOW_UPDATE, flags: 0, stream: id, payload }
@@ -381,7 +385,8 @@ impl Session {
             wait(&mut stream.reader, cx)
         } else {
             let data = stream.read();
-            (stream.has_read, self.unread) = (true, self.unread - data.len());
+            stream.read_bytes = stream.read_bytes.saturating_add(data.len());
+            self.unread -= data.len();
             if !stream.is_whole {
                 stream.window.free(data.len(), id, &mut self.output);
             }

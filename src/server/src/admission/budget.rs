@@ -214,7 +214,17 @@ impl Budget {
             _ => self.fits(more, Level::Plentiful),
         };
 
-        let is_granted = fits || (self.is_small(&slot.flow, more) && self.fits(more, Level::Full));
+        // The first calls of a connection become those of its address one by one. Together they
+        // must not pass for a small client.
+        let of_address = match slot.flow.client {
+            ClientId::Unauthenticated(from) if bytes > SHORT_BYTES.get() => {
+                self.ledger.held(&Flow::of(ClientId::Address(from))).bytes()
+            }
+            _ => 0,
+        };
+
+        let is_granted =
+            fits || (self.is_small(&slot.flow, of_address + more) && self.fits(more, Level::Full));
         if is_granted {
             self.ledger.set(id, Charge::Data, bytes);
         }

@@ -178,10 +178,12 @@ impl Permit {
             self.prove(client.clone());
         }
 
+        // A call that was granted memory for its request has been judged already.
+        let is_judged = !has_changed || self.data_bytes() > 0;
         let flow = Flow::of_call(client, call.kind);
         inner.admission.with(|state| {
             let is_evicted = state.is_evicted(inner.slot) || state.is_evicted(call.connection.slot);
-            if is_evicted || (has_changed && !state.budget.admits(&flow, 0, level_of(call.kind))) {
+            if is_evicted || (!is_judged && !state.budget.admits(&flow, 0, level_of(call.kind))) {
                 state.budget.record(&flow.client, Action::Refused);
                 return Err(to_status(Error::OverLimit));
             }

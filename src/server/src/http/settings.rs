@@ -52,7 +52,15 @@ pub(crate) fn http1(clock: &Arc<dyn Clock>) -> http1::Builder {
 pub(crate) fn http2(listener: &HttpListener) -> Settings {
     match listener.role {
         Role::Clients(..) | Role::Probes => {
-            Settings { streams_max: listener.options.max_concurrent_streams, ..CLIENTS }
+            // A whole window may still arrive after a client was slowed down, and must fit.
+            let queue_bytes = listener.settings.limits.memory().queue_bytes();
+            let window_max = u32::try_from(queue_bytes).unwrap_or(u32::MAX);
+            Settings {
+                streams_max: listener.options.max_concurrent_streams,
+                connection_window_max: window_max
+                    .clamp(CLIENTS.connection_window, CLIENTS.connection_window_max),
+                ..CLIENTS
+            }
         }
         Role::Peers(_) => MEMBERS,
     }
