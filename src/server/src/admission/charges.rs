@@ -9,7 +9,7 @@ use detcd_state::mvcc::ResponseSize;
 pub(crate) const CONNECTION_BYTES: usize = 8 << 10;
 pub(crate) const HTTP1_CONNECTION_BYTES: usize = 22 << 10;
 /// What TLS adds to a connection, from its first byte on.
-pub(crate) const TLS_BYTES: usize = 16 << 10;
+pub(crate) const TLS_BYTES: usize = 10 << 10;
 /// An open call without its headers: one in the gRPC library, and one on the fast path.
 pub(crate) const CALL_BYTES: usize = 19 << 10;
 pub(crate) const FAST_CALL_BYTES: usize = 6 << 10;
