@@ -194,3 +194,31 @@ async fn the_directory_of_an_earlier_attempt_does_not_stop_a_source_that_serves_
     pair.refuses("finish", "move-aside").await;
     put(&mut source, "b", 0).await;
 }
+
+#[tokio::test]
+async fn the_way_back_names_a_machine_whose_source_is_down() {
+    process::binary("detcdctl");
+    let mut pair = Pair::new(3);
+    pair.follow().await;
+    pair.must("switch").await;
+    pair.source.kill(2).expect("a kill");
+
+    let printed = pair.must("back").await;
+    assert!(printed.contains(&format!("nothing serves {}", pair.public[2])), "{printed}");
+    assert_eq!(printed.matches("nothing serves").count(), 1, "{printed}");
+}
+
+#[tokio::test]
+async fn the_slow_way_back_makes_no_voter_of_a_learner() {
+    process::binary("detcdctl");
+    let mut pair = Pair::new(1);
+    let peer_ur_ls = vec!["http://127.0.0.1:1".to_string()];
+    let mut source = pair.client(pair.source.endpoints()).await;
+    source.call(pb::MemberAddRequest { peer_ur_ls, is_learner: true }).await.expect("a learner");
+    pair.follow().await;
+    pair.must("switch").await;
+
+    // As one of two voters, the restored member would have no quorum.
+    pair.go_back_slowly().await;
+    put(&mut pair.client(pair.source.endpoints()).await, "a", 0).await;
+}

@@ -1,13 +1,15 @@
 """Follows docs/switch-kubeadm.md on three nodes that kubeadm has made, under real kubelets.
 
-The commands come from the page. The cluster goes to detcd, back, forth and to the end, while a
-client creates objects through each API server. Then a node is upgraded, one is replaced, and all
+The commands come from the page. The cluster goes to detcd, back on both ways, and to the end,
+while a client creates objects through each API server.
+Then a node is upgraded, one is replaced, and all
 restart. No acknowledged object may be lost. It prints the pauses that the page states.
 
     python3 tests/compat/python/switch_kubeadm.py --detcd FILE --detcdctl FILE --etcd FILE \\
         --kubernetes DIR --runtime DIR
 
-`kubeadm_cluster.Cluster` describes the directories. It needs root and cgroups v1.
+`kubeadm_cluster.Cluster` describes the directories. `etcdutl` must be beside etcd. It needs root
+and cgroups v1.
 """
 
 import argparse
@@ -145,6 +147,36 @@ def assert_guarded(node, client_port, peer_port):
     assert_refused(node, request(peer_port, "healthcheck-client"), "curl: (")
 
 
+def lose_the_quick_way_back(nodes):
+    """Freezes detcd until the API servers' leases of 15 s have run out on etcd."""
+    processes = [node.run("pgrep -f 'listen-front-url[s]'").strip() for node in nodes]
+    for node, process in zip(nodes, processes):
+        node.run(f"kill -STOP {process}")
+    time.sleep(20)
+    for node, process in zip(nodes, processes):
+        node.run(f"kill -CONT {process}")
+
+    wait("the end of the write-back", lambda: nodes[0].run(". switch/env; detcdctl migrate status | grep diverged"), 120)
+    assert_refused(nodes[0], ". switch/env; detcdctl migrate back", "back --snapshot FILE")
+
+
+def go_back_slowly(nodes):
+    """Types what the command prints, and what docs/runbooks/switch.md adds for kubeadm."""
+    printed = nodes[0].run(". switch/env; detcdctl migrate back --snapshot last.db")
+    for node in nodes[1:]:
+        shutil.copy(nodes[0].disk / "root/last.db", node.disk / "root")
+
+    for node in nodes:
+        node.run("rm /etc/kubernetes/manifests/etcd.yaml /etc/kubernetes/manifests/detcd.yaml")
+    for node in nodes:
+        wait("the end of both", lambda: node.run("! pgrep -f 'listen-peer-url[s]' && echo ended"), 300)
+        [restore] = [line for line in printed.splitlines() if f"--name={node.name} " in line]
+        node.run(restore.replace("DIR", "/var/lib/etcd"))
+
+    for node in nodes:
+        node.run("cp switch/give-up/etcd.yaml /etc/kubernetes/manifests/")
+
+
 def switch(nodes, writers):
     """Goes through the page, with detours. Returns the number of commands on the direct way."""
 
@@ -167,6 +199,17 @@ def switch(nodes, writers):
     for heading in ["Give up", "3. Follow", "4. Stand in front"]:
         step(heading, "etcd", nodes[-1:])
 
+    step("5. Switch", "detcd")
+    with measured("an outage of detcd", writers):
+        lose_the_quick_way_back(nodes)
+    with measured("the slow way back", writers):
+        go_back_slowly(nodes)
+    assert_serves("etcd", nodes)
+
+    for node in nodes:
+        node.run("rm -r /var/lib/etcd/detcd")
+    for heading in ["3. Follow", "4. Stand in front"]:
+        step(heading, "etcd")
     step("5. Switch", "detcd")
     return count + step("6. Finish", "detcd")
 
@@ -222,11 +265,12 @@ def main():
     for name in ["detcd", "detcdctl", "etcd", "kubernetes", "runtime"]:
         parser.add_argument(f"--{name}", required=True)
     options = parser.parse_args()
-    contain(seconds_max=3000)
+    contain(seconds_max=4500)
 
     directory = tempfile.mkdtemp(prefix="detcd-kubeadm-")
     print(f"the logs stay in {directory}/node*/var/log if this fails")
-    cluster = Cluster(directory, options.kubernetes, options.runtime, options.etcd, 3, [options.detcdctl])
+    tools = [options.detcdctl, Path(options.etcd).with_name("etcdutl")]
+    cluster = Cluster(directory, options.kubernetes, options.runtime, options.etcd, 3, tools)
     cluster.start()
     # The user is that of packaging/Containerfile.
     cluster.add_image(IMAGE, {"etcd": options.detcd}, user="2379:2379")

@@ -134,6 +134,27 @@ def start_nodes(directory, options):
     return nodes
 
 
+def interrupt_front(nodes):
+    """Ends the step `front` between its two restarts, so that nobody has the public port."""
+    node, other, _ = nodes
+    node.run("sed '/^install_front/,/^}/s/systemctl restart detcd/exit 1/' switch/install.sh > switch/cut.sh")
+    assert_refused(node, "sh switch/cut.sh front", "Installing front/detcd.service")
+    assert_refused(other, "sh switch/install.sh front", "not all members are healthy")
+
+
+def refuse_to_give_up(nodes):
+    """The step `give-up` neither costs the quorum nor removes a detcd of somebody else."""
+    node, other, _ = nodes
+    other.run("systemctl stop etcd")
+    assert_refused(node, "sh switch/install.sh give-up", "may cost the quorum")
+    other.run("systemctl start etcd")
+
+    unit = "/etc/systemd/system/detcd.service"
+    node.run(f"mv {unit} own.service; touch {unit}")
+    assert_refused(node, "sh switch/install.sh give-up", "is of another detcd")
+    node.run(f"mv own.service {unit}")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     for name in ["detcd", "detcdctl", "etcd", "runtime"]:
@@ -152,13 +173,16 @@ def main():
             with measured(heading, writers):
                 follow_page(heading, nodes, page=PAGE)
 
-    forth = ["3. Follow", "4. Stand in front", "5. Switch"]
-    steps("1. Write the files", "2. Check", *forth, "Go back", "Give up")
+    steps("1. Write the files", "2. Check", "3. Follow")
+    interrupt_front(nodes)
+    steps("4. Stand in front", "5. Switch", "Go back")
+    refuse_to_give_up(nodes)
+    steps("Give up")
     for node in nodes:
         assert_refused(node, "systemctl is-active detcd", "inactive")
         node.run(f"rm -r /var/lib/detcd-{node.name}")
 
-    steps(*forth, "6. Finish")
+    steps("3. Follow", "4. Stand in front", "5. Switch", "6. Finish")
     for node in nodes:
         # With its ports free, only the file in its directory keeps etcd from starting.
         assert_refused(node, "systemctl stop detcd; timeout 30 systemctl start etcd", "Job for etcd.service failed")

@@ -258,6 +258,7 @@ fn kubelet(sh: &Shell) -> Result {
     require(cmd!(sh, "micromamba create -q -y -p {kubernetes} -c conda-forge {packages...}"));
     let runtime = tools::container_runtime(sh)?;
     let etcd = tools::etcd_release(sh, "v3.7.5")?.join("etcd");
+    tools::etcdutl_release(sh, "v3.7.5")?;
 
     // The pauses are measured, so the server is optimised.
     cmd!(sh, "cargo build --release --bin detcd --bin detcdctl").run()?;

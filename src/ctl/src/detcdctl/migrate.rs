@@ -11,6 +11,7 @@ use crate::output::{Format, json};
 use crate::{migrate_back, migrate_steps};
 use clap::Subcommand;
 use detcd_client::{Client, Error};
+use detcd_proto::etcdserverpb::MemberListRequest;
 use detcd_proto::raftpb::MigrationCommand::{self, NoCommand};
 use detcd_proto::raftpb::MigrationPhase::{
     Closing, Finished, Following, Retired, Returning, Serving,
@@ -83,8 +84,11 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
     let mut client = options.connect().await?;
     let status = ask(&mut client, NoCommand).await?;
     if command == NoCommand {
-        let is_json = options.output.format == Format::Json;
-        println!("{}", if is_json { to_json(&status) } else { describe(&status) });
+        if options.output.format == Format::Json {
+            println!("{}", to_json(&status));
+        } else {
+            println!("{}", describe(&status, client.connector().address()));
+        }
         return Ok(());
     }
     println!("{plan}");
@@ -93,7 +97,29 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
         let asked = ask(&mut client, command).await.map_err(|failure| failure.within(REPEAT))?;
         state = asked.state.unwrap_or_default();
     }
-    await_result(&mut client, command, state).await
+    await_result(&mut client, command, state).await?;
+
+    if command == MigrationCommand::Back {
+        warn_of_silent_addresses(&mut client, options).await;
+    }
+    Ok(())
+}
+
+/// The way back needs only a quorum of the source. But each address now leads to the source's
+/// member on that machine, which may be down.
+async fn warn_of_silent_addresses(client: &mut Client, options: &Options) {
+    let Ok(list) = client.call(MemberListRequest { linearizable: false }).await else {
+        return;
+    };
+
+    for member in list.members {
+        for url in &member.client_ur_ls {
+            if options.connect_to(url).await.is_err() {
+                let name = &member.name;
+                eprintln!("Warning: nothing serves {url}. Check that both servers run on {name}.");
+            }
+        }
+    }
 }
 
 pub(crate) async fn ask(client: &mut Client, command: MigrationCommand) -> Result<MigrateResponse> {
@@ -166,7 +192,8 @@ fn who_serves(state: &MigrationState) -> &'static str {
     }
 }
 
-fn describe(status: &MigrateResponse) -> String {
+/// `address` is that of the member that has responded.
+fn describe(status: &MigrateResponse, address: &str) -> String {
     let state = status.state.clone().unwrap_or_default();
     let phase = state.phase().as_str_name().to_lowercase();
     let mut rows = vec![("phase", format!("{phase}. {}", who_serves(&state)))];
@@ -193,8 +220,11 @@ fn describe(status: &MigrateResponse) -> String {
     if state.command() != NoCommand {
         rows.push(("under way", state.command().as_str_name().to_lowercase()));
     }
-    let problem = if state.problem.is_empty() { &status.source_error } else { &state.problem };
-    rows.push(("problem", problem.clone()));
+    if !state.problem.is_empty() {
+        rows.push(("problem", state.problem.clone()));
+    } else if !status.source_error.is_empty() {
+        rows.push(("problem", format!("on the member at {address}: {}", status.source_error)));
+    }
     if !state.divergence.is_empty() {
         rows.push(("diverged", format!("{} (docs/runbooks/switch.md)", state.divergence)));
     }
@@ -226,4 +256,15 @@ fn to_json(status: &MigrateResponse) -> String {
         ("last_step", json::string(&steps.last)),
         ("next_step", json::string(&steps.next)),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_problem_of_one_member_is_not_shown_as_that_of_the_cluster() {
+        let status = MigrateResponse { source_error: "refused".into(), ..Default::default() };
+        assert!(describe(&status, "http://a:1").contains("on the member at http://a:1: refused"));
+    }
 }

@@ -109,7 +109,8 @@ fn instructions(path: &Path, status: &MigrateResponse) -> String {
 
     text += "\n3. Only when that has succeeded on all nodes, start etcd with its original \
              settings. Clients list their keys again.\n\
-             4. Run `etcdctl alarm disarm`, because the backup has this cluster's alarms.\n\n\
+             4. Run `etcdctl alarm disarm`, because the backup has this cluster's alarms. If \
+             etcd had learners, add them again.\n\n\
              docs/runbooks/switch.md has these steps for the files of `migrate files`.\n";
     text
 }

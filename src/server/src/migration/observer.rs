@@ -141,10 +141,11 @@ impl Observer {
         self.list_members_at = self.migrator.clock.now() + MEMBERS_INTERVAL;
 
         let advertised: BTreeSet<String> = self.migrator.advertised_urls();
-        // A member that has never started has no name and no clients. As a voter of a restored
-        // source it would only cost the quorum.
+        // A restore makes a voter of every member that it is given. A learner, or a member that has
+        // never started, would then only raise the quorum.
         let started = listed.members.into_iter().filter(|member| !member.name.is_empty());
-        let members = started.map(|member| SourceMember {
+        let voters = started.filter(|member| !member.is_learner);
+        let members = voters.map(|member| SourceMember {
             is_behind_front: member.client_ur_ls.iter().all(|url| advertised.contains(url)),
             name: member.name,
             peer_urls: member.peer_ur_ls,

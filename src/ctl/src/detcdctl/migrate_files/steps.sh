@@ -75,9 +75,12 @@ follow)
     ;;
 front)
     [ -e "$detcd_file" ] || fail "this node does not follow etcd"
-    await "a complete copy (see 'detcdctl migrate status')" is_healthy "$own_url"
+    # After an interrupted attempt this node may be down, and a restart here costs nothing more.
+    if is_etcd_original || is_healthy "$public_url"; then
+        await "a complete copy (see 'detcdctl migrate status')" is_healthy "$own_url"
+        require_all_members
+    fi
     require_phase following "detcd is in front already"
-    require_all_members
     install_front
     await "etcd at $private_url" is_healthy "$private_url"
     await "detcd to forward $public_url" is_healthy "$public_url"
