@@ -4,11 +4,12 @@
 use crate::binary;
 use crate::client::{bounded, channel, kv, leader, put, wait_writable};
 use detcd_proto::etcdserverpb as pb;
+use history::linearizability::{Verdict, check};
+use history::{
+    Generator, History, Operation, Outcome, Range, Request, Span, Weights, Workload, wire,
+};
 use pb::cluster_client::ClusterClient;
 use process::Cluster;
-use sim::Mode;
-use sim::testing::linearizability::{Verdict, check};
-use sim::testing::{Generator, History, Operation, Outcome, Range, Request, Span, Workload, wire};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
@@ -40,11 +41,7 @@ impl Load {
         let call = wire::send(&mut caller, &request);
         let outcome = match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
             Ok(Ok(reply)) => Outcome::Done(reply),
-            Ok(Err(status)) => match wire::failure(&status) {
-                // On a real network, the request may have arrived before the connection broke.
-                Outcome::Failed(text) if !text.starts_with("etcdserver") => Outcome::Unknown(text),
-                outcome => outcome,
-            },
+            Ok(Err(status)) => wire::failure(&status),
             Err(_) => Outcome::Unknown("the client gave up".to_string()),
         };
         let returned = self.now();
@@ -57,9 +54,8 @@ impl Load {
 
 /// A client that sends one request after the other to the present members.
 async fn client(load: Arc<Load>, client: u64) {
-    let mut workload = Workload::draw(7, Mode::Safety);
-    workload.keys = 5;
-    workload.weights.compact = 0;
+    let weights = Weights { put: 3, get: 9, range: 0, delete: 2, transaction: 6 };
+    let workload = Workload { keys: 5, weights };
     let mut generator = Generator::new(7, client, &workload);
     let mut number = 0;
     while !*load.is_over.lock().expect("no client panics") {

@@ -3,8 +3,7 @@
 
 use crate::runtime;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
-use sim::Mode;
-use sim::testing::{Generator, History, Operation, Outcome, Weights, Workload, wire};
+use history::{Generator, History, Operation, Outcome, Weights, Workload, wire};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -93,12 +92,11 @@ async fn client(
     seed: u64,
     observations: &Observations,
 ) {
-    let mut weights = Weights { put: 4, get: 4, range: 1, delete: 1, transaction: 4, compact: 0 };
+    let mut weights = Weights { put: 4, get: 4, range: 1, delete: 1, transaction: 4 };
     if reads_only {
         (weights.put, weights.delete, weights.transaction) = (0, 0, 0);
     }
-    let mut workload = Workload::draw(seed, Mode::Lite);
-    (workload.keys, workload.weights) = (5, weights);
+    let workload = Workload { keys: 5, weights };
     let mut generator = Generator::new(seed, number, &workload);
     let mut kv = connect(url);
     while !observations.stop.load(Ordering::Relaxed) {
@@ -139,10 +137,9 @@ fn connect(url: &str) -> KvClient<Channel> {
 
 /// The outcome of a failed call, as far as the client knows it.
 fn failure(status: &Status) -> Outcome {
-    match status.message() {
-        "tcp connect error" => Outcome::Failed("no connection".to_string()),
-        // In the real runtime, a connection that broke during the call has the same text.
-        "transport error" => Outcome::Unknown(format!("{status:?}")),
-        _ => wire::failure(status),
+    if status.message() == "tcp connect error" {
+        Outcome::Failed("no connection".to_string())
+    } else {
+        wire::failure(status)
     }
 }

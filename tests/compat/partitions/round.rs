@@ -6,8 +6,8 @@ use super::partition::Partition;
 use super::{network, watchers};
 use crate::runtime;
 use crate::settings::{self, value};
-use sim::testing::{History, Operation, Outcome, SimRng, Written, linearizability, watch};
-use std::collections::BTreeMap;
+use history::{History, Operation, Outcome, judge, linearizability, watch};
+use sim::testing::SimRng;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub(crate) fn run(partition: Partition) -> Result<Vec<String>, String> {
     if let Some(dir) = &std::env::var_os("DETCD_HISTORIES").map(PathBuf::from) {
         std::fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         let history = settled.as_ref().unwrap_or(&history);
-        Written::default().add(dir, partition.name(), history, false, seed)?;
+        judge::write(dir, partition.name(), history, seed)?;
     }
     Ok(faults)
 }
@@ -129,10 +129,10 @@ pub(crate) fn check(history: &History) -> Result<History, String> {
     println!("  {calls} calls, {done} done, {unknown} writes of unknown outcome");
     let settled = linearizability::settle(history).map_err(|violation| violation.to_string())?;
     let settled = settled.ok_or("too many writes of unknown outcome to check the history")?;
-    let replayed = linearizability::replay(&settled, &BTreeMap::new());
+    let replayed = linearizability::replay(&settled);
     let (_, model) = replayed.map_err(|violation| violation.to_string())?;
     for stream in &history.streams {
-        watch::check(&model, &[], stream).map_err(|violation| violation.to_string())?;
+        watch::check(&model, stream).map_err(|violation| violation.to_string())?;
     }
     Ok(settled)
 }

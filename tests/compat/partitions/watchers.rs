@@ -4,9 +4,9 @@ use super::clients::Observations;
 use crate::runtime;
 use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
+use history::{Span, Stream, wire};
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
-use sim::testing::{Filter, Span, Stream, wire};
 use std::time::Duration;
 use tonic::Status;
 use tonic::transport::Endpoint;
@@ -44,7 +44,6 @@ async fn changes(member: usize, url: &str, observations: &Observations) -> Resul
         client: member as u64,
         member,
         span,
-        filter: Filter::None,
         prev_kv: true,
         start: 1,
         opened: now(),
@@ -52,7 +51,6 @@ async fn changes(member: usize, url: &str, observations: &Observations) -> Resul
         deliveries: Vec::new(),
         owed: None,
         cut_off: None,
-        informed_within: 0,
     };
     let mut responses =
         WatchClient::new(endpoint.connect_lazy()).watch(requests).await?.into_inner();

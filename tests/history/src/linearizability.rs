@@ -1,0 +1,461 @@
+//! Linearizability: operations take effect once, between call and return, in revision order.
+//!
+//! Revisions are a total order of the writes, and every response carries one. So the order needs no
+//! search: writes are replayed in revision order against the model, reads must match the model at
+//! their revision, and no operation may come before one that returned before it was called. What
+//! remains open is which of the writes with an unknown outcome fill the revisions that no
+//! acknowledged write explains. That is a search, and it is bounded: one that runs out of steps is
+//! inconclusive, not passed.
+
+mod refusals;
+
+use crate::Nanos;
+use crate::model::{KeyValue, Model, Reply, ReplyBody, Request};
+use crate::operations::{History, Operation, Outcome};
+use crate::streams::Stream;
+use crate::violation::{Guarantee, Violation};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The highest number of attempts to place a write of unknown outcome, over all revisions.
+const STEPS_MAX: u64 = 400_000;
+/// How often the order of these writes may differ from that of their calls: at first rarely, and in
+/// the end as often as it takes. If one exception was early and shows late, a search that tries all
+/// orders of the last writes first would never reach it.
+const EXCEPTIONS_MAX: [usize; 4] = [1, 2, 3, usize::MAX];
+
+/// The result for a history in which no violation was found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The history is linearizable.
+    Consistent,
+    /// The search ran out of steps.
+    Inconclusive,
+}
+
+/// Checks `history`.
+pub fn check(history: &History) -> Result<Verdict, Violation> {
+    replay(history).map(|(verdict, _)| verdict)
+}
+
+/// Checks `history`, and returns the states that it went through. They are the true ones if the
+/// verdict is `Consistent`.
+pub fn replay(history: &History) -> Result<(Verdict, Model), Violation> {
+    run(history).map(|(verdict, replay)| (verdict, replay.model))
+}
+
+fn run(history: &History) -> Result<(Verdict, Replay<'_>), Violation> {
+    let mut replay = Replay::new(&history.operations)?;
+    replay.see_streams(&history.streams);
+    replay.check_refusals()?;
+    let verdict = replay.run()?;
+    if verdict == Verdict::Consistent {
+        replay.check_real_time()?;
+    }
+    Ok((verdict, replay))
+}
+
+/// The history without writes of unknown outcome, for checkers whose search is less limited than
+/// ours. Writes that explain a revision are marked as done and as returned at the very end. The
+/// others are left out, as if they never took effect.
+///
+/// If this history is linearizable, so is the original one. Returns `None` if the search ran out of
+/// steps.
+pub fn settle(history: &History) -> Result<Option<History>, Violation> {
+    let (verdict, mut replay) = run(history)?;
+    if verdict == Verdict::Inconclusive {
+        return Ok(None);
+    }
+    let mut settled = history.clone();
+    let end = history.operations.iter().map(|o| o.returned).max().unwrap_or(0);
+    for (revision, i) in replay.filled.iter().rev() {
+        let operation = &mut settled.operations[*i];
+        replay.model.undo_to(revision - 1);
+        operation.outcome = Outcome::Done(replay.model.apply(&operation.request));
+        operation.returned = end;
+    }
+    settled.operations.retain(|o| !matches!(o.outcome, Outcome::Unknown(_)));
+    Ok(Some(settled))
+}
+
+/// A revision that no acknowledged write explains, and the attempts to explain it.
+struct Gap {
+    revision: i64,
+    candidates: Vec<usize>,
+    tried: usize,
+    /// The candidates that fitted at first and were passed over.
+    exceptions: usize,
+}
+
+/// The replay of a history against the model.
+///
+/// Invariant: `filled` holds one operation for each gap below the revision of the model.
+struct Replay<'a> {
+    operations: &'a [Operation],
+    model: Model,
+    /// The acknowledged write of each revision.
+    writes: BTreeMap<i64, usize>,
+    /// The acknowledged operations that saw the state of each revision without writing.
+    reads: BTreeMap<i64, Vec<usize>>,
+    /// Writes with an unknown outcome, by the moment of their call.
+    unknown: Vec<usize>,
+    /// The versions that any response showed, by the revision that made them.
+    observed: BTreeMap<i64, Vec<&'a KeyValue>>,
+    /// The deletions that a watcher was told of.
+    deleted: BTreeMap<i64, Vec<&'a str>>,
+    /// Which write of unknown outcome explains which revision.
+    filled: BTreeMap<i64, usize>,
+    /// The earliest return of an operation at or after each revision.
+    deadlines: BTreeMap<i64, Nanos>,
+    highest: i64,
+    steps: u64,
+    exceptions_max: usize,
+    /// A candidate was left out because there were too many exceptions.
+    is_cut_short: bool,
+}
+
+impl<'a> Replay<'a> {
+    fn new(operations: &'a [Operation]) -> Result<Replay<'a>, Violation> {
+        let mut replay = Replay {
+            operations,
+            model: Model::default(),
+            writes: BTreeMap::new(),
+            reads: BTreeMap::new(),
+            unknown: Vec::new(),
+            observed: BTreeMap::new(),
+            deleted: BTreeMap::new(),
+            filled: BTreeMap::new(),
+            deadlines: BTreeMap::new(),
+            highest: 1,
+            steps: 0,
+            exceptions_max: 0,
+            is_cut_short: false,
+        };
+        for (i, operation) in operations.iter().enumerate() {
+            match &operation.outcome {
+                Outcome::Done(reply) => replay.sort_in(i, reply)?,
+                Outcome::Unknown(_) if operation.request.may_write() => replay.unknown.push(i),
+                Outcome::Unknown(_) | Outcome::Refused(_) | Outcome::Failed(_) => {}
+            }
+        }
+        replay.unknown.sort_by_key(|i| (operations[*i].called, *i));
+        replay.set_deadlines();
+        Ok(replay)
+    }
+
+    fn sort_in(&mut self, i: usize, reply: &'a Reply) -> Result<(), Violation> {
+        if reply.revision < 1 {
+            return Err(self.violation(i, "a response has no revision"));
+        }
+        self.highest = self.highest.max(reply.revision);
+        let mut beyond = None;
+        let observed = &mut self.observed;
+        reply.body.each_kv(&mut |kv| {
+            let seen: &mut Vec<&KeyValue> = observed.entry(kv.mod_revision).or_default();
+            if seen.len() < 8 {
+                seen.push(kv);
+            }
+            if kv.mod_revision > reply.revision {
+                beyond = Some(kv.mod_revision);
+            }
+        });
+        if let Some(beyond) = beyond {
+            return Err(self.violation(
+                i,
+                &format!("shows revision {beyond} under a header of {}", reply.revision),
+            ));
+        }
+        if !reply.body.wrote() {
+            // A read of an old state is checked as soon as the replay gets there: it is what tells
+            // the writes of unknown outcome apart.
+            let seen = match &self.operations[i].request {
+                Request::Range(range) if range.revision > reply.revision => {
+                    return Err(self.violation(i, "a future revision was answered"));
+                }
+                Request::Range(range) if range.revision > 0 => range.revision,
+                _ => reply.revision,
+            };
+            self.reads.entry(seen).or_default().push(i);
+            return Ok(());
+        }
+        if let Some(other) = self.writes.insert(reply.revision, i) {
+            return Err(self.violation(
+                i,
+                &format!(
+                    "two acknowledged writes have revision {}; the other is {}",
+                    reply.revision,
+                    describe(other, &self.operations[other])
+                ),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Watch events help to identify writes of unknown outcome, as reads do. Whether the events are
+    /// correct is checked by the checker of watches.
+    fn see_streams(&mut self, streams: &'a [Stream]) {
+        let deliveries = streams.iter().flat_map(|s| &s.deliveries);
+        // The last writes may have been seen only by watchers. Each of these must be a write of
+        // unknown outcome.
+        let most = self.highest + self.unknown.len() as i64;
+        for event in deliveries.flat_map(|d| &d.events) {
+            if event.revision <= most {
+                self.highest = self.highest.max(event.revision);
+            }
+            if self.writes.contains_key(&event.revision) {
+                continue;
+            }
+            match &event.kv {
+                Some(kv) => self.observed.entry(event.revision).or_default().push(kv),
+                None => self.deleted.entry(event.revision).or_default().push(&event.key),
+            }
+        }
+        self.set_deadlines();
+    }
+
+    fn set_deadlines(&mut self) {
+        let mut earliest = Nanos::MAX;
+        for revision in (1..=self.highest).rev() {
+            let write = self.writes.get(&revision).into_iter();
+            let reads = self.reads.get(&revision).into_iter().flatten();
+            for i in write.chain(reads) {
+                earliest = earliest.min(self.operations[*i].returned);
+            }
+            self.deadlines.insert(revision, earliest);
+        }
+    }
+
+    /// Replays every revision, with more and more exceptions from the order of the calls.
+    fn run(&mut self) -> Result<Verdict, Violation> {
+        let mut verdict = Ok(Verdict::Inconclusive);
+        for exceptions_max in EXCEPTIONS_MAX {
+            (self.exceptions_max, self.is_cut_short) = (exceptions_max, false);
+            self.forget_from(2);
+            verdict = self.replay_all();
+            if verdict.is_ok() || !self.is_cut_short {
+                break;
+            }
+        }
+        verdict
+    }
+
+    /// Replays every revision, going back to an earlier gap when nothing fits any more.
+    fn replay_all(&mut self) -> Result<Verdict, Violation> {
+        let mut gaps: Vec<Gap> = Vec::new();
+        let mut deepest: Option<(i64, Violation)> = None;
+        self.check_reads(1)?;
+        while self.model.revision() < self.highest {
+            let next = self.model.revision() + 1;
+            let step = match self.writes.get(&next) {
+                Some(i) => self.replay_write(next, *i),
+                None => {
+                    let candidates = self.candidates(next);
+                    gaps.push(Gap { revision: next, candidates, tried: 0, exceptions: 0 });
+                    self.fill(&mut gaps)
+                }
+            };
+            let Err(violation) = step else { continue };
+            if deepest.as_ref().is_none_or(|(revision, _)| *revision < next) {
+                deepest = Some((next, violation));
+            }
+            loop {
+                if self.steps > STEPS_MAX {
+                    return Ok(Verdict::Inconclusive);
+                }
+                if gaps.is_empty() {
+                    return Err(deepest.expect("a step failed").1);
+                }
+                if self.fill(&mut gaps).is_ok() {
+                    break;
+                }
+            }
+        }
+        Ok(Verdict::Consistent)
+    }
+
+    /// Tries the next candidates of the last gap; drops the gap when none fits.
+    fn fill(&mut self, gaps: &mut Vec<Gap>) -> Result<(), Violation> {
+        let before: usize = gaps.iter().rev().skip(1).map(|gap| gap.exceptions).sum();
+        let gap = gaps.last_mut().expect("called with a gap");
+        let revision = gap.revision;
+        // The present candidate did not lead to the end.
+        gap.exceptions += usize::from(self.filled.contains_key(&revision));
+        self.forget_from(revision);
+        let mut reason = format!("no write with an unknown outcome explains revision {revision}");
+        while gap.tried < gap.candidates.len() {
+            if before + gap.exceptions > self.exceptions_max {
+                self.is_cut_short = true;
+                break;
+            }
+            let i = gap.candidates[gap.tried];
+            gap.tried += 1;
+            self.steps += 1;
+            self.model.apply(&self.operations[i].request);
+            if self.model.revision() == revision {
+                let fits = self.shows_observed(revision).and_then(|()| self.check_reads(revision));
+                match fits {
+                    Ok(()) => {
+                        self.filled.insert(revision, i);
+                        return Ok(());
+                    }
+                    Err(violation) => reason = violation.text,
+                }
+                self.model.undo_to(revision - 1);
+            }
+        }
+        gaps.pop();
+        let at = self.deadlines.get(&revision).copied().filter(|at| *at != Nanos::MAX);
+        Err(Violation::new(Guarantee::Linearizability, at, reason))
+    }
+
+    fn forget_from(&mut self, revision: i64) {
+        self.model.undo_to((revision - 1).min(self.model.revision()));
+        self.filled.split_off(&revision);
+    }
+
+    /// The writes of unknown outcome that could have made `revision`.
+    ///
+    /// If several writes are equal, the first is enough. The others can explain a later revision as
+    /// well, because the deadlines of revisions do not decrease.
+    fn candidates(&self, revision: i64) -> Vec<usize> {
+        let used: BTreeSet<usize> = self.filled.values().copied().collect();
+        let deadline = self.deadlines.get(&revision).copied().unwrap_or(Nanos::MAX);
+        let mut candidates: Vec<usize> = Vec::new();
+        for i in &self.unknown {
+            let operation = &self.operations[*i];
+            let same = |j: &usize| self.operations[*j].request == operation.request;
+            let tagged = matches!(operation.request, Request::Put(_));
+            if operation.called > deadline || used.contains(i) {
+                continue;
+            }
+            // Put values are unique, so such writes are never equal and need not be compared.
+            if tagged || !candidates.iter().any(same) {
+                candidates.push(*i);
+            }
+        }
+        candidates
+    }
+
+    /// Whether the model holds every version of `revision` that some response showed.
+    fn shows_observed(&self, revision: i64) -> Result<(), Violation> {
+        for kv in self.observed.get(&revision).into_iter().flatten() {
+            let made = self.model.get(&kv.key, revision);
+            let same = made.is_some_and(|m| {
+                m.mod_revision == revision
+                    && m.create_revision == kv.create_revision
+                    && m.version == kv.version
+                    // A read of keys only shows no value.
+                    && (m.value == kv.value || kv.value.is_empty())
+            });
+            if !same {
+                let text = format!("a response showed {kv:?}, which no write explains");
+                return Err(Violation::new(Guarantee::Linearizability, None, text));
+            }
+        }
+        for key in self.deleted.get(&revision).into_iter().flatten() {
+            if !self.model.deletes(key, revision) {
+                let text =
+                    format!("a watcher saw {key} deleted at {revision}, which no write explains");
+                return Err(Violation::new(Guarantee::Linearizability, None, text));
+            }
+        }
+        Ok(())
+    }
+
+    fn replay_write(&mut self, revision: i64, i: usize) -> Result<(), Violation> {
+        let expected = self.model.apply(&self.operations[i].request);
+        self.expect(i, &expected.body)?;
+        if expected.revision != revision {
+            return Err(self.violation(i, "the model writes nothing here"));
+        }
+        self.shows_observed(revision)?;
+        self.check_reads(revision)
+    }
+
+    /// Everything that was read at `revision` must match the model there.
+    fn check_reads(&mut self, revision: i64) -> Result<(), Violation> {
+        let Some(reads) = self.reads.get(&revision) else { return Ok(()) };
+        for i in reads.clone() {
+            let expected = self.model.apply(&self.operations[i].request);
+            if self.model.revision() != revision {
+                self.model.undo_to(revision);
+                return Err(self.violation(i, "the model would have written here"));
+            }
+            self.expect(i, &expected.body)?;
+        }
+        Ok(())
+    }
+
+    fn expect(&self, i: usize, expected: &ReplyBody) -> Result<(), Violation> {
+        let Outcome::Done(reply) = &self.operations[i].outcome else {
+            unreachable!("only acknowledged operations are compared");
+        };
+        if reply.body == *expected {
+            return Ok(());
+        }
+        Err(self.violation(i, &format!("the model answers {expected:?}")))
+    }
+
+    /// No operation may take effect before one that had returned before it was called.
+    ///
+    /// A write of revision r has place 2r, everything that saw r without writing has 2r + 1.
+    fn check_real_time(&self) -> Result<(), Violation> {
+        let mut calls: Vec<(Nanos, i64, usize)> = Vec::new();
+        let mut returns: Vec<(Nanos, i64, usize)> = Vec::new();
+        for (i, operation) in self.operations.iter().enumerate() {
+            let Outcome::Done(reply) = &operation.outcome else { continue };
+            let place = reply.revision * 2 + i64::from(!reply.body.wrote());
+            returns.push((operation.returned, place, i));
+            // A serializable read may see an older state, but none from the future.
+            let serializable =
+                matches!(&operation.request, Request::Range(range) if range.serializable);
+            if !serializable {
+                calls.push((operation.called, place, i));
+            }
+        }
+        for (revision, i) in &self.filled {
+            calls.push((self.operations[*i].called, revision * 2, *i));
+        }
+        calls.sort_unstable();
+        returns.sort_unstable();
+        let mut returned = returns.iter().peekable();
+        let mut highest: Option<(i64, usize)> = None;
+        for (called, place, i) in calls {
+            while let Some((_, other, j)) = returned.next_if(|(at, ..)| *at < called) {
+                highest = highest.max(Some((*other, *j)));
+            }
+            if let Some((other, j)) = highest.filter(|(other, _)| *other > place) {
+                let text = format!(
+                    "takes effect at revision {}, but an operation that had returned saw or made \
+                     revision {}: {}",
+                    place / 2,
+                    other / 2,
+                    describe(j, &self.operations[j])
+                );
+                return Err(self.violation(i, &text));
+            }
+        }
+        Ok(())
+    }
+
+    fn violation(&self, i: usize, text: &str) -> Violation {
+        let operation = &self.operations[i];
+        let text = format!("{}: {text}", describe(i, operation));
+        Violation::new(Guarantee::Linearizability, Some(operation.returned), text)
+    }
+}
+
+fn describe(i: usize, operation: &Operation) -> String {
+    format!(
+        "operation {i} of client {} at member {} ({:?} to {:?}) {:?} -> {:?}",
+        operation.client,
+        operation.member,
+        Duration::from_nanos(operation.called),
+        Duration::from_nanos(operation.returned),
+        operation.request,
+        operation.outcome
+    )
+}
+
+#[cfg(test)]
+mod tests;

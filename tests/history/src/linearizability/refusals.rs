@@ -1,0 +1,63 @@
+//! Checks that requests were refused only for a reason, and answered only if they were allowed.
+
+use super::{Replay, describe};
+use crate::model::Request;
+use crate::operations::{Operation, Outcome, Refusal};
+use crate::violation::Violation;
+
+impl Replay<'_> {
+    /// Checks that every refusal is explained. A revision is in the future only if no client had
+    /// seen it before, and none is ever compacted.
+    pub(super) fn check_refusals(&self) -> Result<(), Violation> {
+        for (i, operation) in self.operations.iter().enumerate() {
+            let asked = match &operation.request {
+                Request::Range(range) => range.revision,
+                Request::Txn(txn) => txn.success.iter().map(old_revision).max().unwrap_or(0),
+                Request::Put(_) | Request::Delete(_) => 0,
+            };
+            match operation.outcome {
+                Outcome::Refused(Refusal::Compacted) => {
+                    return Err(self.violation(i, "nobody asked for a compaction"));
+                }
+                Outcome::Refused(Refusal::FutureRevision) => {
+                    if let Some(j) = self.seen_before(asked, operation) {
+                        let text = format!("was seen before: {}", describe(j, &self.operations[j]));
+                        return Err(self.violation(i, &text));
+                    }
+                }
+                Outcome::Done(_) if writes_twice(&operation.request) => {
+                    return Err(self.violation(i, "done although it writes a key twice"));
+                }
+                // Requests name only a lease that does not exist.
+                Outcome::Refused(Refusal::LeaseNotFound)
+                | Outcome::Done(_)
+                | Outcome::Failed(_)
+                | Outcome::Unknown(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn seen_before(&self, revision: i64, by: &Operation) -> Option<usize> {
+        if matches!(&by.request, Request::Range(range) if range.serializable) {
+            return None;
+        }
+        let saw = |o: &Operation| match &o.outcome {
+            Outcome::Done(reply) => o.returned < by.called && reply.revision >= revision,
+            Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) => false,
+        };
+        self.operations.iter().position(saw)
+    }
+}
+
+/// The revision at which an operation of a transaction reads; 0 for the newest.
+fn old_revision(operation: &Request) -> i64 {
+    match operation {
+        Request::Range(range) => range.revision,
+        Request::Put(_) | Request::Delete(_) | Request::Txn(_) => 0,
+    }
+}
+
+fn writes_twice(request: &Request) -> bool {
+    matches!(request, Request::Txn(txn) if txn.writes_twice())
+}

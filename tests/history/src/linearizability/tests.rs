@@ -1,0 +1,271 @@
+//! Tests with true and falsified histories.
+
+use super::*;
+use crate::model::{Compare, Delete, Operand, Put, Range, Relation, Span, Txn, WatchEvent};
+use crate::operations::Refusal;
+use crate::streams::Delivery;
+
+/// Writes a history. A model carries out every operation, so each response is true until a test
+/// falsifies it.
+struct HistoryBuilder {
+    model: Model,
+    history: History,
+    at: Nanos,
+}
+
+impl HistoryBuilder {
+    fn new() -> HistoryBuilder {
+        HistoryBuilder { model: Model::default(), history: History::default(), at: 0 }
+    }
+
+    fn done(&mut self, request: Request) -> usize {
+        let reply = self.model.apply(&request);
+        self.push(request, Outcome::Done(reply))
+    }
+
+    fn unknown(&mut self, request: Request, applied: bool) -> usize {
+        if applied {
+            self.model.apply(&request);
+        }
+        self.push(request, Outcome::Unknown("timeout".into()))
+    }
+
+    fn push(&mut self, request: Request, outcome: Outcome) -> usize {
+        self.at += 10;
+        let (called, returned) = (self.at, self.at + 5);
+        self.history.push(Operation { client: 0, member: 0, request, called, returned, outcome });
+        self.history.operations.len() - 1
+    }
+
+    fn reply(&mut self, i: usize) -> &mut Reply {
+        match &mut self.history.operations[i].outcome {
+            Outcome::Done(reply) => reply,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn rejected(&self, why: &str) {
+        let violation = check(&self.history).expect_err("a false history");
+        assert!(violation.text.contains(why), "{}", violation.text);
+    }
+
+    fn accepted(&self) {
+        assert_eq!(check(&self.history), Ok(Verdict::Consistent));
+    }
+}
+
+fn put(key: &str, value: &str) -> Request {
+    Request::Put(Put::of(key, value))
+}
+
+fn get(key: &str) -> Request {
+    Request::Range(Range::of(Span::one(key)))
+}
+
+fn delete(key: &str) -> Request {
+    Request::Delete(Delete { span: Span::one(key), prev_kv: false })
+}
+
+#[test]
+fn a_true_history_passes() {
+    let mut s = HistoryBuilder::new();
+    s.done(put("a", "1"));
+    s.done(get("a"));
+    s.unknown(put("a", "2"), false);
+    s.unknown(put("a", "3"), true);
+    s.unknown(delete("b"), false);
+    s.unknown(delete("a"), true);
+    s.unknown(delete("a"), false);
+    s.done(get("a"));
+    s.done(delete("a"));
+    s.done(put("a", "4"));
+    s.done(get("a"));
+    s.accepted();
+}
+
+#[test]
+fn a_last_write_that_only_a_watcher_saw_is_explained() {
+    let mut s = HistoryBuilder::new();
+    s.done(put("a", "1"));
+    s.unknown(put("a", "2"), false);
+    s.unknown(put("b", "3"), true);
+    let kv = s.model.get("b", 3).expect("it was applied").clone();
+    let event = WatchEvent { key: "b".into(), revision: 3, kv: Some(kv), prev: None };
+    let delivery = Delivery { at: 99, events: vec![event], progress: None };
+    let stream = Stream {
+        client: 9,
+        member: 0,
+        span: Span::all(),
+        prev_kv: false,
+        start: 3,
+        opened: 0,
+        closed: 99,
+        deliveries: vec![delivery],
+        owed: None,
+        cut_off: None,
+    };
+    s.history.streams.push(stream.clone());
+    let (verdict, model) = replay(&s.history).expect("a true history");
+    assert_eq!(verdict, Verdict::Consistent);
+    crate::watch::check(&model, &stream).expect("the write explains the event");
+}
+
+#[test]
+fn a_stale_read_is_rejected() {
+    let mut s = HistoryBuilder::new();
+    s.done(put("a", "1"));
+    let stale = s.done(get("a"));
+    let old = s.reply(stale).clone();
+    s.done(put("a", "2"));
+    let read = s.done(get("a"));
+    *s.reply(read) = old;
+    s.rejected("saw or made revision 3");
+    // The same response to a serializable read is allowed.
+    let Request::Range(range) = &mut s.history.operations[read].request else { panic!() };
+    range.serializable = true;
+    s.accepted();
+}
+
+#[test]
+fn a_lost_write_is_rejected() {
+    let mut s = HistoryBuilder::new();
+    s.done(put("a", "1"));
+    s.model.undo_to(1);
+    s.done(put("a", "2"));
+    s.rejected("two acknowledged writes have revision 2");
+    let mut s = HistoryBuilder::new();
+    s.done(put("a", "1"));
+    s.model.undo_to(1);
+    s.done(get("a"));
+    s.rejected("saw or made revision 2");
+}
+
+#[test]
+fn a_write_applied_twice_is_rejected() {
+    let mut s = HistoryBuilder::new();
+    s.done(put("a", "1"));
+    s.model.apply(&put("a", "1"));
+    s.done(get("a"));
+    s.rejected("revision 3");
+    let mut s = HistoryBuilder::new();
+    s.unknown(put("a", "1"), true);
+    s.model.apply(&put("a", "1"));
+    s.done(get("a"));
+    s.rejected("revision 3");
+}
+
+#[test]
+fn a_refused_write_that_was_applied_is_rejected() {
+    let mut s = HistoryBuilder::new();
+    s.done(put("a", "1"));
+    s.model.apply(&put("a", "2"));
+    s.push(put("a", "2"), Outcome::Failed("no leader".into()));
+    s.done(get("a"));
+    s.rejected("revision 3");
+}
+
+#[test]
+fn falsified_responses_are_rejected() {
+    let falsify = |change: &dyn Fn(&mut Reply)| {
+        let mut s = HistoryBuilder::new();
+        s.done(put("a", "1"));
+        s.done(put("b", "2"));
+        let read = s.done(Request::Range(Range::of(Span::all())));
+        s.done(put("c", "3"));
+        change(s.reply(read));
+        assert!(check(&s.history).is_err());
+    };
+    let in_kvs = |change: &'static dyn Fn(&mut Vec<KeyValue>)| {
+        move |reply: &mut Reply| match &mut reply.body {
+            ReplyBody::Range { kvs, .. } => change(kvs),
+            other => panic!("{other:?}"),
+        }
+    };
+    falsify(&in_kvs(&|kvs| kvs.swap(0, 1)));
+    falsify(&in_kvs(&|kvs| kvs.truncate(1)));
+    falsify(&in_kvs(&|kvs| kvs.push(kvs[0].clone())));
+    falsify(&in_kvs(&|kvs| kvs[0].value = "9".into()));
+    falsify(&in_kvs(&|kvs| kvs[0].version += 1));
+    falsify(&in_kvs(&|kvs| kvs[1].mod_revision -= 1));
+    falsify(&|reply| reply.revision -= 1);
+    falsify(&|reply| reply.revision += 1);
+    falsify(&|reply| reply.revision = 0);
+}
+
+#[test]
+fn refusals_need_a_reason() {
+    let old = |revision| Request::Range(Range { revision, ..Range::of(Span::one("a")) });
+    let mut s = HistoryBuilder::new();
+    s.done(put("a", "1"));
+    s.done(put("a", "2"));
+    s.push(old(2), Outcome::Refused(Refusal::Compacted));
+    s.rejected("nobody asked");
+    let mut s = HistoryBuilder::new();
+    s.done(put("a", "1"));
+    s.done(put("a", "2"));
+    s.push(old(9), Outcome::Refused(Refusal::FutureRevision));
+    s.accepted();
+    s.push(old(3), Outcome::Refused(Refusal::FutureRevision));
+    s.rejected("was seen before");
+}
+
+#[test]
+fn a_value_from_nowhere_is_rejected() {
+    let mut s = HistoryBuilder::new();
+    s.done(put("a", "1"));
+    s.unknown(put("a", "2"), false);
+    s.model.apply(&put("a", "ghost"));
+    s.done(get("a"));
+    s.rejected("no write explains");
+}
+
+#[test]
+fn an_unknown_write_may_land_late_but_not_before_its_call() {
+    let mut s = HistoryBuilder::new();
+    s.unknown(put("a", "1"), false);
+    s.done(put("b", "1"));
+    s.model.apply(&put("a", "1"));
+    s.done(get("a"));
+    s.accepted();
+    let mut s = HistoryBuilder::new();
+    s.model.apply(&put("a", "1"));
+    s.done(put("b", "1"));
+    s.done(get("a"));
+    s.unknown(put("a", "1"), false);
+    s.rejected("revision 2");
+}
+
+#[test]
+fn a_settled_history_has_the_writes_that_took_effect() {
+    let mut builder = HistoryBuilder::new();
+    let taken = builder.unknown(put("a", "1"), true);
+    builder.unknown(put("a", "2"), false);
+    builder.unknown(put("b", "3"), true);
+    builder.done(Request::Range(Range::of(Span::all())));
+    let settled = settle(&builder.history).expect("a true history").expect("a short search");
+    let outcomes: Vec<&Outcome> = settled.operations.iter().map(|o| &o.outcome).collect();
+    let done = |revision| Outcome::Done(Reply { revision, body: ReplyBody::Put { prev: None } });
+    assert_eq!(outcomes[..2], [&done(2), &done(3)]);
+    assert_eq!((outcomes.len(), check(&settled)), (3, Ok(Verdict::Consistent)));
+    let returned = |i: usize| settled.operations[i].returned;
+    assert_eq!(returned(taken), returned(2), "it may have taken effect until the end");
+}
+
+#[test]
+fn an_early_exception_from_the_order_is_found_behind_many_others() {
+    let mut s = HistoryBuilder::new();
+    let value_is = |value: &str| {
+        let operand = Operand::Value(value.into());
+        Compare { key: "a".into(), relation: Relation::Equal, operand }
+    };
+    let first = s.unknown(put("a", "1"), false);
+    s.unknown(put("a", "2"), true);
+    s.model.apply(&s.history.operations[first].request.clone());
+    // Nothing shows the order of these.
+    for key in 'b'..'n' {
+        s.unknown(put(&key.to_string(), "1"), true);
+    }
+    let txn = Txn { compares: vec![value_is("1")], success: vec![], failure: vec![] };
+    s.done(Request::Txn(txn));
+    s.accepted();
+}

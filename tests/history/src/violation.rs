@@ -1,0 +1,49 @@
+//! What a checker reports.
+
+use crate::Nanos;
+use std::fmt;
+use std::time::Duration;
+
+/// The guarantees that are checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Guarantee {
+    Linearizability,
+    // The guarantees of a watch; the module `watch` explains each one.
+    Ordered,
+    Unique,
+    Atomic,
+    Resumable,
+    Reliable,
+    Bookmarkable,
+    PrevKv,
+}
+
+/// A broken guarantee.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    pub(crate) guarantee: Guarantee,
+    /// The time at which it was found, if there is one.
+    pub(crate) at: Option<Nanos>,
+    pub(crate) text: String,
+}
+
+impl Violation {
+    pub(crate) fn new(
+        guarantee: Guarantee,
+        at: Option<Nanos>,
+        text: impl Into<String>,
+    ) -> Violation {
+        Violation { guarantee, at, text: text.into() }
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.at {
+            Some(at) => {
+                write!(f, "{:?} at {:?}: {}", self.guarantee, Duration::from_nanos(at), self.text)
+            }
+            None => write!(f, "{:?}: {}", self.guarantee, self.text),
+        }
+    }
+}

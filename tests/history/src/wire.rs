@@ -1,0 +1,199 @@
+//! Translates between the model's requests and the messages of the API.
+
+use crate::Nanos;
+use crate::model::{
+    Compare, Delete, KeyValue, Operand, Put, Range, Relation, Reply, ReplyBody, Request, Txn,
+    WatchEvent,
+};
+use crate::operations::{Outcome, Refusal};
+use crate::streams::Delivery;
+use bytes::Bytes;
+use detcd_proto::Channel;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::{compare, range_request, request_op, response_op};
+use detcd_proto::{etcdserverpb as api, mvccpb};
+use tonic::Status;
+
+fn range(range: &Range) -> api::RangeRequest {
+    let order = if range.descending {
+        range_request::SortOrder::Descend
+    } else {
+        range_request::SortOrder::None
+    };
+
+    api::RangeRequest {
+        key: bytes(&range.span.key),
+        range_end: bytes(&range.span.end),
+        limit: range.limit,
+        revision: range.revision,
+        sort_order: order.into(),
+        serializable: range.serializable,
+        keys_only: range.keys_only,
+        count_only: range.count_only,
+        ..Default::default()
+    }
+}
+
+fn put(put: &Put) -> api::PutRequest {
+    api::PutRequest {
+        key: bytes(&put.key),
+        value: bytes(&put.value),
+        prev_kv: put.prev_kv,
+        lease: put.lease,
+        ..Default::default()
+    }
+}
+
+fn delete(delete: &Delete) -> api::DeleteRangeRequest {
+    api::DeleteRangeRequest {
+        key: bytes(&delete.span.key),
+        range_end: bytes(&delete.span.end),
+        prev_kv: delete.prev_kv,
+    }
+}
+
+fn txn(txn: &Txn) -> api::TxnRequest {
+    api::TxnRequest {
+        compare: txn.compares.iter().map(comparison).collect(),
+        success: txn.success.iter().map(operation).collect(),
+        failure: txn.failure.iter().map(operation).collect(),
+    }
+}
+
+fn operation(request: &Request) -> api::RequestOp {
+    let request = match request {
+        Request::Range(r) => request_op::Request::RequestRange(range(r)),
+        Request::Put(p) => request_op::Request::RequestPut(put(p)),
+        Request::Delete(d) => request_op::Request::RequestDeleteRange(delete(d)),
+        Request::Txn(t) => request_op::Request::RequestTxn(txn(t)),
+    };
+    api::RequestOp { request: Some(request) }
+}
+
+fn comparison(c: &Compare) -> api::Compare {
+    let result = match c.relation {
+        Relation::Equal => compare::CompareResult::Equal,
+        Relation::Less => compare::CompareResult::Less,
+        Relation::NotEqual => compare::CompareResult::NotEqual,
+    };
+    let (target, union) = match &c.operand {
+        Operand::Version(n) => (compare::CompareTarget::Version, compare::TargetUnion::Version(*n)),
+        Operand::Create(n) => {
+            (compare::CompareTarget::Create, compare::TargetUnion::CreateRevision(*n))
+        }
+        Operand::Mod(n) => (compare::CompareTarget::Mod, compare::TargetUnion::ModRevision(*n)),
+        Operand::Value(v) => (compare::CompareTarget::Value, compare::TargetUnion::Value(bytes(v))),
+    };
+    api::Compare {
+        result: result.into(),
+        target: target.into(),
+        key: bytes(&c.key),
+        target_union: Some(union),
+        ..Default::default()
+    }
+}
+
+fn range_reply(r: api::RangeResponse) -> Reply {
+    let kvs = r.kvs.into_iter().map(key_value).collect();
+    reply(&r.header, ReplyBody::Range { kvs, count: r.count, more: r.more })
+}
+
+fn put_reply(r: api::PutResponse) -> Reply {
+    reply(&r.header, ReplyBody::Put { prev: r.prev_kv.map(key_value) })
+}
+
+fn delete_reply(r: api::DeleteRangeResponse) -> Reply {
+    let prevs = r.prev_kvs.into_iter().map(key_value).collect();
+    reply(&r.header, ReplyBody::Delete { deleted: r.deleted, prevs })
+}
+
+fn txn_reply(r: api::TxnResponse) -> Reply {
+    let header = r.header;
+    let responses = r.responses.into_iter().map(body).collect();
+    reply(&header, ReplyBody::Txn { succeeded: r.succeeded, responses })
+}
+
+fn body(op: api::ResponseOp) -> ReplyBody {
+    match op.response.expect("every operation of a transaction has a response") {
+        response_op::Response::ResponseRange(r) => range_reply(r).body,
+        response_op::Response::ResponsePut(r) => put_reply(r).body,
+        response_op::Response::ResponseDeleteRange(r) => delete_reply(r).body,
+        response_op::Response::ResponseTxn(r) => txn_reply(r).body,
+    }
+}
+
+fn reply(header: &Option<api::ResponseHeader>, body: ReplyBody) -> Reply {
+    Reply { revision: header.as_ref().map_or(0, |h| h.revision), body }
+}
+
+fn key_value(kv: mvccpb::KeyValue) -> KeyValue {
+    KeyValue {
+        key: text(&kv.key),
+        value: text(&kv.value),
+        create_revision: kv.create_revision,
+        mod_revision: kv.mod_revision,
+        version: kv.version,
+        lease: kv.lease,
+    }
+}
+
+/// A key or a value as the API takes it.
+pub fn bytes(text: &str) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}
+
+fn text(bytes: &Bytes) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// A message of a watch, received at `at`.
+pub fn delivery(at: Nanos, response: api::WatchResponse) -> Delivery {
+    let revision = response.header.as_ref().map_or(0, |h| h.revision);
+    let events: Vec<WatchEvent> = response.events.into_iter().map(event).collect();
+    let progress = events.is_empty().then_some(revision);
+    Delivery { at, events, progress }
+}
+
+fn event(event: mvccpb::Event) -> WatchEvent {
+    let deleted = event.r#type() == mvccpb::event::EventType::Delete;
+    let kv = key_value(event.kv.expect("an event names its key"));
+    let (key, revision) = (kv.key.clone(), kv.mod_revision);
+    let prev = event.prev_kv.map(key_value);
+    WatchEvent { key, revision, kv: (!deleted).then_some(kv), prev }
+}
+
+/// Sends a request to a member once.
+pub async fn send(client: &mut KvClient<Channel>, request: &Request) -> Result<Reply, Status> {
+    Ok(match request {
+        Request::Range(r) => range_reply(client.range(range(r)).await?.into_inner()),
+        Request::Put(p) => put_reply(client.put(put(p)).await?.into_inner()),
+        Request::Delete(d) => delete_reply(client.delete_range(delete(d)).await?.into_inner()),
+        Request::Txn(t) => txn_reply(client.txn(txn(t)).await?.into_inner()),
+    })
+}
+
+/// The outcome of a failed call, as far as its client knows. A request has failed only if it was
+/// certainly never proposed. Otherwise its outcome is unknown.
+pub fn failure(status: &Status) -> Outcome {
+    let message = status.message();
+
+    // Errors of the transport are not listed: a request may arrive before its connection breaks.
+    let never_sent = [
+        "etcdserver: no leader",
+        "etcdserver: too many requests",
+        "etcdserver: corrupt cluster",
+        "etcdserver: this member does not serve clients now",
+        "etcdserver: mvcc: database space exceeded",
+    ];
+    if message.contains("has been compacted") {
+        Outcome::Refused(Refusal::Compacted)
+    } else if message.contains("is a future revision") {
+        Outcome::Refused(Refusal::FutureRevision)
+    } else if message == "etcdserver: requested lease not found" {
+        Outcome::Refused(Refusal::LeaseNotFound)
+    } else if never_sent.contains(&message) {
+        Outcome::Failed(message.to_string())
+    } else {
+        Outcome::Unknown(format!("{:?} {message}", status.code()))
+    }
+}

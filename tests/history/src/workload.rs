@@ -1,0 +1,265 @@
+//! Draws the requests of the clients, each client from a random stream of its own.
+//!
+//! Every written value is unique (`c3-17` is the 17th write of client 3). So a client that reads a
+//! value knows which write made it.
+
+use crate::model::{
+    Compare, Delete, NO_LEASE, Operand, Put, Range, Relation, Reply, ReplyBody, Request, Span, Txn,
+};
+use rand::distr::weighted::WeightedIndex;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use std::collections::BTreeMap;
+
+/// What clients ask for.
+#[derive(Clone, Debug)]
+pub struct Workload {
+    /// The number of keys that they share.
+    pub keys: u64,
+    /// The mix of their requests.
+    pub weights: Weights,
+}
+
+/// How often each kind of request is drawn, relative to the others.
+#[derive(Clone, Debug)]
+pub struct Weights {
+    /// Puts.
+    pub put: u64,
+    /// Reads of one key.
+    pub get: u64,
+    /// Reads of a range.
+    pub range: u64,
+    /// Deletions.
+    pub delete: u64,
+    /// Compare-and-swap transactions over one or more keys.
+    pub transaction: u64,
+}
+
+/// The requests of one client.
+pub struct Generator {
+    rng: StdRng,
+    client: u64,
+    workload: Workload,
+    writes: u64,
+    /// The newest revision of each key that this client saw; 0 if it saw that the key does not
+    /// exist.
+    seen: BTreeMap<String, i64>,
+    /// The last value of each key that it saw.
+    values: BTreeMap<String, String>,
+    /// The newest revision that this client saw.
+    revision: i64,
+}
+
+impl Generator {
+    /// The generator of one client.
+    pub fn new(seed: u64, client: u64, workload: &Workload) -> Generator {
+        Generator {
+            // Small seeds and numbers of clients use different bits, so no two streams are equal.
+            rng: StdRng::seed_from_u64(seed.rotate_left(32) ^ client),
+            client,
+            workload: workload.clone(),
+            writes: 0,
+            seen: BTreeMap::new(),
+            values: BTreeMap::new(),
+            revision: 1,
+        }
+    }
+
+    /// The next request.
+    pub fn request(&mut self) -> Request {
+        let w = &self.workload.weights;
+        let weights = WeightedIndex::new([w.put, w.get, w.range, w.delete, w.transaction])
+            .expect("a workload has a weight above zero");
+
+        match self.rng.sample(weights) {
+            0 => self.put(),
+            1 => self.get(),
+            2 => self.range(),
+            3 => self.delete(),
+            _ => self.transaction(),
+        }
+    }
+
+    /// Remembers a response, so that later transactions can compare with it.
+    pub fn learn(&mut self, request: &Request, reply: &Reply) {
+        self.revision = self.revision.max(reply.revision);
+        match (request, &reply.body) {
+            (Request::Put(put), _) => {
+                self.seen.insert(put.key.clone(), reply.revision);
+                self.values.insert(put.key.clone(), put.value.clone());
+            }
+            (Request::Range(range), ReplyBody::Range { kvs, .. }) if range.revision == 0 => {
+                if range.span.end.is_empty() && !range.count_only {
+                    self.seen.insert(range.span.key.clone(), 0);
+                }
+                for kv in kvs {
+                    self.seen.insert(kv.key.clone(), kv.mod_revision);
+                    if !range.keys_only {
+                        self.values.insert(kv.key.clone(), kv.value.clone());
+                    }
+                }
+            }
+            (_, _) => {}
+        }
+    }
+
+    fn key(&mut self) -> String {
+        format!("k{:02}", self.rng.random_range(0..self.workload.keys))
+    }
+
+    fn value(&mut self) -> String {
+        self.writes += 1;
+        let tag = format!("c{}-{}", self.client, self.writes);
+        // Some values are large enough to span sectors and to fill segments.
+        match self.rng.random_range(0..20) {
+            0 => format!("{tag}{}", ".".repeat(self.rng.random_range(200..=3_000))),
+            _ => tag,
+        }
+    }
+
+    fn span(&mut self) -> Span {
+        let (a, b) = (self.key(), self.key());
+        match self.rng.random_range(0..6) {
+            0 => Span::all(),
+            1 => Span { key: a, end: "\0".into() },
+            2 => Span::one(a),
+            _ => Span { key: a.clone().min(b.clone()), end: format!("{}x", a.max(b)) },
+        }
+    }
+
+    fn put(&mut self) -> Request {
+        let prev_kv = self.rng.random_bool(0.2);
+        Request::Put(Put { prev_kv, ..Put::of(self.key(), self.value()) })
+    }
+
+    fn get(&mut self) -> Request {
+        let span = Span::one(self.key());
+        Request::Range(Range { serializable: self.rng.random_bool(0.15), ..Range::of(span) })
+    }
+
+    fn range(&mut self) -> Request {
+        let mut range = Range::of(self.span());
+        range.serializable = self.rng.random_bool(0.2);
+        if self.rng.random_bool(0.25) {
+            range.revision = self.old_revision();
+        }
+        if self.rng.random_bool(0.3) {
+            range.limit = self.rng.random_range(1..=5);
+        }
+        range.count_only = self.rng.random_bool(0.1);
+        range.keys_only = !range.count_only && self.rng.random_bool(0.1);
+        range.descending = self.rng.random_bool(0.15);
+        Request::Range(range)
+    }
+
+    fn delete(&mut self) -> Request {
+        let span = if self.rng.random_bool(0.25) { self.span() } else { Span::one(self.key()) };
+        Request::Delete(Delete { span, prev_kv: self.rng.random_bool(0.3) })
+    }
+
+    fn old_revision(&mut self) -> i64 {
+        let newest = self.revision as u64;
+        self.rng.random_range(newest.saturating_sub(30).max(1)..=newest + 1) as i64
+    }
+
+    /// Compares what this client saw of up to three keys, writes them if nothing changed, and reads
+    /// them otherwise.
+    fn transaction(&mut self) -> Request {
+        let mut keys: Vec<String> = (0..self.rng.random_range(1..=3)).map(|_| self.key()).collect();
+        keys.sort();
+        keys.dedup();
+        let mut txn = Txn { compares: Vec::new(), success: Vec::new(), failure: Vec::new() };
+        for key in keys {
+            if let Some(seen) = self.seen.get(&key).filter(|_| self.rng.random_bool(0.7)) {
+                txn.compares.push(self.compare(key.clone(), *seen));
+            }
+            let write = match self.rng.random_range(0..8) {
+                0 => Request::Delete(Delete { span: Span::one(key.clone()), prev_kv: true }),
+                1 => Request::Range(Range::of(Span::one(key.clone()))),
+                _ => {
+                    let prev_kv = self.rng.random_bool(0.3);
+                    Request::Put(Put { prev_kv, ..Put::of(key.clone(), self.value()) })
+                }
+            };
+            txn.success.push(write);
+            txn.failure.push(Request::Range(Range::of(Span::one(key))));
+        }
+        if self.rng.random_bool(0.15) {
+            txn.success.push(Request::Range(Range::of(Span::all())));
+        }
+        match self.rng.random_range(0..12) {
+            // The whole transaction is refused if this revision does not exist yet.
+            0 => {
+                let key = format!("k{:02}", self.rng.random_range(0..self.workload.keys));
+                let newest = self.revision as u64;
+                let revision = self.rng.random_range(newest.saturating_sub(40).max(1)..=newest + 1);
+                let range = Range { revision: revision as i64, ..Range::of(Span::one(key)) };
+                txn.success.push(Request::Range(range));
+            }
+            // The whole transaction is refused, including the operations before this one.
+            1 => {
+                let put = Put::of("odd", format!("o{}-{}", self.client, self.writes));
+                txn.success.push(Request::Put(Put { lease: NO_LEASE, ..put }));
+            }
+            // The client wants to know only whether the comparisons hold.
+            2 => (txn.success, txn.failure) = (Vec::new(), Vec::new()),
+            // The whole transaction is refused, because it would write this key twice.
+            3 => {
+                let key = format!("k{:02}", self.rng.random_range(0..self.workload.keys));
+                let put = Put::of(key.clone(), format!("o{}-{}", self.client, self.writes));
+                let span = Span { key, end: "z".into() };
+                let delete = Delete { span, prev_kv: false };
+                txn.success = vec![Request::Put(put), Request::Delete(delete)];
+            }
+            _ => {}
+        }
+        Request::Txn(txn)
+    }
+
+    fn compare(&self, key: String, seen: i64) -> Compare {
+        let (relation, operand) = match seen {
+            0 => (Relation::Equal, Operand::Create(0)),
+            seen if seen % 3 == 0 && self.values.contains_key(&key) => {
+                (Relation::Equal, Operand::Value(self.values[&key].clone()))
+            }
+            seen if seen % 5 == 0 => (Relation::Less, Operand::Mod(seen + 1)),
+            seen if seen % 7 == 0 => (Relation::NotEqual, Operand::Version(0)),
+            seen => (Relation::Equal, Operand::Mod(seen)),
+        };
+        Compare { key, relation, operand }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Model;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn written_values_are_unique_and_swaps_succeed_and_fail() {
+        let weights = Weights { put: 4, get: 4, range: 1, delete: 1, transaction: 4 };
+        let workload = Workload { keys: 5, weights };
+        let mut model = Model::default();
+        let mut clients: Vec<_> = (0..3).map(|c| Generator::new(3, c, &workload)).collect();
+        let mut values = BTreeSet::new();
+        let (mut succeeded, mut failed, mut written) = (0, 0, 0);
+        for round in 0..3000 {
+            let client = &mut clients[round % 3];
+            let request = client.request();
+            let reply = model.apply(&request);
+            client.learn(&request, &reply);
+            match (&request, &reply.body) {
+                (Request::Put(put), _) => {
+                    written += 1;
+                    values.insert(put.value.clone());
+                }
+                (_, ReplyBody::Txn { succeeded: true, .. }) => succeeded += 1,
+                (_, ReplyBody::Txn { succeeded: false, .. }) => failed += 1,
+                (_, _) => {}
+            }
+        }
+        assert_eq!(values.len(), written);
+        assert!(succeeded > 50 && failed > 20, "{succeeded} succeeded, {failed} failed");
+    }
+}
