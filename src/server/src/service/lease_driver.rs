@@ -55,8 +55,14 @@ impl LeaseDriver {
             let serves = self.state.read().migration.check_serving().is_ok();
             let pause = match self.lead().filter(|_| serves) {
                 Some(term) => {
-                    self.expire(term).await;
-                    self.save_remaining_ttls(term).await;
+                    // A proposal that is lost with its term ends only at its timeout. If this
+                    // member leads again before that, leases must not wait for it.
+                    tokio::select! {
+                        biased;
+                        () = self.work(term) => {}
+                        () = self.end_of_leadership(term) => {}
+                    }
+
                     let now = self.clock.now().since_start();
                     let next = self.state.read().lessor.next_deadline();
                     next.map_or(CHECK_INTERVAL, |next| next.saturating_sub(now)).min(CHECK_INTERVAL)
@@ -76,6 +82,19 @@ impl LeaseDriver {
     fn lead(&self) -> Option<Term> {
         let view = self.status.view();
         view.is_leader.then_some(view.term)
+    }
+
+    async fn end_of_leadership(&self, term: Term) {
+        while self.lead() == Some(term) {
+            self.clock.sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// It may be dropped once the term is over: its proposals count only in that term, and a new
+    /// leader sets all deadlines anew.
+    async fn work(&self, term: Term) {
+        self.expire(term).await;
+        self.save_remaining_ttls(term).await;
     }
 
     async fn expire(&self, term: Term) {
