@@ -32,7 +32,10 @@ const PROBE: &str = "pub(crate) use switches::marks;\n\
 fn main() -> Result {
     std::env::set_current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))?;
     let mut files = read_tree()?;
-    instrument(&mut files)?;
+
+    // The known bugs need no other switches, and without those the build is much faster.
+    let is_for_known_bugs = std::env::args().any(|argument| argument == "known");
+    instrument(&mut files, if is_for_known_bugs { &[] } else { &ROOTS })?;
     write_copy(&files)?;
     build()
 }
@@ -48,10 +51,10 @@ fn text(files: &Files, path: &str) -> Result<String> {
     Ok(String::from_utf8(files.get(path).ok_or(format!("there is no {path}"))?.clone())?)
 }
 
-fn instrument(files: &mut Files) -> Result {
+fn instrument(files: &mut Files, roots: &[&str]) -> Result {
     let mut table = Vec::new();
     let mut edits = known_bugs(files, &mut table)?;
-    let mut waiting: Vec<String> = ROOTS.iter().rev().map(|root| root.to_string()).collect();
+    let mut waiting: Vec<String> = roots.iter().rev().map(|root| root.to_string()).collect();
     while let Some(path) = waiting.pop() {
         table.resize(table.len().next_multiple_of(ALIGNMENT), String::new());
         let source = text(files, &path)?;

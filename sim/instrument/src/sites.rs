@@ -154,6 +154,12 @@ impl<'ast> Visit<'ast> for Sites<'_> {
                 self.visit_block(&branch.then_branch);
                 branch.else_branch.iter().for_each(|(_, other)| self.visit_expr(other));
             }
+            // Its condition may consume a variable that the one statement sets again.
+            Expr::While(repeated)
+                if matches!(repeated.body.stmts[..], [Stmt::Expr(Expr::Assign(_), _)]) =>
+            {
+                self.condition(&repeated.cond);
+            }
             Expr::While(repeated) => {
                 self.condition(&repeated.cond);
                 self.visit_block(&repeated.body);

@@ -148,7 +148,7 @@ impl Session {
                     link.alarm(AlarmAction::Deactivate, self.alarm_id()).await
                 };
                 // If this fails, the next session disarms it.
-                self.migrator.clock.within(DISARM_TIMEOUT, disarmed).await;
+                let _may_fail = self.migrator.clock.within(DISARM_TIMEOUT, disarmed).await;
                 self.change_phase(Following, Some(result)).await?;
             }
             Returning => self.change_phase(Serving, Some(result)).await?,
